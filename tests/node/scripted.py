@@ -106,6 +106,9 @@ class ManualDisk:
     def names(self) -> list[str]:
         return sorted(self.files)
 
+    def overwrite(self, name: str, data: bytes, failed: Callable[[OSError], None]) -> None:
+        self.files[name] = bytearray(data)
+
     def rename(self, old: str, new: str) -> None:
         self.files[new] = self.files.pop(old)
 

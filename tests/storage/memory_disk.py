@@ -8,7 +8,7 @@ from functools import partial
 from random import Random
 from typing import Literal
 
-from ostraka.storage.disk import Done, Loaded
+from ostraka.storage.disk import Done, Failed, Loaded
 
 Crash = Literal["power cut", "kill"]
 SECTOR = 512  # Size of a disk sector in bytes.
@@ -95,6 +95,12 @@ class MemoryDisk:
 
     def names(self) -> list[str]:
         return sorted(self.files)
+
+    def overwrite(self, name: str, data: bytes, failed: Failed) -> None:
+        file = self.create(name, reuse=True)
+        file.append(data)
+        file.sync(lambda error: error and failed(error), name)
+        file.close()
 
     def rename(self, old: str, new: str) -> None:
         inode = self.files[old]

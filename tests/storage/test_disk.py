@@ -56,6 +56,37 @@ def disk(tmp_path: Path, loop: Loop, request: pytest.FixtureRequest) -> Iterator
     made.close()
 
 
+def test_an_overwrite_delays_no_sync_and_its_newest_content_survives_a_stop(tmp_path, loop, monkeypatch) -> None:
+    disk, hangs, resumed = ThreadDisk(tmp_path, loop.posted.put), threading.Event(), threading.Event()
+    written, pwrite = [], os.pwrite
+
+    def hanging(descriptor, data, offset):
+        if len(data) == BLOCK:
+            written.append(data.rstrip(b"\0"))
+            hangs.set()
+            resumed.wait()
+        return pwrite(descriptor, data, offset)
+
+    monkeypatch.setattr(os, "pwrite", hanging)
+    for content in (b"first", b"skipped", b"last"):
+        disk.overwrite("note", content, pytest.fail)
+        assert hangs.wait(60)
+    file = disk.create("log")
+    assert loop.wait(lambda done: disk.sync_dir(done, "name")) is None
+    assert loop.wait(lambda done: file.sync(done, "data")) is None
+    file.close()
+    resumed.set()
+    disk.close()
+    assert written == [b"first", b"last"]
+    assert (tmp_path / "note").read_bytes() == b"last".ljust(BLOCK, b"\0")
+
+
+def test_a_failed_overwrite_affects_no_sync(disk: ThreadDisk, loop: Loop) -> None:
+    (disk.path / "note").mkdir()
+    assert isinstance(loop.wait(lambda failed: disk.overwrite("note", b"a", failed)), IsADirectoryError)
+    assert loop.wait(lambda done: disk.sync_dir(done, "name")) is None
+
+
 def test_nothing_reaches_the_kernel_before_its_sync(disk: ThreadDisk, loop: Loop) -> None:
     file = disk.create("a")
     file.append(b"one")

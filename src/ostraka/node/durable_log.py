@@ -24,6 +24,7 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.log_damage import open_log
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import HardStates, Kept
+from ostraka.storage.log.log_end import LogEnd, LogEndWriter
 from ostraka.transport import wire
 
 MAX_SEGMENTS: Final = 8
@@ -45,6 +46,7 @@ class DurableLog:
         self.hard_states: Final = HardStates(host.disk)
         self.wal, self._replay = open_log(host, identity, self.hard_states, self._hard_state_records)
         self.own: Final = OwnLog(abs(host.clock.now()) + 1, self.hard_states.saved_generation, self.wal.durable)
+        self._end_writer: Final = LogEndWriter(host.disk, host.say)
         self._saving: dict[GroupId, Driver] = {}  # The replicas with saves that may not be durable yet.
         self._unsynced = False  # True if the log has records for which no sync was requested.
         self._durable = 0  # Sequence number up to which the log is durable.
@@ -242,6 +244,10 @@ class DurableLog:
         return next((each for each in self._host.drivers.values() if each.log_id == log_id), None)
 
     # Maintenance.
+
+    def note_end(self) -> None:
+        """Note the durable end outside the log, if it has changed: see `storage.log.log_end`."""
+        self._end_writer.write(LogEnd(self.wal.identity.disk, self.hard_states.saved_generation, self.wal.durable))
 
     def mark_durable(self) -> None:
         """Write into the log which of its records are durable, if that has changed. Raises StorageError."""

@@ -195,11 +195,12 @@ class Host(HostCore):
         return True
 
     def stop(self) -> None:
-        """Stop the host without saving anything. As after a crash, only durable data remains."""
+        """Stop the host, and note the end of its log. As after a crash, only durable data remains."""
         self.stopped = True
         self.turns.wakeup.cancel()
         for group in self.groups.values():
             group.snapshots.release()
+        self.log.note_end()
         self.log.wal.close()
 
     def _maintain(self) -> None:
@@ -210,6 +211,7 @@ class Host(HostCore):
             group.snapshots.check_progress()
             group.retention.check(group.status())
         limit_retained(self, self.log.wal, [group.retention for group in self.groups.values()])
+        self.log.note_end()
         self.log.mark_durable()
         if len(self.drivers) > 1:
             self.log.shorten()

@@ -35,6 +35,9 @@ Done = Callable[[OSError | None], None]
 Loaded = Callable[[bytes, OSError | None], None]
 """Called later in the event loop, with the data, or with the error."""
 
+Failed = Callable[[OSError], None]
+"""Called later in the event loop, and only after an error."""
+
 Post = Callable[[Callable[[], None]], object]
 """Runs a callback in the event loop; may be called from any thread (`loop.call_soon_threadsafe`)."""
 
@@ -132,6 +135,13 @@ class Disk(Files, Protocol):
         The data must have been synced. `done` is never called within this call.
         """
 
+    def overwrite(self, name: str, data: bytes, failed: Failed) -> None:
+        """Replace the content of a file of one `BLOCK` in place, and sync it. A reader may see zeros after the data.
+
+        This runs in parallel with other syncs, and its failure does not affect them. A missing file is created. After a
+        crash, the content may be old, new or torn.
+        """
+
     def rename(self, old: str, new: str) -> None:
         """Rename a file, and replace `new` if it exists."""
 
@@ -168,7 +178,7 @@ _DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)  # Only Linux has it, and only 
 
 
 class ThreadDisk:
-    """The real disk. One thread writes and syncs, in the order of the requests, and another one reads."""
+    """The real disk. One thread writes and syncs, in the order of the requests. Two others read and overwrite."""
 
     def __init__(
         self,
@@ -199,9 +209,16 @@ class ThreadDisk:
         self._failure: OSError | None = None  # The directory's error. Used only by the thread.
         self._jobs: Final[SimpleQueue[Callable[[], None] | None]] = SimpleQueue()
         self._reads: Final[SimpleQueue[Callable[[], None] | None]] = SimpleQueue()
+        self._overwrites: Final[SimpleQueue[Callable[[], None] | None]] = SimpleQueue()
+        self._next_content: Final[dict[str, bytes]] = {}  # For each file that waits in `_overwrites`.
+        self._next_content_lock: Final = threading.Lock()
         self._threads: Final = [
             threading.Thread(target=_work, args=(jobs,), name=name, daemon=True)
-            for jobs, name in ((self._jobs, "ostraka-disk"), (self._reads, "ostraka-disk-reads"))
+            for jobs, name in (
+                (self._jobs, "ostraka-disk"),
+                (self._reads, "ostraka-disk-reads"),
+                (self._overwrites, "ostraka-disk-overwrites"),
+            )
         ]
         for thread in self._threads:
             thread.start()
@@ -217,6 +234,14 @@ class ThreadDisk:
 
     def load(self, name: str, offset: int, size: int, done: Loaded) -> None:
         self._reads.put(partial(self._load, name, offset, size, done))
+
+    def overwrite(self, name: str, data: bytes, failed: Failed) -> None:
+        assert len(data) <= BLOCK, f"{name}: {len(data)} bytes are more than a block"
+        with self._next_content_lock:
+            is_queued = name in self._next_content  # A slow disk skips contents, so that it never falls behind.
+            self._next_content[name] = data
+        if not is_queued:
+            self._overwrites.put(partial(self._overwrite, name, failed))
 
     def names(self) -> list[str]:
         self._settled()
@@ -244,7 +269,7 @@ class ThreadDisk:
     def close(self) -> None:
         """Wait for the thread's jobs, and unlock the directory. Unsynced data is lost."""
         self._closed = True
-        for jobs in (self._jobs, self._reads):
+        for jobs in (self._jobs, self._reads, self._overwrites):
             jobs.put(None)
         for thread in self._threads:
             thread.join()
@@ -314,6 +339,27 @@ class ThreadDisk:
             failure = error
         with contextlib.suppress(RuntimeError):  # The event loop is closed, so no caller waits for the result.
             self._post(partial(done, data, failure))
+
+    def _overwrite(self, name: str, failed: Failed) -> None:
+        with self._next_content_lock:
+            data = self._next_content.pop(name)
+        try:
+            self._write_block(name, data)
+        except OSError as error:
+            with contextlib.suppress(RuntimeError):  # The event loop is closed, so no caller waits for the result.
+                self._post(partial(failed, error))
+
+    def _write_block(self, name: str, data: bytes) -> None:
+        """Write and sync the first block of a file. Raises OSError."""
+        descriptor = os.open(name, os.O_WRONLY | os.O_CREAT, 0o600, dir_fd=self.directory)
+        try:
+            if not os.fstat(descriptor).st_size:
+                sync_directory(self.path)  # A sync of `self.directory` could hide an error from the log.
+            # For a part of a block, the kernel would first read the old one, which may be unreadable.
+            _write_all(descriptor, data.ljust(BLOCK, b"\0"), 0)
+            _fsync(descriptor)
+        finally:
+            os.close(descriptor)
 
     def _finish(self, done: Done, failure: OSError | None, point: str, seconds: float) -> None:
         if self._observe is not None:

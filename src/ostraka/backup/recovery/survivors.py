@@ -57,7 +57,7 @@ from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
 from ostraka.storage.log.segment import Record
-from ostraka.storage.log.wal import read_undamaged_records
+from ostraka.storage.log.wal import read_set_aside, read_undamaged_records
 from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_writing
 from ostraka.storage.table.damage import marked_damage
 from ostraka.storage.table.table import TABLE_DIRECTORY
@@ -152,6 +152,10 @@ def read_survivor(path: Path) -> Survivor:
     except Corruption:  # The log has the same terms and votes.
         kept = {}
     damage += sorted({each.log_damage for each in kept.values() if each.log_damage})
+    if recovering := {group for group, each in kept.items() if each.log_damage}:
+        # If most members have set their logs aside, only those logs have the entries since the last flush.
+        earlier = [[each for each in run if each[0] in recovering] for run in read_set_aside(files, identity)]
+        records = earlier + records
     decode = record_decoder(engine.record)
     own = [] if birth.machine else records  # A data node has no log of the default group.
     runs = [[decode(payload) for group, payload, _ in run if group == DEFAULT_GROUP] for run in own]

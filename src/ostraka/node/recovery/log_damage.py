@@ -1,6 +1,6 @@
 """Opening the write-ahead log, and the decision to recover from its damage or to refuse the start.
 
-If the log is damaged before its tail, it is set aside, and each group recovers its part from the other members
+If the log is damaged or shortened, it is set aside, and each group recovers its part from the other members
 (`consensus.raft.log_recovery`, docs/decisions/0006). The same happens if the state that the log continues is lost, or
 if other members report that the disk is an older copy (`node.divergence.rollback`).
 

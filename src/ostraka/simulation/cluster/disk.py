@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
-from ostraka.storage.disk import Done, Loaded
+from ostraka.storage.disk import Done, Failed, Loaded
 
 SECTOR: Final = 512  # Size of a disk sector in bytes.
 SYNC_TIME: Final[Duration] = MILLISECOND // 4  # Minimum duration of a sync without faults.
@@ -144,6 +144,14 @@ class SimulatedDisk:
         self._computer.effect("names")
         assert not self._pending, "files were listed before a change of the directory was synced"
         return sorted(self._names)
+
+    def overwrite(self, name: str, data: bytes, failed: Failed) -> None:
+        """The data is durable at once, so it overtakes all syncs that are under way."""
+        if self.faults.full and name not in self._names:
+            self._computer.after(SYNC_TIME, partial(failed, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))))
+            return
+        inode = self._names[name] = self._durable_names[name] = Inode(0)
+        inode.durable = inode.content = data
 
     def rename(self, old: str, new: str) -> None:
         self._computer.effect(f"rename {old} {new}")

@@ -12,7 +12,7 @@ from typing import Final
 
 from ostraka.errors import ConfigurationError
 from ostraka.storage import identity
-from ostraka.storage.disk import Disk, Done, File, Loaded, make_directories
+from ostraka.storage.disk import Disk, Done, Failed, File, Loaded, make_directories
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME, owner_of_log
 
@@ -139,6 +139,9 @@ class SplitDisk:
         return sorted(
             [name for disk in (self._data, self._log) for name in disk.names() if self._disk_of(name) is disk]
         )
+
+    def overwrite(self, name: str, data: bytes, failed: Failed) -> None:
+        self._disk_of(name).overwrite(name, data, failed)
 
     def rename(self, old: str, new: str) -> None:
         assert self._disk_of(old) is self._disk_of(new), f"{old} can't be renamed to {new} in another directory"

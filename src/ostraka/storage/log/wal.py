@@ -3,7 +3,7 @@
 A record is durable once its sync is done. Records that arrive during a sync form the next batch (group commit). Only
 one batch is in flight, so a crash can tear only the last batch of the last segment. It was never acknowledged, and is
 cut off. All other damage before the log's end concerns durable data, and is reported as Corruption. A member whose hard
-state is safe elsewhere can then `renew` the log.
+state is safe elsewhere can then `renew` the log. The same holds for a log that has lost its end: see `log_end`.
 
 After a failed sync, the log accepts nothing more, and the process ends. The next process may read the failed batch from
 the kernel's cache, although the disk never gets it. So each start writes the last segment to a new file, syncs it, and
@@ -24,7 +24,7 @@ Entries can be read back by their marks: see `segment_index`. A released segment
 renamed instead of deleted, and can still be read: see `retained`.
 
 A sync without new records marks all earlier records as durable. From then on, damage to the last batch can't be
-mistaken for a torn write. Request it when the log has been quiet for a while, and before a shutdown.
+mistaken for a torn write. Request it when the log has been quiet for a while.
 """
 
 from __future__ import annotations
@@ -37,10 +37,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from ostraka.errors import Corruption, StorageError
+from ostraka.errors import Corruption, StorageError, WrongIdentity
 from ostraka.storage import identity as identities
 from ostraka.storage.disk import Disk, File, Files, read_around_errors, read_whole
 from ostraka.storage.identity import Identity, read_identity, write_identity
+from ostraka.storage.log import log_end
 from ostraka.storage.log.retained import encode_index, index_name, open_retained, retained_name, retained_names
 from ostraka.storage.log.segment import (
     BATCH_SIZE,
@@ -167,7 +168,10 @@ class Wal:
                 disk.remove(name)
             disk.flush_dir("wal.aside")
         damaged = _segment_names(disk)
-        for name in retained_names(disk):
+        outdated = retained_names(disk)
+        if log_end.FILE in disk.names():
+            outdated.append(log_end.FILE)
+        for name in outdated:
             disk.remove(name)
         for name in damaged:
             disk.rename(name, _ASIDE + name)
@@ -547,7 +551,8 @@ def _segment_names(disk: Files) -> list[str]:
 
 
 def read_segments(disk: Files, identity: Identity) -> Iterator[Contents]:
-    """Read all segments, and check their order. Raises Corruption, NewerFormat, WrongIdentity, OSError."""
+    """Read all segments, and check their order and end. Raises Corruption, NewerFormat, WrongIdentity, OSError."""
+    noted = log_end.noted_sequence(disk, identity)  # First, or a running member could note records that we missed.
     names = _segment_names(disk)
     if not names:
         raise Corruption(_MISSING_LOG)
@@ -562,6 +567,15 @@ def read_segments(disk: Files, identity: Identity) -> Iterator[Contents]:
             _check_succession(before, header)
         before = contents
         yield contents
+    if before is not None and before.next <= noted:
+        raise Corruption(_shortened(before, noted))
+
+
+def _shortened(last: Contents | Readable, noted: int) -> str:
+    return (
+        f"{segment_name(last.header.number)}, offset {last.end}, sequence {last.next}: the log ends here, though the "
+        f"file {log_end.FILE} shows that it was durable up to sequence {noted}"
+    )
 
 
 def has_all_records(disk: Files) -> bool:
@@ -591,10 +605,22 @@ def read_undamaged_records(files: Files, identity: Identity) -> tuple[list[list[
 
     Returns the runs of consecutive records, and a description of each damage.
     """
+    return _read_runs(files, identity, _segment_names(files), log_end.noted_sequence(files, identity))
+
+
+def read_set_aside(files: Files, identity: Identity) -> list[list[Record]]:
+    """The runs of undamaged records in the log that `Wal.renew` has replaced. Raises NewerFormat, OSError."""
+    names = [name for name in files.names() if re.fullmatch(_ASIDE + SEGMENT_NAME.pattern, name)]
+    try:
+        return _read_runs(files, identity, names, 0)[0]
+    except WrongIdentity:  # An earlier member has left them in the log's directory.
+        return []
+
+
+def _read_runs(files: Files, identity: Identity, names: list[str], noted: int) -> tuple[list[list[Record]], list[str]]:
     runs: list[list[Record]] = [[]]
     damage: list[str] = []
     before: Readable | None = None
-    names = _segment_names(files)
     if not names:
         damage.append(_MISSING_LOG)
     for name in names:
@@ -616,11 +642,14 @@ def read_undamaged_records(files: Files, identity: Identity) -> tuple[list[list[
         runs += found.runs
         damage += found.damage
         before = found
+    if before is not None and before.next <= noted:
+        damage.append(_shortened(before, noted))
     return runs, damage
 
 
 def require_known_format(disk: Disk) -> None:
     """Raise NewerFormat if a newer version wrote this log. This is called before the process changes any file."""
+    log_end.read_log_end(disk)
     for name in _segment_names(disk):
         with contextlib.suppress(Corruption):  # `open` reports damage.
             require_known(name, read_whole(disk, name, HEADER_SIZE))

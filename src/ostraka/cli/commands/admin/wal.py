@@ -25,6 +25,7 @@ from ostraka.node.snapshots.state_location import record_decoder
 from ostraka.sharding.commands import decode_command as decode_sharded_command
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.identity import FILE, RECOVER_ADVICE, Identity, read_identity
+from ostraka.storage.log import log_end
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.log.segment import Contents
@@ -84,19 +85,19 @@ def _read_log(directory: Path, read: Callable[[DirectoryFiles, Identity], None])
 
 def _verify(files: DirectoryFiles, identity: Identity) -> None:
     print(f"member {identity.member:x} of cluster {identity.cluster:x}, disk {identity.disk:x}")
-    records = 0
+    records = torn = 0
     for contents in read_segments(files, identity):
         found = contents.next - contents.header.first
         records += found
-        torn = (
-            f"; then an incomplete write of {contents.torn} bytes, which was never acknowledged"
-            if contents.torn
-            else ""
-        )
+        torn = contents.torn
         print(
             f"{segment_name(contents.header.number)}: {found} records in {len(contents.batches)} batches, "
-            f"{contents.end} bytes{torn}"
+            f"{contents.end} bytes"
         )
+    if torn:
+        print(f"then an incomplete write of {torn} bytes, which was never acknowledged")
+    if records and not log_end.noted_sequence(files, identity):
+        print(f"the log's length was not checked: the file {log_end.FILE} is missing, damaged or outdated")
     read_hard_states(files)
     print(f"the log is intact: {records} records")
 

@@ -118,12 +118,13 @@ class Database:
     So RocksDB knows its directory only by a link. After a kill, that path leads to a directory that nobody reads.
     """
 
-    def __init__(self, world, path, *arguments, **named):
+    def __init__(self, world, path, options, **named):
         self._directory = Path(path).absolute()
         self._directory.mkdir(parents=True, exist_ok=True)
         self._link = world.scratch / str(next(world.numbers))
         self._link.symlink_to(self._directory)
-        self.handle = Rdict(str(self._link), *arguments, **named)
+        options.set_db_log_dir(str(world.scratch))  # This log has real times, so the directory's size would vary.
+        self.handle = Rdict(str(self._link), options, **named)
         finish_compactions(self.handle)
 
     def abandon(self):

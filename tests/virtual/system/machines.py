@@ -8,6 +8,7 @@ import resource
 import socket
 import sys
 import time
+import traceback
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -88,7 +89,9 @@ def virtual_datetime():
 
 @replaces(os, "urandom")
 def urandom(world, size):
-    return world.process.random.randbytes(size)
+    # Only the first world of a real process loads a module. Its draws would shift all later ones.
+    is_loading = any(frame.f_code.co_name == "_find_and_load" for frame, _ in traceback.walk_stack(sys._getframe()))
+    return urandom.real(size) if is_loading else world.process.random.randbytes(size)
 
 
 @replaces(random.Random, "seed")

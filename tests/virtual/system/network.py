@@ -33,7 +33,7 @@ class Network:
         self.links = defaultdict(Link)  # By the addresses of sender and receiver.
         self.names = {"localhost": ["127.0.0.1"]}  # The DNS.
         self.bound = {}  # Endpoints by their path, or by machine, IP address and port.
-        self.checksum = 0  # Of the time and size of all that was sent between machines.
+        self.checksum = 0  # Of each packet's time. Its content may name real paths and inodes.
 
     def find(self, machine, address):
         """The endpoint that is bound to an address; None if there is none."""
@@ -176,7 +176,7 @@ class Endpoint:
         link.sent_bytes += size
         link.busy_until = max(link.busy_until, world.now) + (size * SECOND // link.rate if link.rate else 0)
         arrival = link.busy_until + int(link.delay * SECOND + self._random.random() * JITTER)
-        network.checksum += zlib.crc32(b"%d %d" % (arrival, size))
+        network.checksum += zlib.crc32(b"%d" % arrival)
         if not self._in_flight:
             world.at(arrival, self._deliver)
         self._in_flight.append((arrival, action, arguments))

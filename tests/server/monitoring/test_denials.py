@@ -1,19 +1,34 @@
 """Lasting denials in the operator's view of callers, and in the log."""
 
+import re
+import time
+from functools import partial
+
 import msgspec
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api import etcd
 from ostraka.api.monitoring import CALLERS, Callers, Denial
-from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.api.services import KEYSPACE, METHODS, SIGNED_EXECUTE
 from ostraka.cli.__main__ import main
-from ostraka.model.ids import SECOND
+from ostraka.database import commands as c
+from ostraka.database.access.signed_commands import CommandBatch, OpenSession
+from ostraka.database.access.users import stored_key
+from ostraka.database.cluster.members import with_version
+from ostraka.errors import PermissionDenied
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
+from ostraka.model.requests import Members, Request, to_sign
+from ostraka.model.signing import domain
 from ostraka.server.auth.guard import NEEDS
 from ostraka.server.monitoring.denials import KEEP_TIME, LASTING_TIME, LOG_INTERVAL, MAX_LOGGED
 from ostraka.server.monitoring.records import MAX_DENIALS, SAMPLE_SECONDS
+from ostraka.transport.keys import NodeKey
+from tests.server.scripted import CLUSTER, ME, World
 from tests.server.sharded import ShardedWorld
 from tests.server.sharded_calls import COMMIT, COMPACT, DELETE, LIST, PUT, RANGE, RESERVE, TXN, WATCH, grant_orders
 from tests.server.users import READ, administer, enable, grant, log_in
+from tests.virtual.cluster import virtual_cluster
 
 SECRET = {"key": b"x", "value": b"secret"}
 PERMITTED = [{"key": b"a%d" % number} for number in range(5)]
@@ -185,3 +200,75 @@ def test_top_escapes_the_text_of_a_faulty_node_and_keeps_its_json(monkeypatch, c
     assert main(["top"]) == 0
     assert capsys.readouterr().out.split()[-6:] == ["n1", "12", "ann", "local", "KV/Put", r"\x1b[2J"]
     assert main(["top", "-o", "json"]) == 0 and capsys.readouterr().out == "[]\n"
+
+
+def rows_after_denials(cluster, acts, *login):
+    """Each denial that `top` lists after these calls were repeated: its node, user, and method with keys."""
+    for _ in range(2):
+        for act in acts:
+            with pytest.raises(PermissionDenied):
+                act()
+        time.sleep(SAMPLE_SECONDS + 1)
+    rows = [re.split("  +", each) for each in cluster.run("top", *login).partition("last denied")[2].splitlines()[1:]]
+    return {(node, user, " ".join(call)) for _, node, _, user, _, *call in rows}
+
+
+def test_denials_at_a_data_node_reach_the_operator_and_ordinary_use_causes_none(tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1, "--bcrypt-cost=4")
+        data_node = cluster.join()
+        for command in (
+            *(
+                "keyspace create orders --sharded",
+                "user add root:p",
+                "user add ann:p",
+                "role add app",
+                "user grant-role ann app",
+            ),
+            *("role grant-permission app readwrite a --prefix --keyspace orders", "auth enable"),
+        ):
+            cluster.run(*command.split())
+        connect = partial(cluster.client, data_node, user="ann", password="p")
+
+        def work_and_overstep():
+            client = connect(keyspace="orders")
+            with client.lock("a-lock", ttl=60), client.watch("a"), client.transaction() as transaction:
+                transaction.put("a", "1")
+            client.put("x", "1")
+
+        def commit():
+            with connect().transaction() as transaction:
+                transaction.put("y", "1")
+
+        assert rows_after_denials(cluster, [work_and_overstep, commit], "--user=root:p") == {
+            ("n2", "ann", "KV/Put 'x' in orders"),
+            ("n1", "ann", "Transactions/Commit 'y'"),  # The data node forwards it.
+        }
+        assert "permission denied" in cluster.run("top", "--user=ann:p", code=1)
+
+
+def test_a_signed_denial_names_the_owner_of_the_key():
+    world = World(Members((ME,)), byzantine=True)
+    world.execute(c.Publish(with_version(c.MemberInfo(ME, "n1", ("url",), ()), c.COMMAND_VERSION), 7))
+    world.raise_version()
+    key = NodeKey(Ed25519PrivateKey.from_private_bytes(b"a" * 32))
+    state = world.member.access.state
+    for command in (
+        *(c.UserAdd("root", b""), c.UserGrantRole("root", "root")),
+        *(c.UserAdd("ann", stored_key(key.public)), c.AuthEnable()),
+    ):
+        assert state.execute(command) is None
+    world.execute(c.Range(b"a"))  # The member notices new users after an entry.
+
+    def execute(command, *numbers):
+        request = Request(c.encode(command), *numbers)
+        signature = key.public + key.sign(domain(CLUSTER, DEFAULT_GROUP) + to_sign(request))
+        ask = etcd.SignedRequest(request=c.encode(msgspec.structs.replace(request, signature=signature)))
+        return c.decode_reply(world.decided(SIGNED_EXECUTE, ask).reply)
+
+    session = execute(OpenSession(1)).client
+    execute(c.Put(b"x"), session, 1)
+    world.clock.time += LASTING_TIME
+    execute(CommandBatch((c.encode(c.LeaseGrant(1, 60)), c.encode(c.Put(b"y")))), session, 2)
+    [denial] = world.member.denials.take()
+    assert (denial.user, denial.method, denial.keys, denial.count) == ("ann", "Signed/Put", "'y'", 2)

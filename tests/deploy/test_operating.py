@@ -50,6 +50,7 @@ LONG = (
 ELSEWHERE = (
     r"backup: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
     r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
+    r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
     r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
     r"cluster: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py
     r"cluster: (init --add-member|member|move-leader|node drain|mv|recover|curl)",  # test_cluster_guide.py

@@ -14,6 +14,7 @@ from ostraka.errors import NotExecuted, Overloaded, Refused, TooFewReplicas
 from ostraka.model.buckets import RingMember, ValueType
 from ostraka.model.engine import Settings
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND
+from ostraka.model.requesters import GONE, SendDeadline
 from ostraka.model.requests import Members
 from ostraka.node import buckets
 from ostraka.node.durable_log import MAX_SEGMENTS
@@ -220,10 +221,8 @@ def test_a_dropped_member_can_join_the_ring_again():
 def test_a_request_can_be_withdrawn_until_it_begins(cluster):
     """A member that was paused reads a request together with its cancellation. The client has gone on long ago."""
     answers = []
-    withdraw = cluster.nodes[1].buckets.ask(Change(1, b"k", Add(5)), lambda *got: answers.append(got))
-    withdraw()
+    cluster.nodes[1].buckets.ask(Change(1, b"k", Add(5)), lambda *got: answers.append(got), SendDeadline(GONE))
     assert add(cluster, 1, b"k") == 1
-    withdraw()
     assert [(reply, type(error)) for reply, error in answers] == [(None, NotExecuted)]
 
 

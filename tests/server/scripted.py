@@ -148,6 +148,11 @@ class World(Caller):
             self.group.propose(Request(encode(command)), lambda reply, error: None)
         self.engine.decide()
 
+    def lose_leader(self) -> None:
+        """Know no leader, for longer than an election takes."""
+        self.group.leader = 0
+        self.member.expire_calls(self.clock.now() + LEADER_TIMEOUT)
+
     def raise_version(self) -> None:
         self.execute(ClusterVersion(COMMAND_VERSION))
 

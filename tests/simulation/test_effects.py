@@ -58,7 +58,7 @@ def test_other_effects_are_found(steps, reason):
 def test_a_member_that_refuses_what_it_has_executed_is_found(workload, monkeypatch):
     propose = Group.propose
 
-    def lying(group, request, answer):
+    def lying(group, request, answer, requester=None):
         is_of_client = getattr(answer, "__qualname__", "").startswith("Effects.")
         propose(group, request, (lambda reply, error: answer(None, NotExecuted("a lie"))) if is_of_client else answer)
 

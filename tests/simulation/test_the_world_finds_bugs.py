@@ -138,7 +138,7 @@ def releases_the_log_before_the_table_is_flushed(patch: Patch) -> None:
 def answers_twice(patch: Patch) -> None:
     propose = Group.propose
 
-    def mutant(group: Group, request: Any, answer: Any) -> None:
+    def mutant(group: Group, request: Any, answer: Any, requester: Any = None) -> None:
         def both(reply: Any, error: Any) -> None:
             answer(reply, error)
             answer(reply, error)

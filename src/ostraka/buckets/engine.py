@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -38,6 +38,7 @@ from ostraka.buckets.serving import (
     stand_ins,
     writing,
 )
+from ostraka.buckets.state.open_asks import withdrawal_error
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model import events
 from ostraka.model.effects import Effect, Save
@@ -49,7 +50,7 @@ from ostraka.model.machine import Table
 class BucketEngine(BucketReplica):
     """A deterministic state machine without I/O, which is driven like `ostraka.model.engine.Engine`.
 
-    Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `requests.Ask`,
+    Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `Withdraw`, `requests.Ask`,
     `requests.Configure`, `requests.DataLost` and `requests.Stopping`. Effects: `Save`, `Send`, `Discarded` and
     `requests.Answer`. The driver commits the table after each step.
     """
@@ -58,7 +59,6 @@ class BucketEngine(BucketReplica):
         self, own_id: NodeId, actor: Actor, dice: Dice, table: Table, records: Sequence[AnyRecord], now: Instant
     ) -> None:
         super().__init__(own_id, actor, dice, table, records, now)
-        self._open: Final[set[Token]] = set()  # Requests of own clients without an answer.
         self._has_failed = False
         self.tasks.begin(Upkeep(self, writing.clear_row), now)
         continue_deletions(self)
@@ -94,6 +94,10 @@ class BucketEngine(BucketReplica):
             self._last_save += 1
             effects.insert(0, Save(self._last_save, (record,)))
         return effects
+
+    def held_tokens(self) -> Iterable[Token]:
+        """See `events.Withdraw`."""
+        return self.asks.held
 
     def status(self) -> BucketStatus:
         return BucketStatus(
@@ -154,12 +158,15 @@ class BucketEngine(BucketReplica):
                 self._on_saved(event.token)
             case Ask():
                 self.peers.set_time(event.wall_clock, self.now)
-                self._open.add(event.token)
+                self.asks.add(event)
                 reply = partial(self._answer, event.token)
                 if isinstance(event.request, Announce):
                     deletions.announce(self, event.request.bucket, partial(reply, Scanned((), None)))
                 else:
-                    coordination.handle(self, event.request, event.wall_clock, reply)
+                    coordination.handle(self, event.request, event.wall_clock, reply, token=event.token)
+            case events.Withdraw():
+                for token in sorted(event.tokens.intersection(self.asks.held)):
+                    self._answer(token, withdrawal_error(self.asks.held[token]))
             case Configure():
                 on_configure(self, event)
                 self.configured_at = self.now
@@ -225,13 +232,13 @@ class BucketEngine(BucketReplica):
     def _fail(self) -> None:
         """Stop until the next start: a failed save can't be repeated safely."""
         self._has_failed = True
-        for token in sorted(self._open):
+        for token in sorted(self.asks.tokens):
             self._answer(token, OutcomeUnknown("this member's disk failed; the request may have been executed"))
 
     def _answer(self, token: Token, reply: BucketReply | OstrakaError) -> None:
         """Answer a client of this member, once."""
-        if token in self._open:
-            self._open.remove(token)
+        if token in self.asks.tokens:
+            self.asks.remove(token)
             self.effects.append(Answer(token, reply))
 
     def _is_outside_ring(self) -> bool:

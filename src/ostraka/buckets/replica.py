@@ -26,6 +26,7 @@ from ostraka.buckets.state.comparisons import Handover, OpenComparison, Visit
 from ostraka.buckets.state.data import Data, merged
 from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.kept_hints import Hints
+from ostraka.buckets.state.open_asks import OpenAsks
 from ostraka.buckets.state.peers import Peers
 from ostraka.buckets.state.recent_writes import RecentWrites
 from ostraka.buckets.state.request_ids import RememberedRequests
@@ -70,6 +71,7 @@ class BucketReplica:
         self.open_forwards = 0  # Requests of other members that it has not answered yet.
         self.peers: Final = Peers(now)
         self.life: Final = dice.getrandbits(62) + 1
+        self.asks: Final = OpenAsks()
         self.tasks: Final = Tasks(dice.getrandbits(62))
         self.requests: Final = RememberedRequests(self.data.store, now)
         self.hints: Final = Hints(self.data.store)

@@ -12,13 +12,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any, Final, Protocol
 
 from ostraka.model.effects import Done, Effect, Lost, Named, ReadAt, Rejected, Why
 from ostraka.model.engine import Settings
-from ostraka.model.events import Propose, Read
+from ostraka.model.events import Propose, Read, Withdraw
 from ostraka.model.ids import Duration, Index, Instant, NodeId, Token
-from ostraka.model.requests import Batch, Entry, Request, pack
+from ostraka.model.requests import Batch, Entry, Request, pack, unpack
 
 HOLD_TIMEOUTS: Final = 2
 """Maximum time that a batch waits until a leader is known, in election timeouts."""
@@ -209,6 +210,27 @@ class PendingRequests:
         self.last_number += 1
         batch = Batch(self.node, self.life, self.last_number, waiting.batch.requests)
         self.held[self.last_number] = PendingBatch(waiting.tokens, batch, now + self.timeouts(HOLD_TIMEOUTS), refused)
+
+    def held_tokens(self) -> Iterable[Token]:
+        """The requests that wait for a leader. No leader has got them, or it will never execute them."""
+        return chain.from_iterable([waiting.tokens for waiting in self.held.values()]) if self.held else ()
+
+    def withdraw(self, tokens: frozenset[Token]) -> None:
+        """Reject those of these requests that are held. The others in their batches keep their places."""
+        why = Why.WITHDRAWN if self.leader else Why.NO_LEADER
+        for number, waiting in list(self.held.items()):
+            if tokens.isdisjoint(waiting.tokens):
+                continue
+            self.effects.append(Rejected(tuple([each for each in waiting.tokens if each in tokens]), why, self.leader))
+            self.own_bytes -= len(waiting.batch.requests)
+            requests = zip(waiting.tokens, unpack(waiting.batch.requests), strict=True)
+            kept = {token: request for token, request in requests if token not in tokens}
+            if kept:  # No message has had this number, so its content may change.
+                waiting.tokens = tuple(kept)
+                waiting.batch = Batch(self.node, self.life, number, pack(tuple(kept.values())))
+                self.own_bytes += len(waiting.batch.requests)
+            else:
+                del self.held[number]
 
     def _lose(self, waiting: PendingBatch) -> None:
         self.own_bytes -= len(waiting.batch.requests)
@@ -402,6 +424,11 @@ def on_propose(replica: ServingReplica, event: Propose) -> None:
         replica.pending.effects.append(Rejected(tokens, why, replica.pending.leader))
     else:
         replica.pending.new_requests.extend(event.requests)
+
+
+def on_withdraw(replica: ServingReplica, event: Withdraw) -> None:
+    """Drop held requests whose callers have left."""
+    replica.pending.withdraw(event.tokens)
 
 
 def on_read(replica: ServingReplica, event: Read) -> None:

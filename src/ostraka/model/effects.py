@@ -12,6 +12,7 @@ import msgspec
 from ostraka.model.events import Message
 from ostraka.model.ids import Epoch, Index, NodeId, SaveToken, Token
 from ostraka.model.renamed_fields import RenamedFields
+from ostraka.model.requesters import NOT_SENT
 from ostraka.model.requests import Entry, Members, SnapshotMeta
 
 
@@ -135,6 +136,7 @@ class Why(StrEnum):
     NOT_A_VOTER = "that member does not vote"
     NOT_A_MEMBER = "this member does not belong to the cluster"
     BEHIND = "that member does not catch up in time"
+    WITHDRAWN = NOT_SENT
     UNSUPPORTED = "not supported"
     FINISHED = "the replica has stopped: its disk failed"
     RECOVERING_LOG = "this member recovers its log from the others, since its disk was damaged: ask another member"

@@ -35,7 +35,7 @@ class Wake(Event, frozen=True, gc=False):
 class StoodStill(Event, frozen=True, gc=False):
     """This node's loop did not run for this time, because of long work or lack of processor time.
 
-    So it may have received no messages. This event comes before all others of the same turn.
+    So it may have received no messages. This event comes before all messages of the same turn.
     """
 
     lasting: Duration
@@ -45,6 +45,15 @@ class Propose(Event, frozen=True, gc=False):
     """Propose these requests. Each token is answered exactly once: in `Commit.named`, `Rejected` or `Lost`."""
 
     requests: tuple[tuple[Token, Request], ...]
+
+
+class Withdraw(Event, frozen=True, gc=False):
+    """Reject these requests, since their callers have left. Tokens of requests that may have been sent are ignored.
+
+    Only an engine with the method `held_tokens` gets this event. That method lists the requests which it has not sent.
+    """
+
+    tokens: frozenset[Token]
 
 
 class Read(Event, frozen=True, gc=False):

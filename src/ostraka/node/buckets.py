@@ -32,6 +32,7 @@ from ostraka.buckets.requests import (
     Stopping,
 )
 from ostraka.buckets.ring_changes import completed, drop, exclude, leave
+from ostraka.buckets.state.open_asks import withdrawal_error
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     ChangeRing,
@@ -56,6 +57,7 @@ from ostraka.model.effects import Effect, Record
 from ostraka.model.events import Event
 from ostraka.model.ids import BUCKETS, SECOND, Duration, Index, Instant, NodeId, Token
 from ostraka.model.machine import Outcome
+from ostraka.model.requesters import Requester, has_left
 from ostraka.model.requests import Entry, Request
 from ostraka.node.driver import Driver
 from ostraka.node.placement.ring import next_ring
@@ -63,6 +65,7 @@ from ostraka.node.rejections import stopped_error
 from ostraka.node.snapshots.state_location import Descriptor, record_decoder
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import proposal
+from ostraka.node.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
     from ostraka.node.group import Group
@@ -79,8 +82,6 @@ TABLE_CACHE_BYTES: Final = 32 << 20  # Maximum size of the cached rows.
 
 Answered = Callable[[BucketReply | None, OstrakaError | None], None]
 """Called once, with the reply, or with an error that says whether the request was executed."""
-Withdraw = Callable[[], None]
-"""Cancels a request, unless it has begun."""
 
 
 _COMMANDS: Final = (CreateBucket, CreateGrowingBucket, UpdateBucket, DeleteBucket, ChangeRing, SetSessionKey)
@@ -116,6 +117,8 @@ class BucketDriver(Driver):
         self._token: Token = 0
         self._knows_loss = False  # True once the replica knows that the disk is an older copy.
         self._answers: dict[Token, Answered] = {}
+        self._requesters: Final[dict[Token, Requester]] = {}
+        self._withdrawals: Final = Withdrawals(self._requesters, self.replica.held_tokens)
         self._later_effects: list[Effect] = []  # Effects of the last turn that are still to be carried out.
 
     def _choose_actor(self, kept: Sequence[Record], records: Sequence[Record]) -> Actor:
@@ -132,8 +135,8 @@ class BucketDriver(Driver):
             return host.dice.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk
 
-    def ask(self, request: BucketRequest | Announce, answered: Answered) -> Withdraw | None:
-        """Coordinate a client's request. Returns None if it is refused at once."""
+    def ask(self, request: BucketRequest | Announce, answered: Answered, requester: Requester | None = None) -> None:
+        """Coordinate a client's request. It is dropped if its `requester` leaves before it is written or forwarded."""
         failed = self._host.failed
         if failed is not None:
             self._host.clock.call_soon(partial(answered, None, stopped_error(failed)))
@@ -145,16 +148,21 @@ class BucketDriver(Driver):
         else:
             self._token += 1
             self._answers[self._token] = answered
-            event = Ask(self._token, request, self._wall_clock())
-            self.add_event(event)
-            return partial(self._withdraw, event)
-        return None
+            if requester is not None:
+                self._requesters[self._token] = requester
+            self.add_event(Ask(self._token, request, self._wall_clock()))
 
-    def _withdraw(self, event: Ask) -> None:
+    def _take_events(self, now: Instant) -> list[Event]:
         """After a pause, a change arrives together with its cancellation. It would undo the client's later ones."""
-        if event.token in self._answers and event in self.inbox:
-            self.inbox.remove(event)
-            self._answers.pop(event.token)(None, NotExecuted("the request was cancelled; nothing was done"))
+        arrived: list[Event] = []
+        for event in self.inbox:
+            if type(event) is Ask and has_left(self._requesters.get(event.token), now):
+                self._later_effects.append(Answer(event.token, withdrawal_error(event.request)))
+            else:
+                arrived.append(event)
+        self.inbox = []
+        self._withdrawals.add_event(arrived, now)
+        return arrived
 
     def add_event(self, event: Event) -> None:
         self.inbox.append(event)
@@ -165,8 +173,7 @@ class BucketDriver(Driver):
 
     def step(self, now: Instant) -> None:
         self.finish_turn()
-        arrived: list[Event] = self.inbox
-        self.inbox = []
+        arrived = self._take_events(now)
         if self.deadline is not None and self.deadline <= now:
             arrived.append(events.Wake())
         if self._host.log.own.was_told and not self._knows_loss:
@@ -178,7 +185,7 @@ class BucketDriver(Driver):
         wanted = self.replica.step(arrived, now)
         if self._answers:
             self._host.apply_costs.share(self._host.clock.now() - began)
-        self.deadline = self.replica.deadline
+        self.deadline = self._withdrawals.next_turn(self.replica.deadline, now)
         for effect in wanted:
             if type(effect) is effects.Save:  # Faster than `match`.
                 self._host.log.save(self, effect)
@@ -194,6 +201,7 @@ class BucketDriver(Driver):
         for effect in rest:
             if isinstance(effect, Answer):  # Faster than `match`.
                 answered = self._answers.pop(effect.token)
+                self._requesters.pop(effect.token, None)
                 reply = effect.reply
                 if isinstance(reply, OstrakaError):
                     answered(None, reply)
@@ -206,6 +214,7 @@ class BucketDriver(Driver):
     def end(self, failure: StorageError) -> None:
         self.unsent.clear()
         self._later_effects.clear()
+        self._requesters.clear()
         answers, self._answers = self._answers, {}
         for token in sorted(answers):
             answers[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
@@ -283,10 +292,10 @@ class Buckets:
         """The bucket of this name; None if this node does not know it, or is still opening it."""
         return self._by_name.get(name)
 
-    def ask(self, request: BucketRequest, answered: Answered) -> Withdraw | None:
+    def ask(self, request: BucketRequest, answered: Answered, requester: Requester | None = None) -> None:
         """Coordinate a client's request for an existing bucket."""
         assert self.driver is not None, "`get` returns a bucket only after the replica has been opened"
-        return self.driver.ask(request, answered)
+        self.driver.ask(request, answered, requester)
 
     def announce_deletion(self, before: Sequence[Bucket], then: Callable[[], None]) -> None:
         """Call `then` once all members that can be reached know which of these buckets have been deleted."""

@@ -25,6 +25,7 @@ from ostraka.model.events import Event
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
 from ostraka.model.machine import Machine, Outcome, Query, QueryAnswer
 from ostraka.model.pieces import digest_of_pieces
+from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
@@ -45,6 +46,7 @@ from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_d
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.node.turns import Turns
+from ostraka.node.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
     from ostraka.storage.table.backing import Pinned
@@ -86,6 +88,7 @@ class Group(Driver):
         self.table = self._open_table(stored_descriptor(host.descriptors, group_id).prefix(group_id))
         self.engine: Engine  # Set by `begin`.
         self.priority: LeaderPriority  # Set by `begin`.
+        self._withdrawals: Withdrawals  # Set by `begin`.
         self.certificates: Certificates  # Set by `begin`.
         self.machine: Machine = machine(self.table)
         self.meta: SnapshotMeta  # Log position and members of the applied state. Set by `begin`.
@@ -138,6 +141,8 @@ class Group(Driver):
         self.snapshots.drop_leftovers()
         self.engine = restore(self.meta)
         self.priority = LeaderPriority(self.engine, self.ids)
+        held_tokens = getattr(self.engine, "held_tokens", tuple)  # It is optional for users' engines.
+        self._withdrawals = Withdrawals(self.requests.requesters, held_tokens)
         self.certificates = Certificates(self.engine)
         self.deadline = self.engine.deadline
         status = self.engine.status()
@@ -154,13 +159,16 @@ class Group(Driver):
 
     # Requests of the server.
 
-    def propose(self, request: Request, answer: Answer) -> None:
-        """Order and execute a request; `answer` gets the machine's reply, or an error that says if it happened."""
+    def propose(self, request: Request, answer: Answer, requester: Requester | None = None) -> None:
+        """Order and execute a request; `answer` gets the machine's reply, or an error that says if it happened.
+
+        The request is dropped if its `requester` leaves before it is sent.
+        """
         failed = self._host.failed
         if failed is not None:
             self._host.clock.call_soon(lambda: answer(None, stopped_error(failed)))
             return
-        self.requests.add_proposal(request, answer)
+        self.requests.add_proposal(request, answer, requester)
         self._turns.schedule(self)
 
     def read_index(self, ready: Ready, since: Instant | None = None) -> None:
@@ -329,11 +337,14 @@ class Group(Driver):
         arrived, self.inbox = self.inbox, []
         if self.ids.added:
             arrived = [self.ids.for_engine(event) for event in arrived]
+        if abandoned := self.requests.take_abandoned(now):
+            self._later_effects.append(effects.Rejected(tuple(abandoned), effects.Why.WITHDRAWN))
+        self._withdrawals.add_event(arrived, now)
         self.requests.add_events(arrived, now)
         if self.deadline is not None and self.deadline <= now:
             arrived.append(events.Wake())
         wanted = self.engine.step(arrived, now)
-        self.deadline = self.engine.deadline
+        self.deadline = self._withdrawals.next_turn(self.engine.deadline, now)
         for effect in wanted:
             if type(effect) is effects.Save or type(effect) is effects.Send:
                 self._handlers[type(effect)](effect)

@@ -30,7 +30,7 @@ def rejection_error(why: Why) -> NotExecuted:
     """The error for a request that the engine has rejected."""
     match why:
         case Why.NO_LEADER:
-            return NotLeader("no leader: a quorum of the members can't be reached from here")
+            return NotLeader("no leader: the members are electing one, or it can't be reached from here")
         case Why.OVERLOADED:
             return Overloaded(f"{why.value}: the cluster takes in more than it can replicate; try again later")
         case Why.RECOVERING_LOG:

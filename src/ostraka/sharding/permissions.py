@@ -117,9 +117,9 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
         if type(ticket) is Ticket:
             ticket.permissions = version
         elif version and isinstance(command, Decide):
-            step = Propose(ledger, DecideIfPermitted(version, command))
+            step = replace(step, command=DecideIfPermitted(version, command))
         elif version and type(command) is PrepareAndDecide:
-            step = Propose(ledger, replace(command, permissions=version))
+            step = replace(step, command=replace(command, permissions=version))
         try:
             act, value = work.send, (yield step)
         except OstrakaError as error:

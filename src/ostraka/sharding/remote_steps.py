@@ -77,7 +77,8 @@ class RemoteStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ranges: bytes  # The digest of the range map that the caller has.
     body: bytes  # The command or query.
     query: int  # The number of the query.
-    wait: Duration  # While the answer is True, the replica waits for up to this time.
+    # While the answer is True, the replica waits for up to this time. It holds a proposal no longer, unless this is 0.
+    wait: Duration
     era_at: Index = 0  # Not 0: the answer is the era of this entry, which `node.sharding.removed_replicas` compares.
 
 

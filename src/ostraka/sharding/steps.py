@@ -25,6 +25,7 @@ import msgspec
 from ostraka.database.commands import Command
 from ostraka.model.ids import Duration, GroupId, Index
 from ostraka.model.machine import Query, QueryAnswer
+from ostraka.model.requesters import Requester
 from ostraka.sharding.commands import Timestamp, TxnId
 
 Result = TypeVar("Result")
@@ -39,6 +40,9 @@ class Propose(msgspec.Struct, frozen=True, gc=False):
     group: GroupId
     command: Command
     is_long: bool = False  # True if it takes long to apply. It then waits for such commands in other groups.
+    # Only a decision's first proposal may be dropped. After an unknown outcome, the repetitions must find it out.
+    commits: bool = False  # True if it is dropped when the work's `Committer` has left.
+    requester: Requester | None = None  # The same for a batch, which works for several callers.
 
 
 class ReadIndex(msgspec.Struct, frozen=True, gc=False):
@@ -133,7 +137,7 @@ class Wait(msgspec.Struct, frozen=True):
 
     signal: Signal
     duration: Duration = 0
-    subject: object = None  # For a work that wraps this one: see `permissions.permitted`.
+    subject: object = None  # A ticket. It gets the work's `Committer`, and see `permissions.permitted`.
 
 
 class Together(msgspec.Struct, frozen=True):

@@ -32,6 +32,7 @@ from ostraka.database.etcd_enums import CompareTarget
 from ostraka.database.mvcc import is_point_read
 from ostraka.database.txn import holds, is_read_only, txn_error
 from ostraka.model.ids import GroupId
+from ostraka.model.requesters import Committer
 from ostraka.sharding.commands import (
     MAX_PART_KEYS,
     Age,
@@ -97,6 +98,7 @@ class Ticket:
         self.permissions = 0  # The version of users and roles: see `permissions.permitted`.
         self.result: Response | None = None  # None: it was not executed, unless it `is_in_doubt`.
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.
+        self.committer: Committer | None = None
         self.attempts_left = BATCH_ATTEMPTS
         self.needs_general_way = False
         self.first_start: Timestamp = 0  # The start of its first batch.

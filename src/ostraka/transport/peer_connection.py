@@ -21,6 +21,7 @@ from ostraka.transport.keepalive import Keepalive
 from ostraka.transport.key_proof import KeyProof
 from ostraka.transport.network import Channel
 from ostraka.transport.peer_traffic import round_trip_time, unread_bytes
+from ostraka.transport.resets import discard_unsent_at_close
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, address_text, explain
 from ostraka.transport.urls import server_name
 from ostraka.transport.wire import Hello
@@ -194,6 +195,7 @@ class PeerConnection(asyncio.Protocol):
         """End the connection as if the network had reset it. `close` would wait for the unsent bytes."""
         self.network.log_problem(self.name, "a connection is silent although the member answers, so it is opened again")
         if self._transport is not None:
+            discard_unsent_at_close(self._transport.get_extra_info("socket"))
             self._transport.abort()
 
     def send(self, frame: bytes) -> None:

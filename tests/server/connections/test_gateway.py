@@ -102,7 +102,7 @@ async def test_wrong_methods_and_paths_are_refused(request_, status, text):
 async def test_headers_are_checked(headers, status, text):
     async with a_port() as port:
         if "hasleader" in headers:
-            port.world.group.leader = 0
+            port.world.lose_leader()
         found, body = await (await http(port)).post("/v3/kv/range", {"key": "aw=="}, headers)
         assert found == status and text in body
 

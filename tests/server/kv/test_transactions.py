@@ -214,7 +214,7 @@ def test_errors_of_the_group_and_a_missing_leader_are_reported(path, request_):
         world.deliver()
         assert [(outcome.status, outcome.message) for outcome in outcomes] == [(Status.UNAVAILABLE, text)]
         assert world.member.pending_calls == {}
-    world.group.leader = 0
+    world.lose_leader()
     assert world.refused(path, request_, hasleader="true") == (Status.UNAVAILABLE, "etcdserver: no leader")
 
 

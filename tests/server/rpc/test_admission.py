@@ -402,6 +402,7 @@ def test_waiting_calls_are_refused_when_their_memory_is_full(world, monkeypatch)
 def test_abandoned_writes_stay_in_the_window_until_they_are_applied(world):
     for _ in range(40):
         world.send(world.connect("a"), TXN, GUARDED)
+        world.engine.turn()
         world.callers.pop().server.lost("timed out")
     assert len(world.engine.proposed) == 2 * writes.WINDOW // writes.UNKNOWN_ESTIMATE
     world.run(MILLISECOND)

@@ -71,7 +71,7 @@ def test_a_new_watch_waits_without_a_limit_and_gets_no_old_events(world):
 
 
 def test_waiting_calls_end_at_their_timeout_without_a_required_leader_and_at_a_stop(world):
-    world.group.leader = 0
+    world.lose_leader()
     needs_leader, outcomes = world.call(RANGE, GET, hasleader="true"), world.call(RANGE, GET)
     assert needs_leader[0].message == NO_LEADER[1] and not outcomes
     watch = world.stream(WATCH, CREATE)

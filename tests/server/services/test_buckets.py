@@ -120,7 +120,7 @@ def test_a_member_that_is_cut_off_serves_the_buckets_that_it_knows(world):
     world.clock.turn()
     world.deliver()
     assert outcomes[0].status == Status.UNAVAILABLE
-    assert "knows no bucket 'other', and can't reach a majority of the members" in outcomes[0].message
+    assert "knows no bucket 'other', and can't reach a leader" in outcomes[0].message
 
 
 def test_the_list_is_the_newest_one_or_without_a_leader_the_last_one(world):

@@ -65,6 +65,7 @@ def test_a_stalled_node_ends_waiting_calls_and_keeps_their_keys() -> None:
     world.reply(LOCK, name=b"l", lease=1)
     waiting, without_lease = world.ask(LOCK, name=b"l", lease=2), world.ask(LOCK, name=b"l")
     undecided = world.call(LOCK, METHODS[LOCK].request(name=b"l", lease=3))
+    world.engine.turn()
     world.host.health.enter(Condition.STALLED)
     world.settle()
     assert {ended(each) for each in (waiting, without_lease, undecided)} == {ENDED_BY_STALL}

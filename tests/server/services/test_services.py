@@ -151,7 +151,7 @@ def test_a_request_that_is_too_large_is_refused_before_it_is_proposed():
 @pytest.mark.parametrize(("path", "request_"), [(PUT, SET), (RANGE, GET), (LIST, b""), (STATUS, b"")])
 def test_a_call_that_requires_a_leader_fails_at_once_without_one(path, request_):
     world = World()
-    world.group.leader = 0
+    world.lose_leader()
     refusal = world.refused(path, request_, hasleader="true")
     assert refusal == (Status.UNAVAILABLE, "etcdserver: no leader")
     assert world.group.applied == 0

@@ -97,7 +97,7 @@ def test_each_session_is_new_and_needs_a_leader() -> None:
     world.engine.refuse(NotLeader("nobody leads"))
     world.deliver()
     assert outcomes[0].message == "etcdserver: no leader"
-    world.group.leader = 0
+    world.lose_leader()
     assert world.refused(REGISTER, etcd.RegisterRequest(nonce=3), hasleader="true")[1] == "etcdserver: no leader"
     assert world.refused(REGISTER, b"\xff")[0] == Status.INTERNAL
 

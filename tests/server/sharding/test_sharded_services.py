@@ -187,6 +187,8 @@ def test_the_hash_of_a_revision_covers_all_groups_and_never_changes(world):
 def test_a_watch_that_requires_a_leader_can_begin_during_a_short_election_of_the_default_group(world):
     world.group.leader = 0
     assert world.stream(WATCH, hasleader="true", **ORDERS).outcome is None
+    assert world.stream(WATCH, hasleader="true").outcome is None
+    world.lose_leader()
     assert "no leader" in world.stream(WATCH, hasleader="true").outcome.message
 
 

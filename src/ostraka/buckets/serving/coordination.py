@@ -33,6 +33,7 @@ from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
 from ostraka.buckets.serving.rights import spends
 from ostraka.buckets.serving.stand_ins import StandIn
 from ostraka.buckets.state.data import MAX_ROW_BYTES
+from ostraka.buckets.state.open_asks import NO_CLIENT
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import MAX_TASKS, Task
 from ostraka.buckets.values.types import stored_size
@@ -48,7 +49,7 @@ from ostraka.errors import (
 )
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
-from ostraka.model.ids import MILLISECOND, SECOND, Count, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Count, Instant, NodeId, Token
 
 REQUEST_TIMEOUT: Final = 5 * SECOND
 """The maximum time until a request is answered."""
@@ -70,6 +71,7 @@ def handle(
     wall_clock: int,
     reply: Reply,
     forwarded: Forward | None = None,
+    token: Token = NO_CLIENT,
 ) -> None:
     """Answer a client's request. `forwarded`: its message, if another member has received it."""
     bucket = replica.buckets.get(request.bucket)
@@ -94,9 +96,9 @@ def handle(
             for hint in _hints_for(replica, request, forwarded):
                 replica.data.absorb_hint(bucket.number, request.key, hint)
         if request.session is None:
-            _coordinate(replica, bucket, request, wall_clock, reply, None)
+            _coordinate(replica, bucket, request, wall_clock, reply, token, None)
         else:
-            proceed = partial(_coordinate, replica, bucket, request, wall_clock, reply)
+            proceed = partial(_coordinate, replica, bucket, request, wall_clock, reply, token)
             when_caught_up(replica, bucket, partition, request.session, proceed)
     elif forwarded and forwarded.stands_in and replica.may_stand_in(bucket) and not isinstance(request, Scan):
         StandIn(replica, bucket, request, wall_clock, reply).begin()
@@ -108,7 +110,7 @@ def handle(
         if isinstance(request, Change) and not request.request:  # The network may deliver the message twice.
             name = replica.dice.getrandbits(128).to_bytes(16, "big")
             request = msgspec.structs.replace(request, request=name)
-        task = _Forwarding(replica, bucket, partition, request, wall_clock, reply)
+        task = _Forwarding(replica, bucket, partition, request, wall_clock, reply, token)
         replica.tasks.begin(task, replica.now)
 
 
@@ -153,6 +155,7 @@ def _coordinate(
     request: BucketRequest,
     wall_clock: int,
     reply: Reply,
+    token: Token,
     refusal: OstrakaError | None,
 ) -> None:
     if refusal is not None:
@@ -162,13 +165,16 @@ def _coordinate(
     elif isinstance(request, Get):
         reading.begin(replica, bucket, request, reply)
     else:
-        _Changing(replica, bucket, request, wall_clock, reply).begin()
+        _Changing(replica, bucket, request, wall_clock, reply, token).begin()
 
 
 class _Changing:
     """Executes a change. If the own row rules it out, as a counter that is too low, it tries the others' rows."""
 
-    def __init__(self, replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply) -> None:
+    def __init__(
+        self, replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, token: Token
+    ) -> None:
+        self._token: Final = token
         self._replica: Final = replica
         self._bucket: Final = bucket
         self._request: Final = request
@@ -184,7 +190,7 @@ class _Changing:
         if refusal is not None:
             self._reply(refusal)
         else:
-            writing.begin(self._replica, self._bucket, self._request, self._wall_clock, self._check)
+            writing.begin(self._replica, self._bucket, self._request, self._wall_clock, self._check, token=self._token)
 
     def _check(self, result: BucketReply | OstrakaError) -> None:
         if isinstance(result, Refused) and not self._was_refused:
@@ -240,7 +246,9 @@ class _Forwarding(Task):
         request: BucketRequest,
         wall_clock: int,
         reply: Reply,
+        token: Token,
     ) -> None:
+        self._token: Final = token
         self._replica: Final = replica
         self._request = request
         self._wall_clock: Final = wall_clock
@@ -281,7 +289,7 @@ class _Forwarding(Task):
         replica, request = self._replica, self._request
         if replica.may_stand_in(self._bucket) and not isinstance(request, Scan):
             replica.tasks.end(self)
-            StandIn(replica, self._bucket, request, self._wall_clock, self._reply).begin()
+            StandIn(replica, self._bucket, request, self._wall_clock, self._reply, self._token).begin()
             return
         self._seeks_stand_in = True
         self._candidates = [each for each in (*self._owners.fallbacks, *self._owners.now) if each != replica.id]
@@ -290,6 +298,9 @@ class _Forwarding(Task):
 
     def _ask(self, node: NodeId) -> None:
         replica, waited = self._replica, self._replica.now - self._began
+        if replica.asks.is_withdrawn(self._token):
+            replica.tasks.end(self)
+            return
         if isinstance(self._request, Change) and (self._sent or _was_executed(replica, self._request)):
             self._request = writing.repeated(self._request, self._age + waited)
         request = self._request
@@ -307,6 +318,7 @@ class _Forwarding(Task):
             replica.tasks.wake(self, replica.now + BEAT_TIMEOUT)
             return
         self._sent += 1
+        replica.asks.note_sent(self._token)
         if isinstance(request, Change) and request.may_be_retry:  # The owner may be cut off before it tells anyone.
             place = place_of(request.bucket, request.key, request.request)
             if not replica.requests.was_retried(place):  # A claim would hide that the id is forgotten.

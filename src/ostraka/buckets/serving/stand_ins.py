@@ -34,17 +34,27 @@ from ostraka.buckets.serving.retries import when_new
 from ostraka.buckets.serving.writing import clock_refusal
 from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import changed_by, merged, new_row
+from ostraka.buckets.state.open_asks import NO_CLIENT
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.values import Cell, Delta, change, value
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import Bucket
-from ostraka.model.ids import Count, NodeId
+from ostraka.model.ids import Count, NodeId, Token
 
 
 class StandIn:
     """One request at a stand-in."""
 
-    def __init__(self, replica: BucketReplica, bucket: Bucket, request: Get | Change, wall_clock: int, reply: Reply):
+    def __init__(
+        self,
+        replica: BucketReplica,
+        bucket: Bucket,
+        request: Get | Change,
+        wall_clock: int,
+        reply: Reply,
+        token: Token = NO_CLIENT,
+    ):
+        self._token: Final = token
         self._replica: Final = replica
         self._bucket: Final = bucket
         self._request: Final = request
@@ -86,7 +96,7 @@ class StandIn:
         """`has_claim`: the other members have just left the request's id to this attempt."""
         replica, bucket, request = self._replica, self._bucket, self._request
         if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.
-            StandIn(replica, bucket, request, self._wall_clock, self._reply).begin()
+            StandIn(replica, bucket, request, self._wall_clock, self._reply, self._token).begin()
             return
         for row in (replica.row_with_hint(bucket, request.key), *[each.row for each in answers.values()]):
             if row is not None:
@@ -96,6 +106,9 @@ class StandIn:
             found = replica.value(bucket, self._row)
             replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session(), 0)))
             return
+        if replica.asks.is_withdrawn(self._token):
+            return
+        replica.asks.note_sent(self._token)
         try:
             dot, delta = self._execute_once(request, has_claim)
         except OstrakaError as error:

@@ -35,6 +35,7 @@ from ostraka.buckets.sessions import after_seeing, dependencies
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import changed_by
 from ostraka.buckets.state.formats import StoredDelta
+from ostraka.buckets.state.open_asks import NO_CLIENT
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, is_deleted, value
@@ -50,7 +51,7 @@ from ostraka.errors import (
 )
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId, Token
 
 WRITE_TIMEOUT: Final = 4 * SECOND
 HINT_DELAY: Final = 400 * MILLISECOND
@@ -70,13 +71,19 @@ def may_coordinate(replica: BucketReplica, bucket: Bucket, partition: int, reque
 
 
 def begin(
-    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, has_actor: bool = False
+    replica: BucketReplica,
+    bucket: Bucket,
+    request: Change,
+    wall_clock: int,
+    reply: Reply,
+    has_actor: bool = False,
+    token: Token = NO_CLIENT,
 ) -> None:
     """Execute a change, unless it is a retry of one that was executed. `has_actor`: see `actors.when_confirmed`.
 
     After each wait, the change begins again here: meanwhile, a second copy of the request may have been executed.
     """
-    when_new(replica, bucket, request, partial(_proceed, replica, bucket, request, wall_clock, reply, has_actor))
+    when_new(replica, bucket, request, partial(_proceed, replica, bucket, request, wall_clock, reply, has_actor, token))
 
 
 def _proceed(
@@ -86,13 +93,17 @@ def _proceed(
     wall_clock: int,
     reply: Reply,
     has_actor: bool,
+    token: Token,
     found: OstrakaError | Dot | None,
 ) -> None:
     """Continue `begin` with the result of `when_new`."""
-    again = partial(begin, replica, bucket, request, wall_clock, reply, True)
+    if replica.asks.is_withdrawn(token):
+        return
+    again = partial(begin, replica, bucket, request, wall_clock, reply, True, token)
     if isinstance(found, OstrakaError):
         reply(found)
     elif found is not None:
+        replica.asks.note_sent(token)
         row = replica.data.row(bucket.number, request.key)
         origin = Origin(*found, previous=found[1] - 1, request=request.request)
         made = OwnWrite(origin, row or Row(Cell({})), None, dependencies(request.session), needs_row=True)
@@ -100,7 +111,7 @@ def _proceed(
     elif (refusal := _refusal(replica, bucket, request)) is not None:
         reply(refusal)
     elif has_actor or is_confirmed(replica, bucket, partition_of(request.key)):
-        _execute(replica, bucket, request, wall_clock, reply, again)
+        _execute(replica, bucket, request, wall_clock, reply, token, again)
     else:
         when_confirmed(replica, bucket, request.key, again)
 
@@ -166,7 +177,13 @@ def _reached(reachable: Collection[NodeId], owners: Owners) -> str:
 
 
 def _execute(
-    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, again: Callable[[], None]
+    replica: BucketReplica,
+    bucket: Bucket,
+    request: Change,
+    wall_clock: int,
+    reply: Reply,
+    token: Token,
+    again: Callable[[], None],
 ) -> None:
     """Make a write of this replica. `again`: begins the change again."""
     try:
@@ -180,6 +197,7 @@ def _execute(
     except NotExecuted as error:
         reply(error)
         return
+    replica.asks.note_sent(token)
     _replicate(replica, bucket, request, made, reply)
 
 

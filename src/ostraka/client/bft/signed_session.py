@@ -66,6 +66,11 @@ class _Session(ClusterSession):
         self.is_current: Final = is_current  # False for a session from before command version 13.
         self.is_confirmed = is_current  # False while only one member has named its id.
 
+    async def wait_for_room_until(self, deadline: float) -> None:
+        """Wait for room in the window. Raises NotExecuted at the deadline."""
+        async with _before_sending(deadline):
+            await self.wait_for_room()
+
 
 class SignedSession:
     """Opens a session when it is needed, and executes commands in it."""
@@ -87,7 +92,11 @@ class SignedSession:
         payload, only_reads = encode(command), is_read(command)
         batches = self._batches_for(command)
         reply: Reply | Outcome | None = None
-        if batches is not None and (await self._present(deadline)).is_current:
+        if batches is not None and (session := await self._present(deadline)).is_current:
+            # A batch outlives its callers. So a write waits here, where it ends with its caller.
+            if batches is self._writes:
+                await self._calls.endpoints.next(self._calls.loop, deadline)
+                await session.wait_for_room_until(deadline)
             reply = await batches.execute(payload, deadline)
         while reply is None or (only_reads and reply in (*_NO_SESSION, error_messages.REPLY_DISCARDED)):
             reply = await self._execute_alone(payload, deadline)
@@ -103,8 +112,7 @@ class SignedSession:
     async def _execute_alone(self, payload: bytes, deadline: float) -> Reply | Outcome:
         while True:
             session = await self._present(deadline)
-            async with _before_sending(deadline):
-                await session.wait_for_room()
+            await session.wait_for_room_until(deadline)
             with session.request() as (number, acked):
                 reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
             is_outdated = not session.is_current and _lacks_user(reply)

@@ -51,6 +51,10 @@ if TYPE_CHECKING:
 FIRST_RETRY_PAUSE: Final = 0.01  # Seconds before the first retry.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before a retry.
 MIN_ATTEMPT_TIMEOUT: Final = 0.25  # Minimum seconds for one of several attempts.
+LAST_ATTEMPT_DIVISOR: Final = 10
+"""A refused write is not retried in the last tenth of its timeout, or the last `MIN_ATTEMPT_TIMEOUT` if that is less.
+
+The next refusal could come too late, and turn a certain "not executed" into an unknown outcome."""
 MAX_SILENCE = 0.05  # Seconds without data from a server after which it must answer a probe: see `BUCKET_CHANGE`.
 
 BUCKET_CHANGE: Final = "/ostraka.v1.Buckets/Change"
@@ -308,6 +312,7 @@ class Calls:
         failed: Endpoint | None = None
         refusal: OstrakaError | None = None  # The last error of a member, which has a reason. A timeout has none.
         pause = FIRST_RETRY_PAUSE
+        last_attempt = min((deadline - loop.time()) / LAST_ATTEMPT_DIVISOR, MIN_ATTEMPT_TIMEOUT)
         tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
         heard_since = loop.time() - MAX_SILENCE if path == BUCKET_CHANGE else None
         while True:
@@ -354,7 +359,8 @@ class Calls:
             if outcome.answered and is_retryable(error):  # Not if the token was refused: the next attempt has another.
                 refusal = error
             tls_refusals += isinstance(error, TlsError)
-            if loop.time() + pause >= deadline or tls_refusals >= len(self.endpoints.each):
+            needed = last_attempt if call.writes and unknown is None else 0
+            if loop.time() + pause + needed >= deadline or tls_refusals >= len(self.endpoints.each):
                 raise unknown or error
             if outcome.answered or len(self.endpoints.each) == 1:
                 await asyncio.sleep(pause * random.uniform(0.5, 1.0))

@@ -19,6 +19,7 @@ from typing import Any, Final, cast
 from ostraka.client.connections.tls import REQUIRES_TLS, TlsFault, tls_fault
 from ostraka.model.ids import SECOND, Instant
 from ostraka.transport.http2.client import Caller, ClientCall, ClientConnection, Outcome
+from ostraka.transport.resets import discard_unsent_at_close
 
 PING_AFTER: Final = 6.0
 """Seconds without data from the server until a ping. etcd closes connections with a ping every 5 s or more often."""
@@ -146,6 +147,8 @@ class Channel(asyncio.Protocol):
     async def close(self, reason: str) -> None:
         """End all calls and the connection. This takes at most `CLOSE_TIMEOUT`, even if the server does not read."""
         transport = self._transport
+        if transport is not None and self._awaits_answer:
+            discard_unsent_at_close(transport.get_extra_info("socket"))
         self.http2.close(reason=reason)
         self._flush()
         if transport is not None:
@@ -253,6 +256,7 @@ class Channel(asyncio.Protocol):
         if self._ping_sent is not None and moment - self._ping_sent >= PING_TIMEOUT:
             self.http2.lost(f"the server did not answer for {moment - self._silent_since:.0f} s")
             if self._transport is not None:
+                discard_unsent_at_close(self._transport.get_extra_info("socket"))
                 self._transport.abort()
             return
         if self._ping_sent is None and moment - self._silent_since >= PING_AFTER:

@@ -19,6 +19,7 @@ from ostraka.client.connections.channel import Channel, Metadata, now
 from ostraka.client.connections.endpoints import Address
 from ostraka.model.ids import SECOND
 from ostraka.transport.http2.client import ClientCall, Outcome
+from ostraka.transport.resets import discard_unsent_at_close
 
 READ_BYTES: Final = 64 << 10  # More than a record of TLS, so no decrypted bytes stay hidden from `poll`.
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -171,6 +172,8 @@ class DirectChannel(Channel):
 
     def discard(self) -> None:
         """Close the socket, from the thread that has this channel. The server cancels a pending call."""
+        if self._call is not None and not (self._outcome and self._outcome.answered):
+            discard_unsent_at_close(self._wire.get_extra_info("socket"))
         self._wire.abort()
 
 

@@ -49,7 +49,7 @@ _BY_TEXT: Final[dict[str, type[OstrakaError]]] = {
 }
 
 _CAUSES: Final = {
-    "etcdserver: no leader": "this member can't reach a majority of the members",
+    "etcdserver: no leader": "an election is under way, or this member can't reach a majority or the leader",
     "etcdserver: leader changed": "there was an election, so try again",
     "etcdserver: unhealthy cluster": (
         "too few members run for a majority after this change: first start the others, or remove those that are lost"

@@ -6,7 +6,8 @@ Evidence: tests/consensus/test_engine_contract.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 from ostraka.consensus.pbft import (
@@ -30,7 +31,7 @@ from ostraka.model import events
 from ostraka.model.effects import Effect, Rejected, Save, Verify, Why
 from ostraka.model.engine import Status
 from ostraka.model.events import Event, Message
-from ostraka.model.ids import Instant, NodeId
+from ostraka.model.ids import Instant, NodeId, Token
 
 MAX_UNVERIFIED_MESSAGES: Final = 1000
 """Maximum number of messages of one member that wait for verification. Others are discarded, and sent again later."""
@@ -81,6 +82,10 @@ class PbftEngine(Replica):
         if self.own_change is not None:
             due.append(self.own_change.expires)
         return min(due)
+
+    def held_tokens(self) -> Iterable[Token]:
+        """See `events.Withdraw`."""
+        return map(itemgetter(0), self.own_requests.incoming)
 
     def has_caught_up(self, node: NodeId) -> bool:
         """True if this peer is running, and reports enough progress to become a voter."""
@@ -248,6 +253,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.Saved: on_saved,
     events.SaveFailed: on_save_failed,
     events.Propose: on_propose,
+    events.Withdraw: requests.on_withdraw,
     events.Read: on_read,
     events.ChangeMembers: reconfiguration.on_change_members,
     events.TransferLeadership: on_transfer,

@@ -86,7 +86,7 @@ class Replica:
         self.states = States()
 
         # Requests.
-        self.own_requests, self.expected_requests = OwnRequests(), ExpectedRequests()
+        self.own_requests, self.expected_requests = OwnRequests(executed_at=now), ExpectedRequests()
         self.change_requests: dict[NodeId, messages.ChangeRequest] = {}
         self.own_change: OwnChange | None = None
         self.reports = Reports(now)

@@ -26,6 +26,7 @@ from ostraka.consensus.pbft.state import (
     OwnRequests,
 )
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Why
+from ostraka.model.events import Withdraw
 from ostraka.model.ids import Instant, NodeId, Token
 from ostraka.model.requests import Batch, Entry, Request, pack, request_count
 
@@ -52,6 +53,18 @@ def on_propose(replica: Replica, requests: tuple[tuple[Token, Request], ...]) ->
     callers.incoming.extend(requests)
 
 
+def on_withdraw(replica: Replica, event: Withdraw) -> None:
+    """Reject those of these requests that are in no batch yet."""
+    callers = replica.own_requests
+    sizes = {token: len(request.payload) for token, request in callers.incoming if token in event.tokens}
+    if sizes:
+        callers.incoming = [(token, request) for token, request in callers.incoming if token not in sizes]
+        callers.size -= sum(sizes.values())
+        callers.pace.add(-len(sizes), -sum(sizes.values()))
+        why = Why.WITHDRAWN if replica.leading() else Why.NO_LEADER
+        replica.effects.append(Rejected(tuple(sizes), why, replica.leader))
+
+
 def on_read(replica: Replica, tokens: tuple[Token, ...]) -> None:
     """Add reads. To be linearizable, each read waits for the execution of a batch that is made after its call."""
     begin_to_wait(replica)
@@ -61,6 +74,24 @@ def on_read(replica: Replica, tokens: tuple[Token, ...]) -> None:
 def begin_to_wait(replica: Replica) -> None:
     if not replica.own_requests.incoming and not replica.own_requests.reading:
         replica.own_requests.since = replica.now
+
+
+def holds_requests(replica: Replica) -> bool:
+    """True if requests stay out of batches, since this replica seems to be cut off.
+
+    A sealed batch can't be withdrawn: it is repeated until it is executed, perhaps minutes after its callers have left.
+    A replica that hears no quorum may still be served through one peer. An empty batch finds that out.
+    """
+    is_served = replica.now <= replica.own_requests.executed_at + replica.settings.election_timeout
+    return not is_served and not replica.leading()
+
+
+def needs_batch(replica: Replica) -> bool:
+    """True if reads or requests wait for a batch. Held requests need only one that is open."""
+    callers = replica.own_requests
+    if callers.reading:
+        return True
+    return bool(callers.incoming) and not (callers.open and holds_requests(replica))
 
 
 def is_due(replica: Replica) -> bool:
@@ -76,7 +107,7 @@ def submit(replica: Replica) -> None:
     callers = replica.own_requests
     if replica.executed_batches.life_of(replica.id) > replica.life:
         begin_later_life(replica, callers)
-    while (callers.incoming or callers.reading) and is_due(replica):
+    while needs_batch(replica) and is_due(replica):
         seal(replica, callers)
     for each in callers.open.values():
         if replica.now >= each.again_at:
@@ -100,14 +131,17 @@ def begin_later_life(replica: Replica, callers: OwnRequests) -> None:
 def seal(replica: Replica, callers: OwnRequests) -> None:
     """Make a batch that fits into an entry, sign it, and send it."""
     count = size = 0
-    for _, request in callers.incoming:
+    sendable = [] if holds_requests(replica) else callers.incoming
+    for _, request in sendable:
         size += len(request.payload)
         if count and size > replica.settings.max_entry:
             break
         count += 1
     taken, callers.incoming = callers.incoming[:count], callers.incoming[count:]
     reads, callers.reading = tuple(callers.reading), []
-    callers.numbers, callers.since = callers.numbers + 1, replica.now
+    callers.numbers += 1
+    if taken:
+        callers.since = replica.now
     size = sum([len(request.payload) for _, request in taken])
     callers.pace.begin_round(count, size, replica.now)
     batch = Batch(replica.id, replica.life, callers.numbers, pack(tuple([request for _, request in taken])))
@@ -192,6 +226,7 @@ def executed(replica: Replica, entry: Entry) -> list[Named]:
         size, window = len(each.forward.batch.requests), replica.own_requests.window
         window.answered(size, replica.now - each.sealed_at, replica.own_requests.open_bytes)
         replica.own_requests.size -= size
+        replica.own_requests.executed_at = replica.now
         if not replica.own_requests.open:
             replica.own_requests.pace.end_rounds(replica.now)
         if each.forward.batch != batch:
@@ -212,7 +247,7 @@ def deadlines(replica: Replica) -> list[Instant]:
     due = []
     if callers.incoming or callers.reading:
         due.append(callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout)
-        if callers.has_room():
+        if callers.has_room() and needs_batch(replica):
             due.append(callers.pace.due(replica.now, replica.settings.linger, replica.disk_time))
     for each in callers.open.values():
         due.append(each.again_at)

@@ -104,6 +104,7 @@ class OwnRequests:
     incoming: list[tuple[Token, Request]] = field(default_factory=list)  # Requests that are in no batch yet.
     reading: list[Token] = field(default_factory=list)  # Reads that are in no batch yet.
     since: Instant = 0  # Since then, requests or reads wait for a batch, and none was made.
+    executed_at: Instant = 0  # The last execution of one of these batches, or the start of the replica.
     size: int = 0  # Bytes of new requests and open batches.
     open: dict[int, OpenBatch] = field(default_factory=dict)  # Open batches, by number.
     numbers: int = 0  # The number of the last batch.

@@ -36,6 +36,7 @@ SHARED_EVENTS: Final[dict[type[Event], Callable[[BaseReplica, Any], None]]] = {
     events.Wake: ignore,
     events.SaveFailed: on_save_failed,
     events.Propose: pending_requests.on_propose,
+    events.Withdraw: pending_requests.on_withdraw,
     events.Read: pending_requests.on_read,
     events.ChangeMembers: membership_change.on_change_members,
     events.TransferLeadership: on_transfer,

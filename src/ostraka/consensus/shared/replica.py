@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections import deque
+from collections.abc import Iterable
 
 from ostraka.consensus.pending_requests import PendingRequests
 from ostraka.consensus.retained_log import RetainedLog
@@ -26,7 +27,7 @@ from ostraka.model import events
 from ostraka.model.effects import Discarded, Effect, Lost, Record, RoleChanged, Save, Send, Why
 from ostraka.model.engine import Settings, Status
 from ostraka.model.events import Message
-from ostraka.model.ids import Dice, Duration, Index, Instant, NodeId, SaveToken
+from ostraka.model.ids import Dice, Duration, Index, Instant, NodeId, SaveToken, Token
 from ostraka.model.requests import Members, SnapshotMeta
 
 
@@ -73,6 +74,10 @@ class BaseReplica:
     def save(self, record: Record) -> None:
         """Save this record. Every message that `send` sends from now on waits until the record is durable."""
         self.records.append(record)
+
+    def held_tokens(self) -> Iterable[Token]:
+        """See `events.Withdraw`."""
+        return self.pending.held_tokens()
 
     def pending_save(self) -> SaveToken:
         """Return the token of the last save, including the save that `step` will issue for new records."""

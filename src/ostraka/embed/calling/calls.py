@@ -63,6 +63,7 @@ from ostraka.errors import (
 )
 from ostraka.model.consistency import ReadLevel, SessionToken
 from ostraka.model.ids import SECOND, Duration, Instant
+from ostraka.model.requesters import GONE, RESERVE_DIVISOR
 from ostraka.model.requests import Request
 from ostraka.model.tagged import decode_tagged
 from ostraka.node.group import Group
@@ -139,6 +140,23 @@ class _Request:
         for _, _, _, promise in self.calls:
             if not promise.done():
                 promise.set_exception(error)
+
+
+class _Attempt:
+    """The `Requester` of one proposal."""
+
+    def __init__(self, request: _Request, group: Group, deadline: Instant) -> None:
+        self._request: Final = request
+        self._group: Final = group
+        self._deadline: Final = deadline
+
+    def send_before(self) -> Instant:
+        """With a leader it leaves soon. A withdrawal would only let later requests overtake its remaining calls."""
+        if self._group.leader:
+            return self._deadline
+        cancelled = [promise.done() for _, _, _, promise in self._request.calls]
+        may_change = self._request.attempts == 1
+        return GONE if (any(cancelled) if may_change else all(cancelled)) else self._deadline
 
 
 class CallQueue:
@@ -308,6 +326,16 @@ class CallQueue:
         request = self._requests.get(number)
         if request is None:
             return
+        send_before = request.deadline - self._timeout // RESERVE_DIVISOR
+        if self._host.clock.now() >= send_before:
+            return  # `_end_late_requests` tells the reason.
+        awaited = [call for call in request.calls if not call[3].done()]
+        if not awaited:
+            del self._requests[number]
+            self._schedule()
+            return
+        if not request.attempts:  # Otherwise the session may have stored the results, by the positions of the calls.
+            request.calls = awaited
         request.session = request.session or self._session
         if not request.session:
             spawn(self._host, self._register(), key=self)
@@ -331,7 +359,8 @@ class CallQueue:
             code = self.deploys.own_code()
             envelope = Envelope(calls, _parameters(request.calls), code, False, request.session, number, acked)
             command = CallObjects(envelope.packed())
-        self._group.propose(Request(encode(command), request.session, number, acked), partial(self._answered, number))
+        proposed = Request(encode(command), request.session, number, acked)
+        self._group.propose(proposed, partial(self._answered, number), _Attempt(request, self._group, send_before))
 
     def _encoded_calls(self, request: _Request) -> bytes:
         self._read_version()

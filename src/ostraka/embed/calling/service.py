@@ -132,7 +132,7 @@ class ObjectService:
             command = CallObjects(command.payload, caller.user, caller.revision, key)
         request = Request(encode(command), envelope.client, envelope.number, envelope.acked)
         rpc.writes = True
-        done = decode_reply((yield Wait(partial(member.group.propose, request))))
+        done = decode_reply((yield Wait(partial(member.group.propose, request, requester=rpc))))
         if isinstance(done, Failure):
             raise CallRefused(done)
         try:

@@ -113,6 +113,10 @@ class CatalogFollower:
     def log_records(self) -> tuple[Record, ...]:
         return ()
 
+    def held_tokens(self) -> list[Token]:
+        """See `events.Withdraw`."""
+        return [token for token, pending in self._pending.items() if not pending.is_sent]
+
     def step(self, arrived: Sequence[events.Event], now: Instant) -> list[Effect]:
         deadline, version = now + REQUEST_TIMEOUTS * self.settings.election_timeout, self._meta.index
         for event in arrived:
@@ -121,6 +125,9 @@ class CatalogFollower:
                     return []
                 case events.Propose(requests):
                     self._pending.update({token: _Pending(request, deadline, version) for token, request in requests})
+                case events.Withdraw(withdrawn):
+                    for token in sorted(withdrawn.intersection(self.held_tokens())):
+                        self._end(RequestEnded(token, None, is_refused=True))
                 case events.Read(tokens):
                     self._pending.update({token: _Pending(None, deadline, version) for token in tokens})
                 case events.ChangeMembers(token) | events.TransferLeadership(token):

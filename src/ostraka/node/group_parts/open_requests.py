@@ -10,6 +10,7 @@ from ostraka.model import effects, events
 from ostraka.model.events import Event
 from ostraka.model.ids import Duration, Instant, Token
 from ostraka.model.machine import Outcome
+from ostraka.model.requesters import Requester
 from ostraka.model.requests import Request
 from ostraka.node.host_core import HostCore
 from ostraka.node.reads.waiting import ReadWaiters
@@ -31,10 +32,13 @@ class OpenRequests:
         self._proposals: list[tuple[Token, Request]] = []  # The engine gets them in its next turn.
         self._token: Token = 0
         self._answers: dict[Token, Answer] = {}
+        self.requesters: Final[dict[Token, Requester]] = {}
         self._operations: dict[Token, OperationDone] = {}
 
-    def add_proposal(self, request: Request, answer: Answer) -> None:
+    def add_proposal(self, request: Request, answer: Answer, requester: Requester | None = None) -> None:
         self._token += 1
+        if requester is not None:
+            self.requesters[self._token] = requester
         self._answers[self._token] = answer
         self._proposals.append((self._token, request))
 
@@ -43,6 +47,18 @@ class OpenRequests:
         self._token += 1
         self._operations[self._token] = done
         return self._token
+
+    def take_abandoned(self, now: Instant) -> list[Token]:
+        """Remove the new proposals whose callers have left. After a pause, a call arrives with its cancellation."""
+        abandoned = []
+        for token, _ in self._proposals:
+            requester = self.requesters.get(token)
+            if requester is not None and requester.send_before() <= now:  # Faster than `has_left`.
+                abandoned.append(token)
+        if abandoned:
+            dropped = set(abandoned)
+            self._proposals = [(token, request) for token, request in self._proposals if token not in dropped]
+        return abandoned
 
     def add_events(self, arrived: list[Event], now: Instant) -> None:
         """Add the new proposals and reads to the events of a turn."""
@@ -68,6 +84,7 @@ class OpenRequests:
             for token, reply in zip(tokens, outcome.replies[batch], strict=True):
                 position += 1
                 costs.present = unit * (1 + efforts.get(position, 0)) if efforts else unit
+                self.requesters.pop(token, None)
                 self._answers.pop(token)(reply, None)
             self._host.metrics.proposals_committed += len(tokens)
         costs.present = 0
@@ -77,6 +94,7 @@ class OpenRequests:
             self._operations.pop(token)(None)
 
     def on_executed(self, effect: effects.Executed) -> None:
+        self.requesters.pop(effect.token, None)
         self._answers.pop(effect.token)(effect.reply, None)
 
     def on_rejected(self, effect: effects.Rejected) -> None:
@@ -93,12 +111,14 @@ class OpenRequests:
                 self._operations.pop(token)(error)
             else:
                 self._host.metrics.proposals_failed += 1
+                self.requesters.pop(token, None)
                 self._answers.pop(token)(None, error)
 
     def end(self, failure: StorageError) -> None:
         """Answer all requests, since the group has ended."""
         unknown = OutcomeUnknown(f"this node ended before the outcome was known: {failure}")
         self._proposals.clear()  # Their answers are also in `_answers`.
+        self.requesters.clear()
         answers, self._answers = self._answers, {}
         for token in sorted(answers):
             answers[token](None, unknown)

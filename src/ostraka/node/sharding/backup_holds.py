@@ -12,6 +12,7 @@ from typing import Final
 from ostraka.api.services import HOLD_INTERVAL
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
+from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.group_parts.open_requests import Answer
@@ -29,16 +30,16 @@ class BackupHolds:
         self._host: Final = host
         self._group: Final = group
         self._pauses: Final[set[int]] = set()
-        self._waiting: list[tuple[bytes, Answer]] = []
+        self._waiting: list[tuple[bytes, Answer, Requester | None]] = []
         self._holds: dict[int, tuple[Timestamp, Instant]] = {}  # With their deadlines.
         group.notice_observers.append(self._applied)
 
-    def propose(self, payload: bytes, answer: Answer) -> None:
+    def propose(self, payload: bytes, answer: Answer, requester: Requester | None = None) -> None:
         """Propose a command now, or after the pauses."""
         if self._pauses and not _ignores_pauses(payload):
-            self._waiting.append((payload, answer))
+            self._waiting.append((payload, answer, requester))
         else:
-            self._group.propose(Request(payload), answer)
+            self._group.propose(Request(payload), answer, requester)
 
     def end(self) -> None:
         """End all pauses while the replica can still answer."""
@@ -69,8 +70,8 @@ class BackupHolds:
         self._pauses.discard(pause)
         if not self._pauses:
             waiting, self._waiting = self._waiting, []
-            for payload, answer in waiting:
-                self._group.propose(Request(payload), answer)
+            for payload, answer, requester in waiting:
+                self._group.propose(Request(payload), answer, requester)
 
 
 def _ignores_pauses(payload: bytes) -> bool:

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant, NodeId
+from ostraka.model.requesters import Requester, has_left
 from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Waits
@@ -42,7 +43,7 @@ Respond = Callable[[Callable[[], bytes]], None]
 class PeerCall:
     """A call that waits for its answer."""
 
-    __slots__ = ("answered", "began", "deadline", "group", "is_queued", "request")
+    __slots__ = ("answered", "began", "deadline", "group", "is_queued", "request", "requester")
 
     def __init__(
         self,
@@ -51,13 +52,19 @@ class PeerCall:
         began: Instant,
         deadline: Instant,
         answered: Callable[[bytes | None], None],
+        requester: Requester | None,
     ) -> None:
+        self.requester: Final = requester
         self.group: Final = group
         self.request: Final = request
         self.began: Final = began
         self.deadline: Final = deadline
         self.answered: Final = answered
         self.is_queued = True  # It has neither been sent, nor ended.
+
+    def end_unsent(self) -> None:
+        self.is_queued = False
+        self.answered(NO_REPLICA)
 
 
 class PeerCalls:
@@ -135,11 +142,16 @@ class Callee:
             self._send([])
 
     def call(
-        self, group: GroupId, request: bytes, timeout: Duration, answered: Callable[[bytes | None], None]
+        self,
+        group: GroupId,
+        request: bytes,
+        timeout: Duration,
+        answered: Callable[[bytes | None], None],
+        requester: Requester | None = None,
     ) -> PeerCall:
         """Send a call after this turn. `answered` gets the answer, or None: it may be carried out, also later."""
         now = self._host.clock.now()
-        call = PeerCall(group, request, now, now + timeout, answered)
+        call = PeerCall(group, request, now, now + timeout, answered, requester)
         self._queued.append(call)
         self._flush_soon()
         if not self._alarm.is_running:
@@ -178,8 +190,7 @@ class Callee:
         ended = [call for call in self._queued if is_over(call)]
         self._queued = deque([call for call in self._queued if not is_over(call)])
         for call in ended:
-            call.is_queued = False
-            call.answered(NO_REPLICA)
+            call.end_unsent()
 
     def _must_confirm(self) -> bool:
         return self._received - self._confirmed >= WINDOW_BYTES // 2
@@ -194,7 +205,12 @@ class Callee:
         if self._host.stopped or not self.is_ready():
             return
         calls = []
+        abandoned = []
+        now = self._host.clock.now()
         while self._queued and self._sent_bytes < WINDOW_BYTES:
+            if has_left(self._queued[0].requester, now):
+                abandoned.append(self._queued.popleft())
+                continue
             self._calls += 1
             call = self._sent[self._calls] = self._queued.popleft()
             call.is_queued = False
@@ -202,6 +218,8 @@ class Callee:
             calls.append((self._calls, call.group, call.request))
         if calls or self._must_confirm():
             self._send(calls)
+        for call in abandoned:
+            call.end_unsent()
 
     def _send(self, calls: list[tuple[int, GroupId, bytes]]) -> None:
         self._frames += 1
@@ -222,7 +240,7 @@ class Callee:
             self.end_session()
         for number in late:
             self._end(number, None)
-        self._end_queued(lambda call: call.deadline <= now)
+        self._end_queued(lambda call: call.deadline <= now or has_left(call.requester, now))
 
 
 class _Caller:

@@ -10,8 +10,9 @@ from msgspec import DecodeError
 from msgspec.structs import replace
 
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
-from ostraka.model.ids import Duration, Index
+from ostraka.model.ids import Duration, Index, Instant
 from ostraka.model.machine import Outcome, TableView
+from ostraka.model.requesters import SendDeadline
 from ostraka.model.requests import Entry, Members
 from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
@@ -174,17 +175,20 @@ class LocalReplica:
         except (DecodeError, IndexError):  # The caller may have a newer version.
             respond(lambda: NO_REPLICA)
             return
-        self._carry_out(step, query, respond, None)
+        self._carry_out(step, query, respond, self._host.clock.now(), None)
 
-    def _carry_out(self, step: RemoteStep, query: Any, respond: Respond, refusal: OstrakaError | None) -> None:
+    def _carry_out(
+        self, step: RemoteStep, query: Any, respond: Respond, arrived: Instant, refusal: OstrakaError | None
+    ) -> None:
         if self.has_ended or not self.is_voter:
             respond(lambda: NO_REPLICA)
         elif refusal is not None:
             respond(partial(self._result, step, b"", refusal))
         elif self.group.id not in self._checks.passed and type(query) is not ReadProgress:
-            self._checks.wait(self.group.id, partial(self._carry_out, step, query, respond))
+            self._checks.wait(self.group.id, partial(self._carry_out, step, query, respond, arrived))
         elif step.action is Action.PROPOSE:
-            self.holds.propose(step.body, partial(self._on_applied, step, respond))
+            requester = SendDeadline(arrived + step.wait) if step.wait else None
+            self.holds.propose(step.body, partial(self._on_applied, step, respond), requester)
         else:
 
             def ready(error: OstrakaError | None) -> None:

@@ -16,6 +16,7 @@ from ostraka.database.mirror.actions import OPEN, MirrorState, Phase
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.machine import Outcome
+from ostraka.model.requesters import Committer
 from ostraka.model.requests import Entry
 from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
@@ -171,9 +172,11 @@ class OpenKeyspace:
         done: Callable[[T | None, OstrakaError | None], None],
         abort: Abort | None = None,
         payer: Payer | None = None,
+        committer: Committer | None = None,
     ) -> None:
         """Run a work of the coordinator: see `StepRunner.run`."""
-        self.run_even_if_torn(_refuse(self.checks.refusal()) if self.checks.tears else work, done, abort, payer)
+        checked = _refuse(self.checks.refusal()) if self.checks.tears else work
+        self.run_even_if_torn(checked, done, abort, payer, committer)
 
     def run_even_if_torn(
         self,
@@ -181,12 +184,13 @@ class OpenKeyspace:
         done: Callable[[T | None, OstrakaError | None], None],
         abort: Abort | None = None,
         payer: Payer | None = None,
+        committer: Committer | None = None,
     ) -> None:
         """Run a work that neither shows nor changes keys."""
         if self.is_deleted:
             done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
         else:
-            self._runner.run(work, done, abort, payer)
+            self._runner.run(work, done, abort, payer, committer)
 
     def end(self) -> None:
         """End all works and streams, since the keyspace was deleted."""

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
+from ostraka.model.requesters import NO_DEADLINE, NOT_SENT, Requester, has_left
 from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -238,9 +239,9 @@ class GroupRoute:
         """Let later queries show all that was committed before this call."""
         self._share(Action.READ_INDEX, done)
 
-    def propose(self, payload: bytes, done: Done) -> None:
+    def propose(self, payload: bytes, done: Done, requester: Requester | None = None) -> None:
         """Propose a command. `done` gets the encoded reply, NotExecuted or OutcomeUnknown."""
-        self._begin(Action.PROPOSE, payload, 0, done)
+        self._begin(Action.PROPOSE, payload, 0, done, requester)
 
     def _share(self, action: Action, done: Done) -> None:
         # A call that has left may get an older state than this step needs.
@@ -250,8 +251,11 @@ class GroupRoute:
         else:
             self._shared[action] = self._begin(action, READ_CLOCK, 0, done)
 
-    def _begin(self, action: Action, subject: Any, wait: Duration, done: Done) -> _OpenStep:
+    def _begin(
+        self, action: Action, subject: Any, wait: Duration, done: Done, requester: Requester | None = None
+    ) -> _OpenStep:
         step = _OpenStep(action, subject, wait, self._host.clock.now() + wait + self._routes.timeout // 2, done)
+        step.requester = requester
         self._try(step)
         return step
 
@@ -272,7 +276,7 @@ class GroupRoute:
             self._leader = replica.group.leader  # Clients that call the owner read only there.
             self._call(step)
         elif step.action is Action.PROPOSE:
-            replica.holds.propose(step.subject, partial(self._on_local_result, step, replica))
+            replica.holds.propose(step.subject, partial(self._on_local_result, step, replica), step.requester)
         elif step.action is Action.READ_INDEX:
             replica.group.read_index(partial(self._on_local_result, step, replica, None))
         else:
@@ -311,6 +315,10 @@ class GroupRoute:
         if now >= step.deadline or self._routes.has_ended:
             step.end(None, NotLeader(f"no replica of the group {self._group} can serve: {step.problem}"))
             return
+        time_left = (NO_DEADLINE if step.requester is None else step.requester.send_before()) - now
+        if time_left <= 0:  # All earlier calls were refused: an unknown outcome ends a proposal's step.
+            step.end(None, NotExecuted(NOT_SENT))
+            return
         node = self._choose(self._first_choice(step), step.failed)
         if not node:
             step.failed.clear()
@@ -318,11 +326,14 @@ class GroupRoute:
             return
         body = step.subject if step.action is Action.PROPOSE else encode(step.subject)
         query = QUERY_NUMBERS[type(step.subject)] if step.action is Action.ASK else 0
-        request = encode(RemoteStep(step.action, self.seen, self._digest, body, query, step.wait))
         limit = self._routes.timeout
         timeout = step.wait + max(limit // CALLS_PER_TIMEOUT, min(2 * self._commit_time, limit // 2))
+        # A replica without a leader must refuse in time. Otherwise the outcome is unknown, and the work repeats it.
+        wait = step.wait if step.requester is None else min(time_left, timeout // 2)
+        request = encode(RemoteStep(step.action, self.seen, self._digest, body, query, wait))
         answered = partial(self._on_answer, step, node, self._snapshot.ranges)
-        step.seen, step.call = self.seen, host.links.calls.to(node).call(self._group, request, timeout, answered)
+        step.seen = self.seen
+        step.call = host.links.calls.to(node).call(self._group, request, timeout, answered, step.requester)
 
     def _first_choice(self, step: _OpenStep) -> NodeId:
         """The leader, but for reads a replica in this node's zone.
@@ -374,7 +385,8 @@ class GroupRoute:
         if fate is Fate.OVERLOADED:
             step.end(None, Overloaded(step.problem))
             return
-        self._avoid(node)
+        if fate is Fate.UNKNOWN or not has_left(step.requester, self._host.clock.now()):
+            self._avoid(node)
         if fate is Fate.UNKNOWN and step.action is Action.PROPOSE:
             step.end(None, OutcomeUnknown(f"the group {self._group} has not told the outcome"))
         else:
@@ -430,7 +442,19 @@ class GroupRoute:
 class _OpenStep:
     """A step on its way through the replicas, until one of them has carried it out."""
 
-    __slots__ = ("action", "call", "deadline", "failed", "is_remote", "problem", "seen", "subject", "wait", "waiting")
+    __slots__ = (
+        "action",
+        "call",
+        "deadline",
+        "failed",
+        "is_remote",
+        "problem",
+        "requester",
+        "seen",
+        "subject",
+        "wait",
+        "waiting",
+    )
 
     def __init__(self, action: Action, subject: Any, wait: Duration, deadline: Instant, done: Done) -> None:
         self.action: Final = action
@@ -438,6 +462,7 @@ class _OpenStep:
         self.wait: Final = wait
         self.deadline: Final = deadline  # No call begins later.
         self.waiting = [done]
+        self.requester: Requester | None = None
         self.is_remote = False  # True if the local replica must not get it.
         self.call: PeerCall | None = None  # The last call.
         self.seen: Index = 0  # The entry that the last call requires.

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, Instant
+from ostraka.model.requesters import Committer
 from ostraka.node.clock import Clock
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
 from ostraka.node.sharding.local_replica import rows_in, shortened
@@ -37,6 +38,7 @@ from ostraka.sharding.steps import (
     Wait,
     Work,
 )
+from ostraka.sharding.tickets import Ticket
 
 T = TypeVar("T")
 
@@ -78,6 +80,7 @@ class StepRunner:
         done: Callable[[T | None, OstrakaError | None], None],
         abort: Abort | None = None,
         payer: Payer | None = None,
+        committer: Committer | None = None,
     ) -> None:
         """Run a work. `done` gets its result or error, maybe before this call returns.
 
@@ -87,7 +90,7 @@ class StepRunner:
             refused = partial(done, None, NotExecuted(self.host.suspension))
             self.clock.call_at(self.clock.now() + ROUND_PAUSE, partial(self.host.attempt, refused))
             return
-        self._begin(_Run(self, work, done, abort, payer))
+        self._begin(_Run(self, work, done, abort, payer, committer))
 
     def start(self, work: Work[Any], abort: Abort | None) -> None:
         """Run the work of a `Start`. On a suspended node it times out: unlike a refusal, that runs its clean-up."""
@@ -136,8 +139,10 @@ class _Run(Resumable):
         done: Done,
         abort: Abort | None,
         payer: Payer | None = None,
+        committer: Committer | None = None,
     ) -> None:
         super().__init__(work)
+        self._committer = committer
         self._abort = abort
         self._payer = payer
         self._page: Ask | None = None  # A read of a range that waits for its turn.
@@ -231,10 +236,18 @@ class _Run(Resumable):
             elif self._timed_out:
                 value, error = None, _timed_out()
             elif type(step) is Propose and not step.is_long:
-                runner.routes.to(step.group).propose(encode(step.command), partial(self._on_reply, self.number))
+                self._propose(step)
                 return
             elif (value := self._begin(step)) is MUST_WAIT:
                 return
+
+    def _propose(self, step: Propose) -> None:
+        requester = step.requester
+        if step.commits and self._committer is not None:
+            self._committer.is_held = False
+            requester = self._committer
+        route = self._runner.routes.to(step.group)
+        route.propose(encode(step.command), partial(self._on_reply, self.number), requester)
 
     def failed(self, error: Exception, is_of_step: bool) -> None:
         if self._abort is None:
@@ -253,7 +266,9 @@ class _Run(Resumable):
         """Begin any other step. Returns its result if it need not wait, else `MUST_WAIT`."""
         runner, number = self._runner, self.number
         match step:
-            case Wait(signal, duration):
+            case Wait(signal, duration, subject):
+                if self._committer is not None and isinstance(subject, Ticket):
+                    subject.committer = self._committer
                 if signal.happened:
                     return None
                 resume = partial(self._on_result, number, None)
@@ -317,7 +332,8 @@ class _Run(Resumable):
                 self._on_result(number, results)
 
         self._children = [
-            _Run(self._runner, work, partial(done, at), self._abort, self._payer) for at, work in enumerate(works)
+            _Run(self._runner, work, partial(done, at), self._abort, self._payer, self._committer)
+            for at, work in enumerate(works)
         ]
         for child in self._children:
             child._root = self._root or self

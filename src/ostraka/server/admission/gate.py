@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration, Instant
+from ostraka.model.requesters import NO_DEADLINE, RESERVE_DIVISOR
 from ostraka.node.clock import Timer
 from ostraka.node.host_core import HostCore
 from ostraka.node.scheduling.accounts import Account, Flow
@@ -23,7 +24,6 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.transport.http2.server import ServerCall
 
 CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Room can also come with time, so a gate with waiters checks for it.
-RESERVE_DIVISOR: Final = 20  # The last twentieth of a call's timeout is left for the way of its refusal.
 LATE_STAYS: Final = 3  # A call is late if it has less time left than this many usual stays, which vary widely.
 MAX_HELD_BYTES = 128 << 20  # The requests of all waiting calls. `LargeRequests` has its own limit.
 CAPPED: Final = "an operator has capped this caller"
@@ -49,6 +49,8 @@ class Applicant:
         self.held_bytes = 0
         self.since: Instant = 0  # The start of its wait, and later that of its seat.
         self.timer: Timer | None = None
+        self.refused_at: Instant = NO_DEADLINE
+        self.shortage = ""  # The reason of that refusal.
 
 
 class RpcApplicant(Applicant):
@@ -76,11 +78,12 @@ class WaitingCalls:
         self.calls[applicant] = gate
         applicant.since = clock.now()
         applicant.flow.account.waiting += 1
-        refuse = partial(self._refuse, applicant, CAPPED if applicant.flow.account.cap else shortage)
+        applicant.shortage = CAPPED if applicant.flow.account.cap else shortage
+        refuse = partial(self._refuse, applicant, applicant.shortage)
         call.open_inbox().on_answered[applicant] = partial(clock.call_soon, refuse)
         if call.deadline is not None:
-            reserve = (call.deadline - call.started) // RESERVE_DIVISOR
-            applicant.timer = clock.call_at(call.deadline - reserve, refuse)
+            applicant.refused_at = call.deadline - (call.deadline - call.started) // RESERVE_DIVISOR
+            applicant.timer = clock.call_at(applicant.refused_at, refuse)
         self._held_bytes += applicant.held_bytes
         # A caller's first waiter stays, so that one caller can't shut out the others.
         if self._held_bytes > MAX_HELD_BYTES and applicant.flow.account.waiting > 1:
@@ -91,6 +94,8 @@ class WaitingCalls:
         call, scheduler = applicant.call, self.host.scheduler
         if call.over:
             self._refuse(applicant, "its caller has gone")
+        elif self.host.clock.now() >= applicant.refused_at:  # After a long turn, a seat can come before the timer.
+            self._refuse(applicant, applicant.shortage)
         elif applicant in self.calls:
             self._remove(applicant)
             call.connection.now = applicant.since  # Its request timeout begins now.

@@ -339,6 +339,7 @@ class ServerNode:
             self.host.clock.call_at(due, self._tick)
             self.monitor.health.tick(now, due)
             self.member.expire_calls(now)
+            self.member.watch_held_writes(due)
 
     def _registered(self, refused: Failure | None) -> None:
         """Serve clients soon, now that this member is registered. Stop if the cluster refuses it."""

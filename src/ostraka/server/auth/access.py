@@ -36,6 +36,7 @@ from ostraka.database.commands import (
 from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.machine import Outcome
+from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.group_parts.open_requests import Answer
@@ -234,7 +235,9 @@ class AccessControl:
             return refusal_of(error_messages.USER_EMPTY)
         return _wrap(caller, command)
 
-    def repeating(self, call: ServerCall, request: Request, answer: Answer) -> Answer:
+    def repeating(
+        self, call: ServerCall, request: Request, answer: Answer, requester: Requester | None = None
+    ) -> Answer:
         """Repeat a write that was refused because users or roles have changed since its caller was identified.
 
         Such a write was not executed. etcd returns an error for it, also if authentication was enabled meanwhile. A
@@ -250,7 +253,7 @@ class AccessControl:
                 again = self.for_caller(call, command)
                 if isinstance(again, ForUser) and again.auth_revision > before:
                     repeated = msgspec.structs.replace(request, payload=encode(again))
-                    self._group.propose(repeated, self.repeating(call, repeated, answer))
+                    self._group.propose(repeated, self.repeating(call, repeated, answer, requester), requester)
                     return
             answer(reply, error)
 

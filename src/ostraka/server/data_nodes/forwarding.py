@@ -17,6 +17,7 @@ from typing import Final
 from ostraka.api.services import DATA_NODE, METHODS
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
+from ostraka.model.requesters import NOT_SENT
 from ostraka.node.tasks.runner import Task
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
@@ -26,6 +27,7 @@ from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
 from ostraka.transport.peer_network import PeerNetwork
+from ostraka.transport.resets import discard_unsent_at_close
 
 CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two checks of a connection to a member.
 SILENT_TIMEOUTS = 5  # Election timeouts after which a member that answers no ping counts as lost.
@@ -128,6 +130,7 @@ class _Upstream(asyncio.Protocol):
         self.relays: Final[dict[_Relay, None]] = {}
         self.transport: asyncio.Transport | None = None  # None: no byte of a call has left this node.
         self.connection: Final = ClientConnection("member", self._write_later, self._heard)
+        self.connection.hold_calls()
         self._cancel_opening: Final = network.open_tunnel(
             target, first.client_name, first.client_address, first.server.client_certificate, self, self._opened
         )
@@ -138,6 +141,7 @@ class _Upstream(asyncio.Protocol):
             self.close(str(result))
         else:
             self.transport = result
+            self.connection.release_calls(self._clock.now())
             self._write()
 
     def add(self, relay: _Relay) -> None:
@@ -188,6 +192,7 @@ class _Upstream(asyncio.Protocol):
             self._cancel_opening()
             self.connection.lost(reason)
             if self.transport is not None:
+                discard_unsent_at_close(self.transport.get_extra_info("socket"))
                 self.transport.abort()
 
 
@@ -208,6 +213,13 @@ class _Relay:
         self.outgoing.send(message)
         self.outgoing.half_close()
         self.rpc.call.on_cancel = self.on_cancel
+        if self.upstream.transport is None and self.rpc.call.deadline is not None:
+            clock = self.rpc.member.host.clock
+            clock.call_at(max(self.rpc.send_before(), clock.now()), self._drop_if_unsent)
+
+    def _drop_if_unsent(self) -> None:
+        if not self.outgoing.id:
+            self.outgoing.give_up(Status.UNAVAILABLE, NOT_SENT)
 
     def on_message(self, message: bytes) -> None:
         self.outgoing.send(message)

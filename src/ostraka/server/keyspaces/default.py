@@ -216,7 +216,8 @@ class DefaultKeyspace(ServedKeyspace):
         return self.member.group.read_waiters.is_behind and (head.path == RUN or reads_local_state(head))
 
     def has_leader(self) -> bool:
-        return self.member.group.leader != 0
+        """A short election does not count: calls wait for its end."""
+        return self.member.has_leader or self.member.group.leader != 0
 
     def stalled_streams(self) -> list[Call]:
         return [] if self.member.has_leader else list(self.streams)
@@ -226,7 +227,7 @@ class DefaultKeyspace(ServedKeyspace):
         return "this member has not caught up since its start" if is_behind else ""
 
     def confirm(self, done: Callable[[str], None], whole: bool = False) -> None:
-        if self.has_leader():
+        if self.member.group.leader:
             self.member.group.read_index(lambda error: done("" if error is None else self.member.refusal(error)[1]))
         else:
             done(NO_LEADER[1])

@@ -342,6 +342,7 @@ def _propose(
     rpc: Rpc, reservations: Reservations, command: Command, request: Request, answered: Callable[..., None]
 ) -> None:
     if reservations.by_id:
+        rpc.is_held = True
         reservations.when_free(command, partial(rpc.call.attempt, rpc.propose, request, answered))
     else:
         rpc.propose(request, answered)

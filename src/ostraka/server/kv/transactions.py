@@ -133,6 +133,7 @@ def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
             return NO_SPACE
     if ask.writes:
         rpc.begin_write()
+        rpc.is_held = True
     return _coordinate_commit(rpc, ask)
 
 

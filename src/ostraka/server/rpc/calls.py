@@ -21,6 +21,7 @@ from ostraka.errors import (
 from ostraka.model.consistency import ReadLevel
 from ostraka.model.effects import Why
 from ostraka.model.ids import Duration, Instant
+from ostraka.model.requesters import GONE, NO_DEADLINE, NOT_SENT, RESERVE_DIVISOR
 from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
 from ostraka.node.group_parts.open_requests import Answer
@@ -102,6 +103,7 @@ class Rpc:
         "flow",
         "has_met_window",
         "is_applied",
+        "is_held",
         "is_long_read",
         "keyspace",
         "level",
@@ -122,6 +124,7 @@ class Rpc:
         self.level: ReadLevel | None = None  # None: the call names none.
         self.mirror_loaded = 0  # For a read of a closed mirror: the `MirrorProgress.loaded` that it relies on.
         self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
+        self.is_held = False  # See `Committer`.
         self.ask: Any = None  # The parsed request of a unary call, once its handler has it.
         self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
         self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
@@ -150,13 +153,22 @@ class Rpc:
             raise CallRefused((CORRUPT.code, CORRUPT.message))
         self.writes = True
 
+    def send_before(self) -> Instant:
+        """See `Requester`."""
+        call = self.call
+        if call.over:
+            return GONE
+        deadline = call.deadline
+        return NO_DEADLINE if deadline is None else deadline - (deadline - call.started) // RESERVE_DIVISOR
+
     def propose(self, request: Request, answer: Answer) -> None:
         """Propose the caller's request in the default group."""
         access = self.member.access
         if access.enabled or self.call.client_name:  # Without a user, the call can't be repeated for one.
-            answer = access.repeating(self.call, request, answer)
+            answer = access.repeating(self.call, request, answer, self)
         self.writes = True
-        self.member.group.propose(request, answer)
+        self.is_held = False
+        self.member.group.propose(request, answer, self)
 
     def reply(self, message: bytes, now: Instant = 0) -> None:
         """End the call with its reply. `now`: the time, if the caller has just read the clock."""
@@ -227,6 +239,7 @@ class Rpc:
 
 
 NOT_EXECUTED: Final = "ostraka: not executed: "  # Begins a refusal after which a client may try again.
+DROPPED: Final[Refusal] = (Status.UNAVAILABLE, NOT_EXECUTED + NOT_SENT)
 
 LOGIN_DETAILS: Final = {
     "etcdserver: permission denied": "nothing was done: no role of this user permits the call",
@@ -297,7 +310,15 @@ class PendingCall:
 
     def time_out(self) -> None:
         """Refuse the call, since its timeout has passed."""
-        self.rpc.call.attempt(self.rpc.refuse, self.timeout_refusal())
+        self.end_wait(self.timeout_refusal())
+
+    def drop_if_held(self) -> None:
+        """Refuse a write that still waits for locks or groups. Its call is then over, so it will never be proposed."""
+        if self.rpc.is_held and self.stop_timeout():
+            self.end_wait(DROPPED)
+
+    def end_wait(self, refusal: Refusal) -> None:
+        self.rpc.call.attempt(self.rpc.refuse, refusal)
 
     def timeout_refusal(self) -> Refusal:
         """The refusal after a timeout, with its cause as far as it is known."""

@@ -11,6 +11,7 @@ from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
 from ostraka.model.machine import Query, QueryAnswer
+from ostraka.model.requesters import GONE
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
@@ -337,6 +338,12 @@ class Member:
     def refusal(self, error: OstrakaError) -> Refusal:
         """The refusal that etcd gives for this error."""
         return refusal_for_error(error, self.failed)
+
+    def watch_held_writes(self, until: Instant) -> None:
+        """Set a timer for each held write whose caller gives up before this time, so that it learns the outcome."""
+        for waiting in self.pending_calls:
+            if waiting.rpc.is_held and GONE < (due := waiting.rpc.send_before()) < until:
+                self.host.clock.call_at(max(due, self.host.clock.now()), waiting.drop_if_held)
 
     def expire_calls(self, now: Instant) -> None:
         """Refuse the calls whose timeout has passed, or all if this node stalls. They may still be executed."""

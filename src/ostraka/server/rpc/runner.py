@@ -27,6 +27,7 @@ from ostraka.server.rpc.steps import (
     StopTimeout,
     Wait,
 )
+from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
 
@@ -54,8 +55,8 @@ class _Timeout(PendingCall):
         self._handler = handler
         self.start_timeout(rpc.member.host.clock.now())
 
-    def time_out(self) -> None:
-        self._handler.resume(self._handler.number, None, CallTimedOut(self.timeout_refusal()))
+    def end_wait(self, refusal: Refusal) -> None:
+        self._handler.resume(self._handler.number, None, CallTimedOut(refusal))
 
 
 class _RunningHandler(Resumable):
@@ -106,7 +107,7 @@ class _RunningHandler(Resumable):
             work = unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work
             if isinstance(step.payer, CallPayer):
                 step.payer.timeout = self._timeout
-            rpc.sharded.run(work, done, self._abort, step.payer or CallPayer(rpc))
+            rpc.sharded.run(work, done, self._abort, step.payer or CallPayer(rpc), rpc if rpc.is_held else None)
         elif type(step) is ReadIndex:
             member.group.read_index(done)
         elif type(step) is Wait:
@@ -116,7 +117,7 @@ class _RunningHandler(Resumable):
             if step.for_caller:
                 rpc.propose(Request(encode(step.command)), done)
             else:
-                member.group.propose(Request(encode(step.command)), done)
+                member.group.propose(Request(encode(step.command)), done, rpc)
         elif type(step) is not Pause:
             done()
         elif step.duration:

@@ -276,7 +276,7 @@ class Buckets:
                 request = make(bucket, ask)
             except Refused as invalid:
                 return Status.INVALID_ARGUMENT, f"ostraka: {invalid}"
-            reply: object = yield Wait(partial(self._ask, rpc.call, request))
+            reply: object = yield Wait(partial(member.buckets.ask, request, requester=rpc))
         except CallTimedOut:
             done = "it may have been executed" if rpc.writes else "nothing was changed"
             return Status.UNAVAILABLE, f"ostraka: the replicas have not answered in time: {done}"
@@ -326,7 +326,7 @@ class Buckets:
         try:
             yield ReadIndex()
         except OstrakaError:
-            reason = f"this member knows no bucket {name[:80]!r}, and can't reach a majority of the members"
+            reason = f"this member knows no bucket {name[:80]!r}, and can't reach a leader"
             missing = Status.UNAVAILABLE, f"ostraka: {reason} to look for it; nothing was done"
         yield Pause(0)  # The replica gets the new state first.
         while (bucket := self._open_bucket(name)) is None:
@@ -334,9 +334,6 @@ class Buckets:
                 raise CallRefused(missing)
             yield Pause(OPENING_PAUSE)  # This member is still opening its replica for the first bucket.
         return bucket
-
-    def _ask(self, call: ServerCall, request: BucketRequest, done: Callable[..., None]) -> None:
-        call.on_cancel = self.member.buckets.ask(request, done)
 
     def _get(self, bucket: Bucket, ask: etcd.BucketGetRequest) -> Get:
         _check_quorum(bucket, "read", ask.read)

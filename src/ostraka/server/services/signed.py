@@ -158,7 +158,7 @@ class Signed:
             waiting.append(answer)
             self._recent.wait(request, answer)
             if not only_waits:
-                self.member.group.propose(request, answer)
+                self.member.group.propose(request, answer, rpc)
 
         try:
             return self._recent.get(request) or (yield Wait(begin))

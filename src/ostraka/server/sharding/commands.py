@@ -28,6 +28,7 @@ from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
+from ostraka.model.requesters import Committer
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.commands import BeginSession, KeyRange, SessionRequest
@@ -130,14 +131,20 @@ def using_leases(
     return None if work is None else (yield from work)
 
 
-def execute_for(rpc: Rpc, user: Caller | None, command: ClientCommand, then: Callable[[Any], None]) -> None:
+def execute_for(
+    rpc: Rpc,
+    user: Caller | None,
+    command: ClientCommand,
+    then: Callable[[Any], None],
+    committer: Committer | None = None,
+) -> None:
     """Execute a command during a long call. `then` gets its reply or error. `user` None: it needs no permission."""
     access, keyspace = rpc.member.access, rpc.sharded
     caller = access.present(user) if user is not None and access.enabled else None
 
     def again(error: OstrakaError | None) -> None:
         if error is None:
-            execute_for(rpc, user, command, then)
+            execute_for(rpc, user, command, then, committer)
         else:
             then(error)
 
@@ -150,4 +157,5 @@ def execute_for(rpc: Rpc, user: Caller | None, command: ClientCommand, then: Cal
     if caller is not None and (refused := access.state.command_error(caller, command, keyspace.keyspace.name)):
         then(refused)
     else:
-        keyspace.run(work_of(rpc, caller, command, access.state.version), rpc.call.guarded(done), rpc.call.abort)
+        work = work_of(rpc, caller, command, access.state.version)
+        keyspace.run(work, rpc.call.guarded(done), rpc.call.abort, committer=committer)

@@ -70,6 +70,7 @@ class ShardedKV(KeyspaceKV):
 
     def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result] | None:
         rpc.begin_write()
+        rpc.is_held = True
         if "ostraka-client" in rpc.call.head.metadata:
             return _write_in_session(rpc, command)
         if not isinstance(command, Put) and wants_previous_ranges(command):

@@ -66,4 +66,4 @@ class ShardedWaiter(LockWaiter):
             self._watch = None
 
     def _execute(self, user: Caller | None, command: Any, then: Callable[[Any], None]) -> None:
-        execute_for(self._rpc, user, command, then)
+        execute_for(self._rpc, user, command, then, None if user is None else self)

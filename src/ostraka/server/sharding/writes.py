@@ -56,6 +56,7 @@ class SmallWrites:
         if access.enabled and (leases_of(command) or access.command_refusal(rpc.call, command, rpc.keyspace.name)):
             return False
         ticket.permissions = access.state.version
+        ticket.committer = rpc
         write = _SmallWrite(rpc, ticket)
         write.start_timeout(clock.now())
         self._waiting.append(write)

@@ -341,7 +341,7 @@ class _Attempt:
     def _propose_decision(self, command: Decide | PrepareAndDecide) -> Work[Reply]:
         if self._doubt is None:
             try:
-                reply: Reply = yield Propose(self._ledger, command)
+                reply: Reply = yield Propose(self._ledger, command, commits=True)
                 return reply
             except OutcomeUnknown as error:
                 self._doubt = error

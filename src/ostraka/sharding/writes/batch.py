@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.model.ids import GroupId
+from ostraka.model.ids import GroupId, Instant
+from ostraka.model.requesters import NO_DEADLINE
 from ostraka.sharding.commands import (
     ABORTED,
     BatchLocked,
@@ -40,6 +41,11 @@ class Batch:
         self.decided: Final = Signal()
         self.left: Final = Signal()  # Later batches wait for it no more.
         self.ended: Final = Signal()
+
+    def send_before(self) -> Instant:
+        """See `Requester`. If one caller leaves, the decision is dropped, and the other tickets try again."""
+        times = [each.committer.send_before() for each in self.tickets if each.is_in_doubt and each.committer]
+        return min(times, default=NO_DEADLINE)
 
     @property
     def is_full(self) -> bool:

@@ -25,6 +25,7 @@ from ostraka.database.commands import LeaseId, Reply, Response, Txn
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
+from ostraka.model.requesters import NOT_SENT, has_left
 from ostraka.sharding.commands import (
     ABORTED,
     MAX_PART_KEYS,
@@ -112,6 +113,8 @@ class Batches:
 
         Raises OutcomeUnknown if it may have been executed.
         """
+        if has_left(ticket.committer, self._now()):
+            raise NotExecuted(NOT_SENT)
         try:
             yield from self.join([ticket])
         except TimedOut as error:
@@ -168,7 +171,7 @@ class Batches:
             snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
             txn = self._queuing.new_txn(snapshot.timestamp, batch.turn)
             yield from self._prepare(batch, txn, snapshot.ranges)
-            execution = _execute(batch, txn.start)
+            execution = _execute(batch, txn.start, self._now())
             if execution.results:
                 yield from self._decide(batch, txn, execution)
                 if batch.obstacle is None:
@@ -342,8 +345,10 @@ class Batches:
         batch.outcome = None
         for ticket in tickets.values():
             ticket.is_in_doubt = True
+            if ticket.committer is not None:
+                ticket.committer.is_held = False
         began = self._now()
-        outcome = yield from self._outcome_of(command)
+        outcome = yield from self._outcome_of(batch, command)
         if isinstance(outcome, BatchExplained):
             for place, reason in outcome.reasons.items():
                 _note_refusal(tickets[place], self._ledger, reason)
@@ -354,11 +359,13 @@ class Batches:
             ticket.is_in_doubt = False
             if isinstance(outcome, BatchCommitted) and place not in skipped:
                 ticket.result = moved_to(results[place], revision_after(outcome, place))
+            elif ticket.committer is not None:
+                ticket.committer.is_held = True
 
-    def _outcome_of(self, command: CommitBatch) -> Work[Outcome | BatchExplained]:
+    def _outcome_of(self, batch: Batch, command: CommitBatch) -> Work[Outcome | BatchExplained]:
         """Let the ledger decide. Each refusal is final. Raises TimedOut or OutcomeUnknown if the outcome is unknown."""
         try:
-            reply: Reply = yield Propose(self._ledger, command)
+            reply: Reply = yield Propose(self._ledger, command, requester=batch)
             return reply if isinstance(reply, (Outcome, BatchExplained)) else Outcome(ABORTED)
         except OutcomeUnknown as error:
             doubt = error
@@ -393,15 +400,15 @@ def _without_values(part: BatchPart) -> BatchPart:
     return replace(part, writes=[Write(key, None, sub) for key, _, sub in part.writes])
 
 
-def _execute(batch: Batch, start: Timestamp) -> Execution:
-    """Execute the tickets that have all their locks."""
+def _execute(batch: Batch, start: Timestamp, now: Instant) -> Execution:
+    """Execute the tickets that have all their locks, and whose callers still wait."""
     pairs: Pairs = {key: None for ticket in batch.tickets for key in ticket.wanted}
     for reply in batch.replies.values():
         for pair in reply.pairs:
             pairs[pair.key] = pair
     execution = Execution(pairs, start)
     for place, ticket in enumerate(batch.tickets):
-        if place not in batch.skipped:
+        if place not in batch.skipped and not has_left(ticket.committer, now):
             execution.add(place, ticket)
     return execution
 

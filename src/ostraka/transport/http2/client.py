@@ -326,6 +326,17 @@ class ClientConnection(Connection[ClientCall]):
         """Start no more calls, and close the connection when the last one has ended."""
         self._stop(Outcome(Status.UNAVAILABLE, "the connection is shutting down", refused=True))
 
+    def hold_calls(self) -> None:
+        """Start no call before the transport is open. Once it is encoded, a call can't be taken back."""
+        self.max_streams = 0
+
+    def release_calls(self, now: Instant) -> None:
+        """End `hold_calls`."""
+        self.now = now
+        self.expire(now)
+        self.max_streams = self.max_streams or STREAMS_BEFORE_SETTINGS
+        self._start_queued()
+
     def dequeue(self, call: ClientCall) -> None:
         """Remove a call that has not started."""
         self._queue.remove(call)
@@ -442,9 +453,9 @@ class ClientConnection(Connection[ClientCall]):
 
     def expire(self, now: Instant) -> None:
         """End the calls whose deadline has passed, including those that have not started."""
-        super().expire(now)
         for call in [call for call in self._queue if call.deadline is not None and call.deadline <= now]:
             call.give_up(Status.DEADLINE_EXCEEDED, "context deadline exceeded")
+        super().expire(now)  # Only now, since each stream that ends lets a queued call start.
 
     def expire_call(self, stream: ClientCall) -> None:
         stream.give_up(Status.DEADLINE_EXCEEDED, "context deadline exceeded")

@@ -42,7 +42,9 @@ from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import current_rows, decode_pair
 from ostraka.database.ranges.creation_order import CreationOrder
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
+from ostraka.model.ids import Instant
 from ostraka.model.machine import Outcome, Query, QueryAnswer
+from ostraka.model.requesters import GONE, NO_DEADLINE
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -229,6 +231,11 @@ class LockWaiter:
         self._user: Final = user
         self._own_lease: Final = not lease
         self._is_finished = self._keeps_key = False
+        self.is_held = False  # See `Committer`.
+
+    def send_before(self) -> Instant:
+        """See `Requester`. The clean-up after a late put could delete the key of the caller's retry at another node."""
+        return GONE if self._is_finished else NO_DEADLINE
 
     def begin(self) -> None:
         """Put the caller's key, after a lease was granted if it has none."""
@@ -369,12 +376,11 @@ class LockWaiter:
         self._execute(self._user, command, answered)
 
     def _execute(self, user: Caller | None, command: Any, then: Callable[[Any], None]) -> None:
-        """Call `then` with the reply or error of a command. `user` None: it needs no permission."""
+        """Call `then` with the reply or error of a command. `user` None: a clean-up, without a caller."""
         access = self.queue.access
         request = Request(encode(access.for_server(command) if user is None else access.for_user(user, command)))
-        self.queue.group.propose(
-            request, self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
-        )
+        answer = self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
+        self.queue.group.propose(request, answer, None if user is None else self)
 
 
 def _pair(done: TxnDone) -> KeyValue:

@@ -8,6 +8,7 @@ const PAGE_WEIGHTS = {
   "decisions/": 0.4,
   "internals/": 0.6,
   "use/api/": 0.65,
+  "reference/commands": 0.7, // Its headings are single words, such as backup, which match a short query exactly.
   "reference/": 0.85,
   "start/coming_from": 1,
   "start/": 0.85,
@@ -37,7 +38,7 @@ function stems(text) {
 
 // Words that make a question, but are not its subject. Some of Sphinx's stop words do matter: a node is down.
 const FILLERS = `ability able actually anyone behavior behaviour best can clarification correctly difference doubt enough explain
-  good help implement just know ostraka particular plan please possible proper properly question really regarding right
+  good help implement just know much ostraka particular plan please possible proper properly question really regarding right
   specific support understand use using versus vs want way will`;
 const IGNORED = new Set(stems(`${[...stopwords].join(" ")} ${FILLERS}`));
 for (const word of stems("all down no not once only same")) IGNORED.delete(word);

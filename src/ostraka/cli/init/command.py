@@ -175,7 +175,7 @@ def _address(text: str) -> Address:
     host, port = (found[1].strip("[]").rstrip("."), int(found[2] or 0)) if found else (text, 0)
     number = ip_address(host)
     if port >= 65535 or (number.is_unspecified if number else not found or ":" in host):
-        raise argparse.ArgumentTypeError(f"{text!r} is no host that others can reach: write db1, 10.0.0.1 or db1:2379")
+        raise argparse.ArgumentTypeError(f"{text!r} is no host that others can reach: write db1, 192.0.2.1 or db1:2379")
     return Address(str(number or host), port)
 
 

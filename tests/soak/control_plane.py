@@ -123,6 +123,7 @@ def kill_leaders(manual):
         summary = churn.check()
         errors = [line for line in server.process.output().splitlines() if "no leader" in line]
         report(manual, f"{KILLS} killed leaders: {len(errors)} errors `no leader`; {summary}")
+        assert not errors, errors[0]
 
 
 def report(manual, text):

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import time
 from itertools import count
 
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.errors import Corruption
+from ostraka.errors import Corruption, OstrakaError
 from ostraka.model import effects
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.recoverability import Damage
 from ostraka.simulation.cluster.world import World
 from tests.node.scripted import Note, Scene
+from tests.virtual.cluster import until, virtual_cluster
 
 SEGMENT = "wal-0000000000000001"
 
@@ -83,6 +85,31 @@ def test_a_copy_that_also_lacks_the_hard_state_is_refused():
     del disk.files["hard-state"]
     with pytest.raises(Corruption, match=r"the log ends here.*hard-state is missing"):
         Scene(disk)
+
+
+@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+def test_a_shortened_log_and_a_lagging_member_are_no_quorum(engine, tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        intact, damaged, lagging = cluster.found(3, f"--consensus={engine}")
+        cluster.run("keyspace", "create", "orders", "--sharded")
+        lagging.stop()
+        for keyspace in ("", "orders"):
+            cluster.client(intact, keyspace=keyspace).put("key", "acknowledged")
+        time.sleep(1.5)
+        intact.kill()
+        damaged.kill()
+        segment = damaged.data / SEGMENT
+        segment.write_bytes(segment.read_bytes().partition(b"acknowledged")[0])
+
+        damaged.start()
+        lagging.start()
+        time.sleep(5)  # Enough for an election.
+        clients = [cluster.client(lagging, keyspace=each) for each in ("", "orders")]
+        for client in clients:
+            with pytest.raises(OstrakaError):
+                client.get("key")
+        cluster.start()
+        assert until(lambda: [each.get("key").value for each in clients]) == [b"acknowledged"] * 2
 
 
 def cut_log(world, node):

@@ -105,6 +105,8 @@ def test_data_are_lost_without_each_sync(
     with Cluster(tmp_path / "lying", size, command=SERVER, flags=FAST) as cluster:
         run(cluster)
         monkeypatch.delenv(LEFT_OUT)
+        # If the member had the time to write this note, it would refuse to start, and not show which data are lost.
+        (cluster.nodes[0].data / "log-end").unlink(missing_ok=True)
         assert loss in loss_after_restart(cluster)
 
 

@@ -135,6 +135,8 @@ def _scrape() -> str:
         [endpoint] = cluster.endpoints
         options = f"--endpoints={endpoint}", "--timeout=60"
         _output("bucket", "create", "example", "--type=set", *options)
+        # The node may start its buckets, and their metrics, only after that reply. A write waits for them.
+        _output("bucket", "add", "example", "key", "element", *options)
         with closing(HTTPConnection(endpoint)) as connection:
             connection.request("GET", "/metrics")
             return connection.getresponse().read().decode()

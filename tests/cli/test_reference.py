@@ -2,6 +2,7 @@
 
 import re
 import sys
+from difflib import unified_diff
 from pathlib import Path
 from runpy import run_path
 
@@ -24,9 +25,11 @@ def test_a_page_is_current(page, monkeypatch):
         pytest.skip("only Linux has the metrics of the process")
     monkeypatch.setenv("OSTRAKA_ENDPOINTS", "private.example.com:2379")  # The writer's variables change no page.
     current_text = run_path(str(ROOT / "docs/generated_reference.py"))["current_text"]
+    current = current_text(page)
+    changes = "\n".join(unified_diff(committed(page).splitlines(), current.splitlines(), n=0, lineterm=""))
     # Each version of Python breaks the lines of a help at other places.
-    is_current = current_text(page).split() == committed(page).split()
-    assert is_current, f"docs/reference/{page}.md is outdated: run `make reference`, and commit the result"
+    is_current = current.split() == committed(page).split()
+    assert is_current, f"docs/reference/{page}.md is outdated: run `make reference`, and commit the result\n{changes}"
 
 
 def test_all_commands_and_their_options_are_listed():

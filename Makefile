@@ -141,7 +141,7 @@ peers:
 soak: install
 	@$(BIN)/python -m tests.soak.parts $(PARTS)
 
-# A selection of them that takes 55 minutes.
+# A selection of them that takes an hour.
 release-check: install
 	@$(BIN)/python -m tests.soak.parts --release-check $(PARTS)
 

@@ -2,5 +2,6 @@
 
 - `cluster`  what a test uses: nodes, clients, commands and faults;
 - `system`   the operating system below them;
-- `real`     the same for real processes.
+- `real`     the same for real processes;
+- `scenario` a seeded life of a cluster, against a plain model.
 """

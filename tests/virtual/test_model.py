@@ -1,0 +1,49 @@
+"""The scenario's model rejects each kind of wrong history."""
+
+import pytest
+
+from tests.virtual.scenario.model import Attempt, Counter, Keyspace, Pair, Write
+
+FIRST, SECOND = Pair(b"1", 2, 2, 1), Pair(b"2", 2, 3, 2)
+
+
+@pytest.fixture
+def model():
+    """Two acknowledged writes of one key."""
+    model = Keyspace({}, 1)
+    for at, pair in enumerate((FIRST, SECOND), 2):
+        model.writes[pair.value] = Write(pair.value, [b"a"], [], at - 1, at, began=at, acknowledged=at + 0.5)
+        model.add_event(at, b"a", pair)
+    model.check()
+    return model
+
+
+SPOILERS = {
+    "is lost": lambda model: model.events.pop(3),
+    "was refused": lambda model: setattr(model.writes[b"1"], "is_refused", True),
+    "executed twice": lambda model: model.add_event(4, b"a", Pair(b"2", 2, 4, 3)),
+    "old revision": lambda model: setattr(model.writes[b"1"], "after", 2),
+    "the watch shows": lambda model: model.add_event(3, b"b", None),
+    "the watch repeats": lambda model: model.add_event(3, b"a", SECOND),
+    "the watch goes back": lambda model: model.add_event(2, b"b", FIRST),
+    "in the list": lambda model: model.lists.append((3, b"", {b"a": FIRST})),
+    "in the restored": lambda model: model.moment_of({b"b": FIRST}),
+}
+
+
+@pytest.mark.parametrize("message", SPOILERS)
+def test_a_wrong_history_fails(model, message):
+    with pytest.raises(AssertionError, match=message):
+        SPOILERS[message](model)
+        model.check()
+
+
+def test_a_restored_state_is_from_between_two_writes(model):
+    assert model.moment_of({b"a": FIRST}) == (2, 3.5)
+
+
+@pytest.mark.parametrize(("now", "bounds"), [(26, (2, 2)), (33, (0, 2)), (35, (0, 0))])
+def test_a_counter_has_the_additions_since_its_last_expiry(now, bounds):
+    counter = Counter(ttl=8)
+    counter.additions = [Attempt(began=at, acknowledged=at) for at in (0, 20, 25)]
+    assert (counter.least(now), counter.most(now)) == bounds

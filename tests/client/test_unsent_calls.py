@@ -19,7 +19,7 @@ def test_a_queued_call_does_not_start_when_it_expires_together_with_an_open_one(
     connection.max_streams = 1
     connection.unary(PUT, b"open", lambda outcome: None, 0, 100)
     connection.unary(PUT, b"queued", outcomes.append, 0, 100)
-    connection.expire(100)
+    connection.expire(10**9)
     assert b"queued" not in connection.take() and outcomes[0].refused
 
 

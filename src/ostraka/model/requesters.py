@@ -8,7 +8,7 @@ Evidence: tests/server/rpc/test_abandoned_calls.py.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from ostraka.model.ids import Instant
 
@@ -31,13 +31,14 @@ class Committer(Requester, Protocol):
     is_held: bool  # True while no such proposal can take effect. A refusal may then say "not executed".
 
 
-class SendDeadline(NamedTuple):
+class SendDeadline:
     """A requester on another node, of which only the deadline is known."""
 
-    instant: Instant
+    def __init__(self, instant: Instant) -> None:
+        self._instant: Final = instant
 
     def send_before(self) -> Instant:
-        return self.instant
+        return self._instant
 
 
 def has_left(requester: Requester | None, now: Instant) -> bool:

@@ -240,6 +240,19 @@ def test_a_data_node_drops_the_puts_that_wait_for_its_connection_to_a_member():
     assert isinstance(calls[0].error(), NotExecuted)
 
 
+def test_a_change_of_a_bucket_that_may_be_written_has_an_unknown_outcome():
+    cluster, service = Cluster(), "/ostraka.v1.Buckets/"
+    change = {"bucket": "b", "key": b"k", "operation": {"add": 1}, "request": bytes(16), "retries_have_age": True}
+    Call(cluster, 1, service + "Create", name="b", type="counter").reply()
+    cluster.run_for(2 * SECOND)
+    for node, age in (1, 0), (2, 500):
+        cluster.deafen(node)
+        error = Call(cluster, node, service + "Change", leaves="deadline", age_ms=age, **change).error()
+        assert isinstance(error, OutcomeUnknown)
+    cluster.reunite()
+    assert Call(cluster, 1, service + "Get", bucket="b", key=b"k").reply().HasField("value")
+
+
 def test_a_data_node_drops_the_proposals_that_wait_for_its_source():
     cluster = Cluster(data_nodes=1)
     member, errors = cluster.members[cluster.all_nodes[-1]], []
@@ -257,18 +270,19 @@ def test_a_data_node_drops_the_proposals_that_wait_for_its_source():
 )
 def test_a_change_of_a_bucket_ends_while_it_waits_for_other_members(replicas, silence):
     cluster, service = Cluster(), "/ostraka.v1.Buckets/"
-    Call(cluster, 1, service + "Create", name="b", type="register", replicas=replicas, available=True).reply()
+    Call(cluster, 1, service + "Create", name="b", type="set", replicas=replicas, available=True).reply()
     cluster.run_for(2 * SECOND)
     replica, key = cluster.members[1].buckets.driver.replica, {"bucket": "b", "key": b"k"}
     owners = replica.owners(replica.buckets[1], partition_of(b"k")).now
     node = next((each for each in cluster.nodes if each not in owners), 1)
-    Call(cluster, node, service + "Change", operation={"assign": b"kept"}, **key).reply()
+    Call(cluster, node, service + "Change", operation={"change_set": {"add": [b"kept"]}}, **key).reply()
     if silence > TIMEOUT:
         cluster.separate([node], owners, silence)
     cluster.deafen(node)
     cluster.run_for(60 * MILLISECOND)
-    deletion = {"operation": {"delete": True}, "after": 150 * MILLISECOND, **key}
-    error = Call(cluster, node, service + "Change", leaves="deadline", **deletion).error()
+    change = {"operation": {"change_set": {"add": [b"late"], "remove": [b"kept"]}}, "after": 150 * MILLISECOND, **key}
+    error = Call(cluster, node, service + "Change", leaves="deadline", **change).error()
     cluster.reunite()
-    assert Call(cluster, owners[0], service + "Get", read=replicas, **key).reply().HasField("value")
+    value = str(Call(cluster, node, service + "Get", read=replicas, **key).reply().value)
+    assert "kept" in value and "late" not in value
     assert isinstance(error, NotExecuted)

@@ -312,7 +312,7 @@ class Calls:
         failed: Endpoint | None = None
         refusal: OstrakaError | None = None  # The last error of a member, which has a reason. A timeout has none.
         pause = FIRST_RETRY_PAUSE
-        last_attempt = min((deadline - loop.time()) / LAST_ATTEMPT_DIVISOR, MIN_ATTEMPT_TIMEOUT)
+        last_start = _last_start(call, loop.time())
         tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
         heard_since = loop.time() - MAX_SILENCE if path == BUCKET_CHANGE else None
         while True:
@@ -359,8 +359,7 @@ class Calls:
             if outcome.answered and is_retryable(error):  # Not if the token was refused: the next attempt has another.
                 refusal = error
             tls_refusals += isinstance(error, TlsError)
-            needed = last_attempt if call.writes and unknown is None else 0
-            if loop.time() + pause + needed >= deadline or tls_refusals >= len(self.endpoints.each):
+            if loop.time() + pause >= (deadline if unknown else last_start) or tls_refusals >= len(self.endpoints.each):
                 raise unknown or error
             if outcome.answered or len(self.endpoints.each) == 1:
                 await asyncio.sleep(pause * random.uniform(0.5, 1.0))
@@ -503,6 +502,12 @@ class Calls:
             task.cancel()
         if self._background:
             await asyncio.wait(self._background)
+
+
+def _last_start(call: _Call, began: float) -> float:
+    """The time after which a refused call is not retried: see `LAST_ATTEMPT_DIVISOR`."""
+    reserve = min((call.deadline - began) / LAST_ATTEMPT_DIVISOR, MIN_ATTEMPT_TIMEOUT)
+    return call.deadline - reserve if call.writes else call.deadline
 
 
 def _repeats_request(error: OstrakaError, unknown: OutcomeUnknown | None) -> bool:

@@ -182,7 +182,10 @@ PARAMETERS: Final[dict[str, dict[str, dict[str, str]]]] = {
     "ostraka.checkers.lists": {"check_list_append": {"most_steps": "max_edges"}},
     "ostraka.checkers.search.orders": {"has_allowed_order": {"most_rounds": "max_rounds", "puzzle": "polygraph"}},
     "ostraka.checkers.registers": {"check_registers": {"most_rounds": "max_rounds"}},
-    "ostraka.client.threads": {"BlockingWrapper.__init__": {"twin": "wrapped"}},
+    "ostraka.client.threads": {
+        "BlockingContext.__init__": {"twin": "wrapped"},
+        "BlockingWrapper.__init__": {"twin": "wrapped"},
+    },
     "ostraka.consensus.raft.messages": {"HardState": {"refilling": "recovering_log"}},
     "ostraka.model.effects": {"Stranded": {"refilling": "recovering"}},
     "ostraka.model.engine": {

@@ -2,7 +2,9 @@
 
 import asyncio
 import dataclasses
+import fcntl
 import json
+from contextlib import closing
 from datetime import datetime
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -11,13 +13,21 @@ import pytest
 
 import ostraka
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, Client
+from ostraka.client import AsyncClient, Client, Put, Version
 from ostraka.embed import Node, replicate
 from ostraka.embed.calling.remote import CALL
 from ostraka.embed.classes.definition import encode
-from ostraka.errors import ConfigurationError, NotSupported, PermissionDenied, Refused, Unauthenticated
+from ostraka.errors import (
+    ConfigurationError,
+    NotSupported,
+    PermissionDenied,
+    Refused,
+    Unauthenticated,
+    Unavailable,
+)
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.refusals import TIMED_OUT
+from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.banks import bank, load, source
 from tests.embed.machines import Counter
@@ -209,5 +219,67 @@ def test_a_call_whose_reply_is_lost_is_executed_once_across_a_takeover(crashes, 
             assert await call == 100
             assert await it.at("session").all() == {"ann": 100}
             assert second.is_leader
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_plain_writes_whose_replies_are_lost_are_executed_once_across_a_takeover(crashes, tmp_path, monkeypatch):
+    options = {"data_dir": tmp_path, "shared": True, "timeout": 60}
+
+    async def run():
+        async with Node(**options) as first, Node(**options) as second:
+            with await asyncio.to_thread(lambda: closing(ostraka.blocking.Node(**options).start())) as third:
+                client, for_threads = second.client(), third.client()
+                await client.put("old")
+                await asyncio.to_thread(for_threads.put, "old")
+                lost = asyncio.Queue()
+                with monkeypatch.context() as patch:
+                    patch.setattr(ServerCall, "reply", lambda call, *_: lost.put_nowait(call))
+                    writes = asyncio.gather(
+                        client.delete("old"),
+                        client.txn().when(Version("a") == 0).then(Put("a")).commit(),
+                        client.put("b"),
+                        asyncio.to_thread(for_threads.put, "c"),
+                    )
+                    for _ in range(4):
+                        await lost.get()
+                first._server.stop("a crash" if crashes else "")
+                await first.close()
+                deletion, txn, *_ = await writes
+                assert deletion.deleted == 1 and txn.succeeded
+                assert [each.version for each in (await client.get_prefix("")).kvs] == [1, 1, 1]
+
+    asyncio.run(run())
+
+
+def test_writes_that_wait_in_vain_for_a_takeover_are_not_executed(tmp_path):
+    async def run():
+        with open(tmp_path / "workers.lock", "w") as stuck_worker:
+            fcntl.flock(stuck_worker, fcntl.LOCK_EX)
+            node = await Node(data_dir=tmp_path, shared=True, timeout=60).start()
+            patient = asyncio.ensure_future(node.client().put("patient"))
+            puts = [node.client().put("hasty", timeout=0.05) for _ in range(300)]
+            assert {*map(type, await asyncio.gather(*puts, return_exceptions=True))} == {Unavailable}
+        await patient
+        assert await node.client().get("hasty") is None
+        await node.close()
+
+    asyncio.run(run())
+
+
+def test_a_slow_write_at_a_shared_node_delays_no_other(tmp_path, monkeypatch):
+    async def run():
+        async with Node(data_dir=tmp_path, shared=True, timeout=60) as node:
+            await node.client().put("first")
+            delayed = asyncio.Queue()
+            with monkeypatch.context() as patch:
+                patch.setattr(ServerCall, "reply", lambda *arguments: delayed.put_nowait(arguments))
+                slow = asyncio.ensure_future(node.client().put("slow"))
+                reply = await delayed.get()
+            await asyncio.gather(*(node.client().put("quick") for _ in range(300)))
+            assert not slow.done()
+            ServerCall.reply(*reply)
+            await slow
 
     asyncio.run(run())

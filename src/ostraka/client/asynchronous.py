@@ -27,7 +27,7 @@ from ostraka.client.locks import AsyncElection, AsyncLock
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.running_work import RunningWork
-from ostraka.client.session import AsyncSession
+from ostraka.client.session import AsyncSession, InlineSession, SessionPool
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import (
     Answer,
@@ -65,6 +65,8 @@ class AsyncClient(AsyncKV):
     executed, or if it only reads. Otherwise it raises OutcomeUnknown. In a `session()`, a write is always retried, and
     the cluster executes it once.
     """
+
+    _write_session: InlineSession | None = None  # See `_expect_restarts`.
 
     def __init__(
         self,
@@ -163,7 +165,14 @@ class AsyncClient(AsyncKV):
         return await self._calls.read(path, request, timeout, level or Level())
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        if self._write_session is not None:
+            return await self._write_session.write(path, request, timeout)
         return await self._calls.unary(path, request, timeout, writes=True)
+
+    def _expect_restarts(self) -> None:
+        """Let calls wait while another worker takes over a shared node. Writes are repeated, and executed once."""
+        self._calls.endpoints.expects_restart = True
+        self._write_session = InlineSession(self._calls, SessionPool(self._calls).write)
 
     def _begin(self) -> None:
         if self._sync_every > 0:

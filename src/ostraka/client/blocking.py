@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, Self, Typ
 
 from ostraka.client.asynchronous import AsyncClient
 from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.handles import guard_block, guarded_exit
 from ostraka.client.kv import PAGE, AsyncBasicKV, AsyncKV, AsyncScan
 from ostraka.client.lease import AsyncLease, AsyncLoss
 from ostraka.client.locks import AsyncElection, AsyncLeadership, AsyncLock, AsyncObservation, AsyncQueuedKey
@@ -27,13 +28,15 @@ from ostraka.client.threads import (
     BlockingWrapper,
     ExclusiveShare,
     ThreadShare,
+    acquiring,
     blocking,
     blocking_inline,
+    releasing,
 )
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import Answer, Arguments, AsyncTransaction, Attempts
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
-from ostraka.errors import Conflict, NotExecuted
+from ostraka.errors import Conflict, NotExecuted, OstrakaError
 
 if TYPE_CHECKING:
     from ostraka.client.blocking_buckets import Bucket
@@ -130,14 +133,32 @@ class Session(KV[AsyncSession], BlockingContext[AsyncSession]):
         return self._wrapped.token
 
 
-class Transaction(BasicKV[AsyncTransaction], BlockingContext[AsyncTransaction]):
+class Transaction(BasicKV[AsyncTransaction]):
     """The blocking version of `AsyncTransaction`."""
 
     def __init__(self, wrapped: AsyncTransaction, thread: ThreadShare) -> None:
         super().__init__(wrapped, ExclusiveShare(thread))
 
-    def _enter_or_exit(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        self._thread.run(coroutine)
+    # It begins and ends inline, and needs no `Holder`: nobody renews its reservation.
+
+    def __enter__(self) -> Self:
+        guard = guard_block(self, self._wrapped._discard)
+        try:
+            self._thread.run(self._wrapped.__aenter__())
+        except OstrakaError:  # It may be open in another block.
+            del guard
+            raise
+        self._guard = guard
+        self._wrapped._span.activate()  # The call has changed only its own context.
+        return self
+
+    @guarded_exit
+    def __exit__(self, *exception: Any) -> None:
+        try:
+            self._thread.run(self._wrapped.__aexit__(*exception))
+        finally:
+            self._wrapped._discard()
+            self._guard = None
 
     @property
     def revision(self) -> int:
@@ -173,7 +194,7 @@ class Watch(BlockingContext[AsyncWatch[Item]]):
         """True once the watch or its client is closed."""
         return self._wrapped.closed
 
-    close = blocking(AsyncWatch.close)
+    close = releasing(AsyncWatch.close)
     request_progress = blocking(AsyncWatch.request_progress)
 
 
@@ -229,7 +250,7 @@ class Lease(Held[AsyncLease], BlockingContext[AsyncLease]):
         """The time to live in seconds."""
         return self._wrapped.ttl
 
-    revoke = blocking(AsyncLease.revoke)
+    revoke = releasing(AsyncLease.revoke)
 
 
 AnyQueuedKey = TypeVar("AnyQueuedKey", bound=AsyncQueuedKey)
@@ -257,8 +278,8 @@ class QueuedKey(Held[AnyQueuedKey]):
 class Lock(QueuedKey[AsyncLock], BlockingContext[AsyncLock]):
     """The blocking version of `AsyncLock`."""
 
-    acquire = blocking(AsyncLock.acquire)
-    release = blocking(AsyncLock.release)
+    acquire = acquiring(AsyncLock.acquire)
+    release = releasing(AsyncLock.release)
     locked = blocking(AsyncLock.locked)
 
 
@@ -266,21 +287,17 @@ class Leadership(QueuedKey[AsyncLeadership], BlockingContext[AsyncLeadership]):
     """The blocking version of `AsyncLeadership`."""
 
     proclaim = blocking(AsyncLeadership.proclaim)
-    resign = blocking(AsyncLeadership.resign)
+    resign = releasing(AsyncLeadership.resign)
 
 
-class Observation(BlockingWrapper[AsyncObservation]):
+class Observation(BlockingContext[AsyncObservation]):
     """The blocking version of `AsyncObservation`: iterate over it with `for`."""
-
-    def __enter__(self) -> Self:
-        return self
 
     def __iter__(self) -> Self:
         return self
 
     __next__ = blocking(AsyncObservation.__anext__)
-    __exit__ = blocking(AsyncObservation.__aexit__)
-    close = blocking(AsyncObservation.close)
+    close = releasing(AsyncObservation.close)
 
 
 class Election(BlockingWrapper[AsyncElection]):
@@ -352,10 +369,16 @@ class Client(KV[AsyncClient]):
         super().__init__(client, ThreadShare())
 
     def __enter__(self) -> Self:
+        self._guard = guard_block(self, self._abandon)
         return self
 
+    @guarded_exit
     def __exit__(self, *exception: object) -> None:
         self.close()
+        self._guard = None
+
+    def _abandon(self) -> None:
+        self._thread.thread.start(self._wrapped.close)
 
     @property
     def endpoints(self) -> list[str]:
@@ -364,6 +387,13 @@ class Client(KV[AsyncClient]):
 
     def close(self) -> None:
         """Stop workers, and close all connections: see `AsyncClient.close`."""
+        try:
+            self._close()
+        except BaseException:
+            self._abandon()
+            raise
+
+    def _close(self) -> None:
         if self._thread.leave.alive:
             with contextlib.suppress(NotExecuted, CancelledError):  # Another thread has closed it meanwhile.
                 if self._thread.wait(self._wrapped._work.stop_from_inside()):

@@ -24,6 +24,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.calls import KEEP_ALIVE, Calls, secrets
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
+from ostraka.client.handles import NOT_ENTERED, to_the_end
 from ostraka.errors import LeaseExists, LeaseNotFound, NoSpace, NotOwner, OstrakaError, OutcomeUnknown, TimedOut
 
 GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
@@ -50,13 +51,17 @@ clock: Callable[[], float] = _clock_with_suspends()
 
 
 class AsyncLoss:
-    """The loss of a lease, a lock or a leadership, which a task can wait for, as for an event. A loss is final."""
+    """The loss of a lease, a lock or a leadership, which a task can wait for, as for an event.
+
+    A handle that was not entered yet counts as lost, too. After that, a loss is final.
+    """
 
     def __init__(self, cause: AsyncLoss | None = None) -> None:
         """`cause`: another loss that causes this one."""
         self.expires = float("inf")  # The time of the loss by `clock`; each renewal extends it.
         self._cause: Final = cause
         self._reason = ""
+        self._awaits_grant = False  # A lease keeps its `AsyncLoss`, so a task may wait for it before the grant.
         self._event = asyncio.Event()
         forks.register(self)
 
@@ -68,6 +73,8 @@ class AsyncLoss:
     @property
     def reason(self) -> str:
         """The reason for the loss; "" if nothing is lost."""
+        if not self._reason and self._awaits_grant:
+            return NOT_ENTERED
         if not self._reason and clock() >= self.expires:
             self._reason = NOT_RENEWED  # The event loop may not have noticed it yet.
         return self._reason or (self._cause.reason if self._cause is not None else "")
@@ -100,6 +107,14 @@ class AsyncLoss:
         if self._reason in ("", NOT_RENEWED):
             self._reason = reason
         self._event.set()
+
+
+def not_entered() -> AsyncLoss:
+    """The `lost` of a new handle. Its acquisition replaces it."""
+    loss = AsyncLoss()
+    loss.expires = 0.0
+    loss.set(NOT_ENTERED)
+    return loss
 
 
 def check_ttl(ttl: WholeSeconds, name: str = "a time to live") -> int:
@@ -148,6 +163,8 @@ class AsyncLease:
         self._renewing: asyncio.Task[None] | None = None
         self._is_inherited = False  # True in a fork of the process that has granted it.
         if not number:
+            self.lost._awaits_grant = True
+            self.lost.expires = 0.0
             forks.register(self)
 
     def _after_fork(self) -> None:
@@ -176,7 +193,7 @@ class AsyncLease:
 
     async def __aexit__(self, *exception: object) -> None:
         with contextlib.suppress(OstrakaError):  # If the revocation fails, the lease expires.
-            await self.revoke(REVOKE_TIMEOUT)
+            await to_the_end(self.revoke(REVOKE_TIMEOUT))
 
     async def revoke(self, timeout: Seconds | None = None) -> None:
         """End the lease and delete its keys, in one revision. If it has already ended, there is no error."""
@@ -210,6 +227,7 @@ class AsyncLease:
         self.ttl = ttl
         self._renewed = sent
         self.lost.expires = sent + ttl
+        self.lost._awaits_grant = False
 
     async def _renew(self, until: float = float("inf")) -> bool:
         """Renew the lease. False if it does not exist any more. Raises OstrakaError without an answer in time."""
@@ -217,7 +235,7 @@ class AsyncLease:
         timeout = min(self.ttl, max(until - sent, 0.01))
         request = etcd.LeaseKeepAliveRequest(ID=self.id)
         reply = await self._calls.unary(KEEP_ALIVE, request, timeout, writes=False)
-        if reply.TTL > 0 and sent >= self._renewed and not self.lost.is_set():
+        if reply.TTL > 0 and sent >= self._renewed and self.lost.reason in ("", NOT_ENTERED):
             self._extend(sent, reply.TTL)
         return bool(reply.TTL > 0)
 

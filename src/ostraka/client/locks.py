@@ -30,8 +30,9 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect, is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
+from ostraka.client.handles import MustBeEntered, to_the_end
 from ostraka.client.kv import RANGE, TXN
-from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss
+from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss, not_entered
 from ostraka.client.operations import CreateRevision, Delete, Get, Key, ModRevision, Put, Txn, as_bytes
 from ostraka.client.results import KeyValue, Order, RangeResult, SortBy, TxnResult
 from ostraka.client.watch import AsyncWatch, Event, _mark_retrieved, create_request
@@ -120,7 +121,7 @@ class AsyncQueuedKey:
         self.key = b""
         self.token = 0
         """The fencing token: larger than that of every earlier owner."""
-        self.lost = AsyncLoss()
+        self.lost = not_entered()
         self._calls: Final = calls
         self._ttl: Final = ttl
         self._shared_lease: Final = lease
@@ -260,7 +261,7 @@ class AsyncQueuedKey:
     async def _release(self) -> None:
         """Delete the key, even if the caller is cancelled meanwhile."""
         if self._calls.open:
-            await asyncio.wait([self._calls.in_background(self._delete_key())])
+            await to_the_end(self._calls.in_background(self._delete_key()))
         else:
             await self._delete_key()
 
@@ -272,6 +273,8 @@ class AsyncQueuedKey:
         await self._stop_loss_watch()
         self.lost.set("it was released by its owner")
         if lease is not None and self._shared_lease is None:
+            if enqueuing is not None:
+                enqueuing.cancel()  # Its late reply would set the token of a lock that is released, or acquired again.
             with contextlib.suppress(OstrakaError, TimeoutError):
                 async with asyncio.timeout(REVOKE_TIMEOUT):
                     await lease.revoke(REVOKE_TIMEOUT)
@@ -471,11 +474,12 @@ class AsyncLock(AsyncQueuedKey):
         await self.release()
 
 
-class AsyncLeadership(AsyncQueuedKey):
+class AsyncLeadership(AsyncQueuedKey, MustBeEntered):
     """The leadership of one candidate in an election. Entering the context waits for it; leaving it gives it up."""
 
     async def __aenter__(self) -> Self:
         """Wait until this candidate leads."""
+        self._mark_entered()
         await self._acquire()
         return self
 
@@ -508,7 +512,9 @@ class AsyncElection:
 
     def campaign(self, value: Key = b"") -> AsyncLeadership:
         """A candidate with this value; enter it to wait for the leadership."""
-        return AsyncLeadership(self._calls, self.name, self._ttl, self._lease, value)
+        candidate = AsyncLeadership(self._calls, self.name, self._ttl, self._lease, value)
+        candidate._warn_unless_entered(f"nobody campaigned in {self.name!r}", "campaign(...)")
+        return candidate
 
     async def leader(self, timeout: Seconds | None = None) -> KeyValue | None:
         """The leader's key with its value; its create revision is the fencing token. None: no leader."""

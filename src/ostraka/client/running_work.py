@@ -11,6 +11,7 @@ from contextvars import ContextVar, copy_context
 from typing import Any, Final, TypeVar
 
 from ostraka.client.connections import forks
+from ostraka.client.handles import to_the_end
 
 Answer = TypeVar("Answer")
 
@@ -88,14 +89,7 @@ class RunningWork:
         if tasks := [*self._tasks]:
             for task in tasks:
                 _cancel_once(task)
-            cancellation = None
-            while not all(task.done() for task in tasks):
-                try:
-                    await asyncio.wait(tasks)
-                except asyncio.CancelledError as error:
-                    cancellation = error
-            if cancellation is not None:
-                raise cancellation
+            await to_the_end(asyncio.gather(*tasks, return_exceptions=True))
 
 
 def _cancel_once(task: asyncio.Task[Any]) -> None:

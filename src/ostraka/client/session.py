@@ -9,20 +9,21 @@ Evidence: tests/client/test_sessions.py, with a proxy that loses replies.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Self
 
 from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.client.connections.backoff import retry_overloaded
-from ostraka.client.connections.calls import Calls, secrets
-from ostraka.client.connections.inline import to_loop
+from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, Calls, secrets
+from ostraka.client.connections.inline import is_inline, loop_time, to_loop
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import AsyncKV
 from ostraka.client.levels import Level
-from ostraka.errors import NotSupported, SessionExpired
+from ostraka.errors import NotSupported, OutcomeUnknown, SessionExpired, Unavailable
 from ostraka.model.consistency import SessionToken
 
 REGISTER: Final = "/ostraka.v1.Sessions/Register"
@@ -159,3 +160,84 @@ class AsyncSession(AsyncKV):
                     if error.__cause__ is not None:
                         raise  # An earlier attempt may have been executed.
             session = await self._ensure_session(session, timeout)
+
+
+class InlineSession:
+    """A session for inline writes. One caller at a time borrows it."""
+
+    def __init__(self, calls: Calls, write_in_loop: Callable[[str, Any, Seconds | None], Awaitable[Any]]) -> None:
+        """`write_in_loop`: for the other callers."""
+        self._calls: Final = calls
+        self._write_in_loop: Final = write_in_loop
+        self._free: Final = [AsyncSession(calls)]
+
+    async def write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        session = self._borrow() if is_inline() and self._calls.direct.are_open else None
+        if session is None:
+            return await self._write_in_loop(path, request, timeout)
+        try:
+            return await session._write_here(path, request, timeout)
+        except BaseException:
+            if is_inline():  # An interrupt may have left a request's number open forever.
+                session = AsyncSession(self._calls)
+            raise
+        finally:
+            self._free.append(session)
+
+    def _borrow(self) -> AsyncSession | None:
+        try:
+            return self._free.pop()
+        except IndexError:
+            return None
+
+
+@dataclass(slots=True)
+class _PooledSession:
+    session: AsyncSession
+    pending: int = 0  # The number of its writes that have not ended.
+    used: int = 0  # The number of its writes since none was pending.
+
+
+class SessionPool:
+    """Sessions for independent writes. A burst or a slow write would fill the window of a single one."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls: Final = calls
+        self._sessions: list[_PooledSession] = []
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._sessions = []
+
+    async def write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        await to_loop()
+        seconds = self._calls.seconds_for(timeout)
+        pooled = self._with_room()
+        pooled.used += 1
+        pooled.pending += 1
+        try:
+            if pooled.session._session is None:
+                seconds = await self._register(pooled.session, seconds)
+            return await pooled.session._write_here(path, request, seconds)
+        finally:
+            pooled.pending -= 1
+            if not pooled.pending:
+                pooled.used = 0
+
+    def _with_room(self) -> _PooledSession:
+        forks.reset_if_forked()
+        for each in self._sessions:
+            if each.used < REQUEST_WINDOW:
+                return each
+        self._sessions.append(_PooledSession(AsyncSession(self._calls)))
+        return self._sessions[-1]
+
+    async def _register(self, session: AsyncSession, seconds: float) -> float:
+        """Register a session within the seconds of a write, and return those that are left. Raises NotExecuted."""
+        deadline = loop_time() + seconds
+        try:
+            async with asyncio.timeout(seconds):  # Another write may be registering it, with a longer timeout.
+                await session._ensure_session(None, seconds)
+        except (TimeoutError, OutcomeUnknown) as error:
+            raise Unavailable("the write was not sent: no member has answered in time; see `ostraka status`") from error
+        return max(deadline - loop_time(), FIRST_RETRY_PAUSE)

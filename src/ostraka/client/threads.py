@@ -20,11 +20,12 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
 from ostraka.client.connections import forks, inline
 from ostraka.client.connections.direct import uses_greenlets
+from ostraka.client.handles import Acquisition, Holder, guard_block, guarded_exit
 from ostraka.client.tracing import NO_SPAN
 from ostraka.errors import NotExecuted
 
@@ -57,6 +58,40 @@ def blocking_inline(
     return cast(Callable[Concatenate[Any, Arguments], Answer], run)
 
 
+def acquiring(
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
+) -> Callable[Concatenate[Any, Arguments], Answer]:
+    """As `blocking`, for a method that acquires a `BlockingContext`. After an exception, the call holds nothing."""
+
+    @wraps(method)
+    def acquire(self: BlockingContext[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+        acquisition = Acquisition()
+        try:
+            return self._thread.wait(self._holder.acquire(acquisition, partial(method, self._wrapped, *args, **kwargs)))
+        except BaseException:
+            self._abandon(acquisition)
+            raise
+
+    return cast(Callable[Concatenate[Any, Arguments], Answer], acquire)
+
+
+def releasing(
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, None]],
+) -> Callable[Concatenate[Any, Arguments], None]:
+    """As `blocking`, for a method that releases a `BlockingContext`. An interrupt does not stop the release."""
+
+    @wraps(method)
+    def release(self: BlockingContext[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
+        acquisition = self._holder.current
+        try:
+            self._thread.wait(self._holder.release(partial(method, self._wrapped, *args, **kwargs)))
+        except BaseException:
+            self._abandon(acquisition)
+            raise
+
+    return cast(Callable[Concatenate[Any, Arguments], None], release)
+
+
 class LoopThread:
     """A thread with an event loop, for all clients of the process. It ends when the last client is closed."""
 
@@ -65,6 +100,7 @@ class LoopThread:
             concurrent.futures.Future()
         )
         self._jobs: Final[deque[_Job[Any]]] = deque()
+        self._cleanups: Final[set[asyncio.Task[None]]] = set()  # The loop has only weak references to tasks.
         self.companions: Final[list[LoopThread]] = []  # Loops for the program's coroutines. They end with this one.
         self._woken = False  # True if the loop will start the jobs.
         thread = threading.Thread(target=self._run, args=(started,), name=name, daemon=True)
@@ -100,6 +136,22 @@ class LoopThread:
             coroutine.close()
             raise RuntimeError("a blocking call in the clients' own thread would never end: use an ordinary function")
         return self._finish(_Job(coroutine, contextvars.copy_context()))
+
+    def start(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a cleanup in the loop, without waiting for it. After the end of the loop, none is needed."""
+
+        def begin() -> None:
+            if not self.is_stopping:
+                task = self.loop.create_task(cleanup())
+                self._cleanups.add(task)
+                task.add_done_callback(self._cleanups.discard)
+
+        try:
+            if os.getpid() == self.process:
+                self.loop.call_soon_threadsafe(begin)
+        except RuntimeError:
+            if not self.loop.is_closed():  # A signal's handler has raised it.
+                raise
 
     def can_serve_caller(self) -> bool:
         """False if `wait` would refuse the call."""
@@ -350,18 +402,42 @@ Context = TypeVar("Context", bound=contextlib.AbstractAsyncContextManager[Any, N
 
 
 class BlockingContext(BlockingWrapper[Context]):
-    """Base of the blocking classes that are used in a `with` statement."""
+    """Base of the blocking classes that are used in a `with` statement. `handles` explains the care for interrupts."""
 
-    def _enter_or_exit(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        self._thread.wait(coroutine)
+    def __init__(self, wrapped: Context, thread: ThreadShare) -> None:
+        super().__init__(wrapped, thread)
+        self._holder: Final = Holder(wrapped)
 
     def __enter__(self) -> Self:
-        self._enter_or_exit(self._wrapped.__aenter__())
-        getattr(self._wrapped, "_span", NO_SPAN).activate()  # The call has changed only its own context.
+        acquisition = Acquisition()
+        try:
+            acquisition.guard = guard_block(self, partial(self._abandon_block, acquisition))
+            self._thread.wait(self._holder.acquire(acquisition, self._wrapped.__aenter__))
+            getattr(self._wrapped, "_span", NO_SPAN).activate()  # The call has changed only its own context.
+        except BaseException:
+            self._abandon_block(acquisition)
+            raise
         return self
 
+    @guarded_exit
     def __exit__(self, *exception: Any) -> None:
+        acquisition = self._holder.current
         try:
-            self._enter_or_exit(self._wrapped.__aexit__(*exception))
+            self._thread.wait(self._holder.release(partial(self._wrapped.__aexit__, *exception)))
+        except BaseException:
+            self._abandon(acquisition)
+            raise
         finally:
             getattr(self._wrapped, "_span", NO_SPAN).deactivate()
+
+    def _abandon_block(self, acquisition: Acquisition) -> None:
+        if acquisition is self._holder.current:
+            getattr(self._wrapped, "_span", NO_SPAN).deactivate()
+        self._abandon(acquisition)
+
+    def _abandon(self, acquisition: Acquisition | None) -> None:
+        """Let the loop release what this acquisition holds. The interrupted caller does not wait for that."""
+        if acquisition is not None:
+            self._holder.abandon(acquisition)
+            self._thread.thread.start(self._holder.clean_up)
+            acquisition.guard = None

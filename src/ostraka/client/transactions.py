@@ -30,7 +30,7 @@ from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
-from ostraka.client.session import AsyncSession
+from ostraka.client.session import AsyncSession, InlineSession
 from ostraka.client.tracing import NO_SPAN
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
@@ -145,9 +145,8 @@ class CommitSessions:
 
     def __init__(self, calls: Calls) -> None:
         self._calls: Final = calls
-        self._unreserved: Final = AsyncSession(calls)
+        self._unreserved: Final = InlineSession(calls, AsyncSession(calls)._write)
         self._reserved: Final = AsyncSession(calls)
-        self._inline: Final = [AsyncSession(calls)]  # Empty while a commit uses it.
         self.slots = ReservationSlots()
         self.hot_keys: Final[set[bytes]] = set()  # They had been changed when their last reservation was granted.
         forks.register(self)
@@ -159,23 +158,9 @@ class CommitSessions:
         """Send a `CommitRequest` until its outcome is known."""
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
             return await self._calls.unary(COMMIT, request, repeatable=True)
-        if is_inline() and self._calls.direct.are_open and not request.reservation:
-            return await self._commit_inline(request)
-        return await (self._reserved if request.reservation else self._unreserved)._write(COMMIT, request, None)
-
-    async def _commit_inline(self, request: etcd.CommitRequest) -> Any:
-        try:
-            session = self._inline.pop()
-        except IndexError:
-            return await self._unreserved._write(COMMIT, request, None)
-        try:
-            return await session._write_here(COMMIT, request, None)
-        except BaseException:
-            if is_inline():  # An interrupt may have left a request's number open forever.
-                session = AsyncSession(self._calls)
-            raise
-        finally:
-            self._inline.append(session)
+        if request.reservation:
+            return await self._reserved._write(COMMIT, request, None)
+        return await self._unreserved.write(COMMIT, request, None)
 
 
 class Ownership(Protocol):
@@ -255,6 +240,11 @@ class AsyncTransaction(AsyncBasicKV):
             raise
         finally:
             self._span.__exit__(kind)
+
+    def _discard(self) -> None:
+        """Refuse further use, in the thread that has left the block. An interrupt may have skipped `__aexit__`."""
+        self._open = False
+        self._span.deactivate()
 
     async def _leave(self, kind: type[BaseException] | None) -> None:
         if self._afterwards or self._sessions.slots.has(self._attempts):

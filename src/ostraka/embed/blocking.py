@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import atexit
 from collections.abc import Callable
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ostraka.client import Client
 from ostraka.client.durations import Seconds
+from ostraka.client.handles import Acquisition, Holder, guard_block, guarded_exit
 from ostraka.client.threads import ThreadShare
 from ostraka.embed import node
 from ostraka.embed.marks import Replicable
-from ostraka.errors import ConfigurationError
+from ostraka.errors import ConfigurationError, NotExecuted
 
 T = TypeVar("T")
 Marked = TypeVar("Marked", bound=Replicable)
@@ -78,29 +81,37 @@ class Node:
         self._wrapped: Final = node.Node(*(each._wrapped for each in self._objects), **options)
         self._thread: ThreadShare | None = None
         self._client: Client | None = None
+        self._holder: Final = Holder(self._wrapped)
 
     def __enter__(self) -> Self:
+        if self._thread is None:  # Otherwise `start` refuses, and the node must keep running.
+            self._guard = guard_block(self, self.close)
         return self.start()
 
+    @guarded_exit
     def __exit__(self, *exception: object) -> None:
         try:
             if self._thread is not None and not self._wrapped.is_forked and (not exception or exception[0] is None):
                 self._thread.wait(self._wrapped._require_unchanged())
         finally:
             self.close()
+            self._guard = None
 
     def start(self) -> Self:
         """See `ostraka.Node.start`."""
         thread = ThreadShare()
+        acquisition = Acquisition()
         try:
-            thread.wait(self._wrapped.start())
+            thread.wait(self._holder.acquire(acquisition, self._wrapped.start))
+            for each in self._objects:
+                each._thread = thread
+            atexit.register(self.close)  # A clean stop saves the objects for the next code.
+            self._thread = thread
         except BaseException:
+            self._holder.abandon(acquisition)
+            thread.wait(self._holder.clean_up())  # The next node needs the directory.
             thread.leave()
             raise
-        self._thread = thread
-        atexit.register(self.close)  # A clean stop saves the objects for the next code.
-        for each in self._objects:
-            each._thread = thread
         return self
 
     def wait_until_ready(self) -> None:
@@ -109,20 +120,32 @@ class Node:
 
     def close(self) -> None:
         """See `ostraka.Node.close`."""
-        if self._thread is None or self._wrapped.is_forked:
+        try:
+            self._close()
+        except BaseException:  # An interrupt must not leave the member running.
+            self._close()
+            raise
+
+    def _close(self) -> None:
+        thread = self._thread
+        if thread is None or self._wrapped.is_forked:
             return
-        atexit.unregister(self.close)
         if self._client is not None:
             self._client.close()
-        thread, self._thread = self._thread, None
-        thread.wait(self._wrapped.close())
+        with suppress(NotExecuted, CancelledError):  # Another thread has closed it meanwhile.
+            thread.wait(self._holder.release(self._wrapped.close))
+        atexit.unregister(self.close)
+        self._thread = None
         thread.leave()
 
     def client(self) -> Client:
         """The client of this member, over a Unix socket. It is closed with the node."""
         endpoints = self._wrapped.client().endpoints
-        self._client = self._client or Client(endpoints, timeout=self._wrapped._client_timeout)
-        self._client._wrapped._calls.endpoints.expects_restart = self._wrapped._is_shared
+        if self._client is None:
+            client = Client(endpoints, timeout=self._wrapped._client_timeout)
+            if self._wrapped._is_shared:
+                client._wrapped._expect_restarts()
+            self._client = client
         return self._client
 
     @property

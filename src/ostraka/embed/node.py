@@ -24,6 +24,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.durations import Seconds, in_seconds
+from ostraka.client.handles import to_the_end
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
 from ostraka.database.digest import TrackedTable
@@ -290,7 +291,8 @@ class Node:
             raise NotExecuted("this node was started before: create another one")
         self._socket, self._process = f"{UNIX}{self._socket_path()}", os.getpid()
         self._client = AsyncClient([self._socket], timeout=self._client_timeout)
-        self._client._calls.endpoints.expects_restart = self._is_shared
+        if self._is_shared:
+            self._client._expect_restarts()
         _nodes.add(self)
         try:
             if self._is_shared:
@@ -387,9 +389,11 @@ class Node:
 
     async def close(self) -> None:
         """Stop the member. Open calls end, and the data stays in its directory."""
-        if self._client is None or self.is_forked:
-            return
-        await self._client.close()
+        if self._client is not None and not self.is_forked:
+            await to_the_end(self._close(self._client))
+
+    async def _close(self, client: AsyncClient) -> None:
+        await client.close()
         if self._worker is not None:
             await self._worker.close()
         await self._stop_member()

@@ -21,7 +21,7 @@ from ostraka.client.blocking import Held, QueuedKey
 from ostraka.client.connections import forks
 from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.operations import Key, Put, ValueData
-from ostraka.client.threads import BlockingContext, BlockingWrapper
+from ostraka.client.threads import BlockingContext, BlockingWrapper, acquiring, releasing
 from ostraka.client.threads import blocking as as_blocking
 from ostraka.errors import NotExecuted
 from ostraka.recipes import barriers, configuration, counter, locks, mirror, periodic, queue, registry
@@ -97,16 +97,14 @@ class Election(blocking.Election):
             raise TypeError("Election.lead would not await this function: use AsyncElection, or omit `async`")
         endpoints = self._election._calls.endpoints
         try:
-            while (won := self._thread.wait(self._election._win(value))) is not None:
-                leadership = blocking.Leadership(won, self._thread)
-                try:
-                    function(leadership)
-                    if not leadership.lost.is_set():
-                        return
-                except Exception:  # noqa: BLE001 - the function is the user's.
-                    log.exception("the leader of %r has failed, and campaigns again", self.name)
-                finally:
-                    leadership.resign()
+            while True:
+                with blocking.Leadership(self._election._candidate(value), self._thread) as leadership:
+                    try:
+                        function(leadership)
+                        if not leadership.lost.is_set():
+                            return
+                    except Exception:  # noqa: BLE001 - the function is the user's.
+                        log.exception("the leader of %r has failed, and campaigns again", self.name)
                 time.sleep(RESTART_PAUSE)
         except (NotExecuted, concurrent.futures.CancelledError):
             if not endpoints.closed:
@@ -135,8 +133,8 @@ class DoubleBarrier(QueuedKey[barriers.AsyncDoubleBarrier], BlockingContext[barr
         barrier = barriers.AsyncDoubleBarrier(inner_client(client, self), name, clients, ttl=ttl, timeout=timeout)
         super().__init__(barrier, client._thread)
 
-    enter = as_blocking(barriers.AsyncDoubleBarrier.enter)
-    leave = as_blocking(barriers.AsyncDoubleBarrier.leave)
+    enter = acquiring(barriers.AsyncDoubleBarrier.enter)
+    leave = releasing(barriers.AsyncDoubleBarrier.leave)
 
 
 class Item(Held[queue.AsyncItem], BlockingContext[queue.AsyncItem]):
@@ -157,9 +155,9 @@ class Item(Held[queue.AsyncItem], BlockingContext[queue.AsyncItem]):
         """The number of this attempt, from 1."""
         return self._wrapped.attempt
 
-    wait = as_blocking(queue.AsyncItem.wait)
+    wait = acquiring(queue.AsyncItem.wait)
     done = blocking_in_transaction(queue.AsyncItem.done)
-    give_back = as_blocking(queue.AsyncItem.give_back)
+    give_back = releasing(queue.AsyncItem.give_back)
 
 
 class Queue(BlockingContext[queue.AsyncQueue]):
@@ -201,7 +199,7 @@ class Queue(BlockingContext[queue.AsyncQueue]):
         wrap = partial(Item, thread=self._thread)
         self._thread.wait(self._wrapped._work_on(function, concurrency, self._thread, wrap))
 
-    close = as_blocking(queue.AsyncQueue.close)
+    close = releasing(queue.AsyncQueue.close)
     put = blocking_in_transaction(queue.AsyncQueue.put)
     length = as_blocking(queue.AsyncQueue.length)
     failed = as_blocking(queue.AsyncQueue.failed)
@@ -252,7 +250,7 @@ class PeriodicJob(BlockingContext[periodic.AsyncPeriodicJob]):
         """Store this schedule for all programs, and call a function for each run, as `Queue.work` does."""
         self._thread.wait(self._wrapped._work_on(function, self._thread, partial(JobRun, thread=self._thread)))
 
-    close = as_blocking(periodic.AsyncPeriodicJob.close)
+    close = releasing(periodic.AsyncPeriodicJob.close)
     next_due = as_blocking(periodic.AsyncPeriodicJob.next_due)
 
 

@@ -11,16 +11,17 @@ Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from collections.abc import Awaitable, Callable
 from operator import attrgetter
-from typing import Final
+from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete, Get, Put, RangeResult, Txn, locks
 from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.locks import is_key_of, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
-from ostraka.errors import NotOwner
+from ostraka.errors import NotExecuted, NotOwner
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, await_user, log, through_outages
 from ostraka.recipes.clients import async_client
 
@@ -201,18 +202,29 @@ class AsyncElection(locks.AsyncElection):
         async def work(leadership: AsyncLeadership) -> None:
             await await_user(function(leadership))
 
-        while (leadership := await self._win(value)) is not None:
-            try:
-                await wait_for_any(work(leadership), leadership.lost.wait())
-                if not leadership.lost.is_set():
-                    return
-            except Exception:  # noqa: BLE001 - the function is the user's.
-                log.exception("the leader of %r has failed, and campaigns again", self.name)
-            finally:
-                await leadership.resign()
-            await asyncio.sleep(RESTART_PAUSE)
+        with contextlib.suppress(_ClientClosed):
+            while True:
+                async with self._candidate(value) as leadership:
+                    try:
+                        await wait_for_any(work(leadership), leadership.lost.wait())
+                        if not leadership.lost.is_set():
+                            return
+                    except Exception:  # noqa: BLE001 - the function is the user's.
+                        log.exception("the leader of %r has failed, and campaigns again", self.name)
+                await asyncio.sleep(RESTART_PAUSE)
 
-    async def _win(self, value: Key) -> AsyncLeadership | None:
-        """Campaign until this program leads. None: the client was closed."""
-        without_limit = super().campaign
-        return await through_outages(self._calls, lambda: without_limit(value).__aenter__())
+    def _candidate(self, value: Key) -> AsyncLeadership:
+        return _PersistentCandidate(self._calls, self.name, self._ttl, None, value)
+
+
+class _ClientClosed(NotExecuted):
+    """The client was closed during a campaign."""
+
+
+class _PersistentCandidate(AsyncLeadership):
+    """A candidate that campaigns through outages, without a time limit."""
+
+    async def __aenter__(self) -> Self:
+        if await through_outages(self._calls, super().__aenter__) is None:
+            raise _ClientClosed("this client is closed")
+        return self

@@ -29,7 +29,6 @@ import msgspec
 
 from ostraka.client import (
     AsyncClient,
-    AsyncLoss,
     AsyncTransaction,
     Delete,
     Get,
@@ -42,7 +41,8 @@ from ostraka.client import (
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
-from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
+from ostraka.client.handles import NOT_ENTERED, MustBeEntered
+from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, not_entered
 from ostraka.client.locks import (
     _range,
     time_limit,
@@ -162,12 +162,12 @@ class AsyncQueue:
             await self._work.stop()
         finally:
             self._work = RunningWork()
-        self._closings += 1
-        for taken in self._unclaimed.values():
-            taken.lost.set("its queue is closed")
-        self._unclaimed.clear()
-        with tracing.without_new_traces():
-            await self._stop_worker()
+            self._closings += 1
+            for taken in self._unclaimed.values():
+                taken.lost.set("its queue is closed")
+            self._unclaimed.clear()
+            with tracing.without_new_traces():
+                await self._stop_worker()
 
     async def _stop_worker(self) -> None:
         worker, self._worker = self._worker, None
@@ -374,18 +374,19 @@ class AsyncQueue:
             revision = found.revision
 
 
-class AsyncItem:
+class AsyncItem(MustBeEntered):
     """An item of a queue. At the end of `async with`, it is done; after an exception, it is tried again later.
 
     `value`, `token` (the fencing token: larger than that of every earlier worker) and `lost` are set on entering.
     """
 
     def __init__(self, queue: AsyncQueue) -> None:
-        self.value = b""
+        self._value: bytes | None = None  # None: the program has never waited for it.
+        self._warn_unless_entered(f"nothing was taken from {queue.name!r}", "take()")
         self.attempt = 0
         """The number of this attempt, from 1."""
         self.token = 0
-        self.lost = AsyncLoss()
+        self.lost = not_entered()
         self._queue: Final = queue
         self._span = tracing.NO_SPAN
         self._trace = b""  # The key with the span that has added the item, if there is one.
@@ -396,6 +397,17 @@ class AsyncItem:
     def _after_fork(self) -> None:
         if self._taken is not None:
             self._end(forks.INHERITED)
+
+    @property
+    def value(self) -> bytes:
+        """The value that was added. Raises NotOwner if the item was never entered."""
+        if self._value is None:
+            raise NotOwner(f"this item of {self._queue.name!r} has no value, because {NOT_ENTERED}")
+        return self._value
+
+    @value.setter
+    def value(self, value: bytes) -> None:
+        self._value = value
 
     async def __aenter__(self) -> Self:
         await self.wait()
@@ -460,6 +472,8 @@ class AsyncItem:
         """Wait for the item. Raises TimeoutError after `timeout` seconds; None: that of the queue."""
         if self._is_held():
             raise NotOwner("this item was already taken: call `take` for the next one")
+        self._mark_entered()
+        self._value = self._value or b""
         queue = self._queue
         seconds = in_seconds(queue._timeout if timeout is None else timeout)
         with tracing.without_new_traces():
@@ -535,7 +549,8 @@ class AsyncItem:
 
     def _held(self) -> TakenItem:
         if not self._is_held() or self._taken is None:
-            raise NotOwner("this item is not held: it was not taken yet, or is already done or given back")
+            reason = "it is already done or given back" if self.attempt else NOT_ENTERED
+            raise NotOwner(f"this item is not held: {reason}")
         return self._taken
 
     def _end(self, reason: str) -> None:

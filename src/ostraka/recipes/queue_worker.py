@@ -22,6 +22,7 @@ from ostraka.client import (
     Version,
 )
 from ostraka.client.durations import WholeSeconds
+from ostraka.client.handles import to_the_end
 from ostraka.client.lease import AsyncLease
 from ostraka.client.locks import (
     RETRY_PAUSE,
@@ -107,6 +108,9 @@ class QueueWorker(AsyncQueuedKey):
         self._returning = self._calls.in_background(self._return_items())
 
     async def stop(self) -> None:
+        await to_the_end(self._stop())
+
+    async def _stop(self) -> None:
         if self._returning is not None:
             self._returning.cancel()
             await asyncio.wait([self._returning])

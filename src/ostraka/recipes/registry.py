@@ -15,6 +15,7 @@ import msgspec
 
 from ostraka.client import AsyncClient, KeyValue
 from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.handles import MustBeEntered
 from ostraka.client.locks import AsyncQueuedKey
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import OstrakaError
@@ -37,25 +38,20 @@ class _Update(Instance, frozen=True):
     operation: int = msgspec.field(name="Op", default=0)  # 0: add.
 
 
-class AsyncRegistration(AsyncQueuedKey):
+class AsyncRegistration(AsyncQueuedKey, MustBeEntered):
     """The registration of an instance, while its context is entered.
 
     It is `lost` if its lease ends, or its key is deleted. Then it registers again, with a new `key` and `lost`.
     """
 
     _keeping: asyncio.Task[None] | None = None
-    _is_unused = False  # True from `register` until the context is entered.
-
-    def __del__(self) -> None:
-        if self._is_unused:
-            log.warning("nothing was registered at %r: use `register(...)` in `with` or `async with`", self.name)
 
     def _after_fork(self) -> None:
         super()._after_fork()
         self._keeping = None
 
     async def __aenter__(self) -> AsyncRegistration:
-        self._is_unused = False
+        self._mark_entered()
         await self._acquire()
         self._keeping = self._calls.in_background(self._keep())
         return self
@@ -95,7 +91,7 @@ class AsyncRegistration(AsyncQueuedKey):
 class AsyncRegistry(AsyncMirror):
     """The running instances of a service. Entering the context reads them, and then follows their changes.
 
-    async with AsyncRegistry(client, "mail").register("10.0.0.7:25"): ...     # In each instance
+    async with AsyncRegistry(client, "mail").register("192.0.2.7:25"): ...     # In each instance
 
     async with AsyncRegistry(client, "mail") as mail:                         # In its clients
         address = random.choice(mail.instances()).address
@@ -121,7 +117,7 @@ class AsyncRegistry(AsyncMirror):
         value = msgspec.json.encode(_Update(address, metadata))
         registration = AsyncRegistration(self._client._calls, self.service, ttl, None, value)
         registration._timeout = self._timeout
-        registration._is_unused = True
+        registration._warn_unless_entered(f"nothing was registered at {self.service!r}", "register(...)")
         return registration
 
     def _belongs(self, pair: KeyValue) -> bool:

@@ -12,9 +12,10 @@ import concurrent.futures.thread  # noqa: F401 - it has hooks for forks, which m
 import itertools
 import os
 import threading
+import weakref
+from functools import partial
 from importlib import import_module
 from typing import Final, Protocol
-from weakref import WeakValueDictionary
 
 INHERITED: Final = "it belongs to the process from which this one was forked"
 LOADED_LATER: Final = (
@@ -35,7 +36,7 @@ class Resettable(Protocol):
         """Forget the state of the parent process. No event loop runs yet."""
 
 
-_registered: Final[WeakValueDictionary[int, Resettable]] = WeakValueDictionary()
+_registered: Final[dict[int, weakref.ref[Resettable]]] = {}
 _numbers: Final = itertools.count()
 _inherited: Final[list[object]] = []  # The parent's sockets and tasks. Their finalizers must not run.
 _lock: Final = threading.RLock()
@@ -45,7 +46,9 @@ _process = _resetting = os.getpid()
 def register(resettable: Resettable) -> None:
     """Reset an object in each child process, after those that were registered before it."""
     reset_if_forked()
-    _registered[next(_numbers)] = resettable
+    number = next(_numbers)
+    # A `WeakValueDictionary` removes entries with Python code, in which the error of a signal's handler would be lost.
+    _registered[number] = weakref.ref(resettable, partial(_registered.pop, number))
 
 
 def reset_if_forked() -> None:
@@ -56,9 +59,10 @@ def reset_if_forked() -> None:
     with _lock:
         if _resetting != process:  # A reset may create and register objects.
             _resetting = process
-            for each in list(_registered.values()):
-                _inherited.append(vars(each).copy())
-                each._after_fork()
+            for reference in list(_registered.values()):
+                if (each := reference()) is not None:
+                    _inherited.append(vars(each).copy())
+                    each._after_fork()
             _process = process
 
 

@@ -104,10 +104,13 @@ def assert_nothing_is_held(client, handles, entered=(), lease=0):
 
 def interrupted_at(position, function):
     """Call a function, with an interrupt before one of its instructions. True if it has come so far."""
+    gc.disable()  # Python ignores an interrupt in the finalizer of any object that it happens to collect.
     try:
         assert not contextvars.copy_context().run(with_handler_at, position, interrupt, function), "it was swallowed"
     except SoftTimeLimit:
         return True
+    finally:
+        gc.enable()
     return False
 
 
@@ -255,6 +258,28 @@ def test_a_lock_can_be_acquired_again_right_after_an_interrupt(client):
         return is_stopped
 
     sweep(1, is_stopped_at, MAX_STRIDE)
+
+
+def test_an_acquisition_waits_for_an_interrupted_release(client, monkeypatch):
+    lock = client.lock("again", ttl=600)
+    lock.acquire()
+    delete_key, has_begun = lock._wrapped._delete_key, threading.Event()
+
+    async def delete_late():
+        has_begun.set()
+        await asyncio.sleep(0.1)
+        await delete_key()
+
+    def interrupt_once_begun(coroutine):
+        asyncio.run_coroutine_threadsafe(coroutine, client._thread.thread.loop)
+        interrupt(has_begun.wait())
+
+    with monkeypatch.context() as patch, pytest.raises(SoftTimeLimit):
+        patch.setattr(lock._wrapped, "_delete_key", delete_late)
+        patch.setattr(client._thread, "wait", interrupt_once_begun)
+        lock.release()
+    with lock:
+        assert [each.create_revision for each in client.get_prefix("").kvs] == [lock.token]
 
 
 def test_an_acquire_that_is_interrupted_after_its_success_holds_nothing(client, monkeypatch):

@@ -72,9 +72,17 @@ async def to_the_end(release: Awaitable[object]) -> None:
 class Acquisition:
     """One attempt of a thread to hold a handle."""
 
-    task: asyncio.Task[Any] | None = None  # The task that makes the attempt, while it does.
+    task: asyncio.Task[Any] | None = None  # The task that is acquiring or releasing the handle.
     is_abandoned: bool = False
     guard: object = None  # The result of `guard_block`, until the release begins.
+
+    async def run(self, call: Callable[[], Awaitable[Answer]]) -> Answer:
+        """Await a call whose end a cleanup must wait for."""
+        self.task = asyncio.current_task()
+        try:
+            return await call()
+        finally:
+            self.task = None
 
 
 class Holder:
@@ -100,20 +108,18 @@ class Holder:
         await self.clean_up()  # A program may try again at once, with the same object.
         if acquisition.is_abandoned:
             raise asyncio.CancelledError
-        acquisition.task = asyncio.current_task()
-        try:
-            answer = await call()
-        finally:
-            acquisition.task = None
+        answer = await acquisition.run(call)
         if answer is not False:
             self.current = acquisition
         return answer
 
-    async def release(self, call: Callable[[], Awaitable[None]]) -> None:
-        """Await a call that releases the handle, even if it is cancelled."""
+    async def release(self, acquisition: Acquisition | None, call: Callable[[], Awaitable[None]]) -> None:
+        """Await a call that releases the handle. Once begun, it must do so even if it is cancelled."""
         await self.clean_up()
+        if acquisition is not None and acquisition.is_abandoned:
+            return  # The cleanup has released it. A second release could hit the next acquisition.
         self._end_current()
-        await call()
+        await (call() if acquisition is None else acquisition.run(call))
 
     def abandon(self, acquisition: Acquisition) -> None:
         """Give up an acquisition, from any thread. Let the loop `clean_up` afterwards."""

@@ -84,7 +84,7 @@ def releasing(
     def release(self: BlockingContext[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> None:
         acquisition = self._holder.current
         try:
-            self._thread.wait(self._holder.release(partial(method, self._wrapped, *args, **kwargs)))
+            self._thread.wait(self._holder.release(acquisition, partial(method, self._wrapped, *args, **kwargs)))
         except BaseException:
             self._abandon(acquisition)
             raise
@@ -423,7 +423,7 @@ class BlockingContext(BlockingWrapper[Context]):
     def __exit__(self, *exception: Any) -> None:
         acquisition = self._holder.current
         try:
-            self._thread.wait(self._holder.release(partial(self._wrapped.__aexit__, *exception)))
+            self._thread.wait(self._holder.release(acquisition, partial(self._wrapped.__aexit__, *exception)))
         except BaseException:
             self._abandon(acquisition)
             raise

@@ -133,7 +133,7 @@ class Node:
         if self._client is not None:
             self._client.close()
         with suppress(NotExecuted, CancelledError):  # Another thread has closed it meanwhile.
-            thread.wait(self._holder.release(self._wrapped.close))
+            thread.wait(self._wrapped.close())
         atexit.unregister(self.close)
         self._thread = None
         thread.leave()

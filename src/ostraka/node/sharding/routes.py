@@ -26,6 +26,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.sharding.calls import NO_REPLICA, PeerCall
 from ostraka.node.sharding.local_replica import LocalReplica
+from ostraka.node.sharding.step_times import StepTimes
 from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadLoad, ReadProgress, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (
@@ -74,6 +75,7 @@ class Routes:
         self.version: Final = version
         self.nodes_of: Final = nodes_of
         self.checks: Final = checks
+        self.times: Final = StepTimes(host.clock)
         self._routes: Final[dict[GroupId, GroupRoute]] = {}
         self.has_ended = False
 
@@ -256,6 +258,9 @@ class GroupRoute:
     ) -> _OpenStep:
         step = _OpenStep(action, subject, wait, self._host.clock.now() + wait + self._routes.timeout // 2, done)
         step.requester = requester
+        if not wait:  # A wait for a lock says nothing about the group.
+            self._routes.times.begin(step, self._group)
+            step.waiting.insert(0, partial(self._routes.times.end, step))
         self._try(step)
         return step
 

@@ -6,11 +6,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from ostraka.errors import Overloaded
 from ostraka.server.admission.gate import CAPPED, RpcApplicant, WaitingCalls
 from ostraka.server.admission.large_requests import LargeRequests
 from ostraka.server.admission.reads import LongReads
+from ostraka.server.admission.slow_groups import slow_group_of
 from ostraka.server.admission.writes import SlowedWrites, WriteWindow
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.steps import CallRefused
+from ostraka.translation.refusals import SHORTAGE
 
 if TYPE_CHECKING:
     from ostraka.server.rpc.member import Member
@@ -24,9 +28,22 @@ class Gates:
         self.waiting: Final = WaitingCalls(member.host)
         self.long_reads: Final = LongReads(self.waiting, member.host.read_memory)
         self.window: Final = WriteWindow(self.waiting)
+        self._slow_window: Final = WriteWindow(self.waiting, is_for_slow_groups=True)
         self.large_requests: Final = LargeRequests(member, self.waiting)
         self._slowed: dict[str, SlowedWrites] = {}
         member.on_stop.append(partial(self.waiting.refuse_all, "this node stops"))
+
+    def choose_window(self, rpc: Rpc) -> WriteWindow:
+        """The window for a parsed write: see `slow_groups`. Raises CallRefused if there is no memory for its wait."""
+        group = slow_group_of(rpc, rpc.ask)
+        if not group:
+            return self.window
+        has_memory = self.large_requests.set_aside(rpc.call)
+        # If the group is only slow, the write will succeed. Then it keeps its seat, which holds back its client.
+        if not has_memory and rpc.keyspace.name and rpc.sharded.routes.times.is_failing(group):
+            reason = f"writes that wait for the group {group} fill their memory"
+            raise CallRefused(SHORTAGE, f"nothing was done: {reason}; see `ostraka doctor`", Overloaded.__name__)
+        return self._slow_window
 
     def pass_cap(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the caller's cap allows it."""

@@ -21,6 +21,8 @@ MAX_LARGE_REQUEST_BYTES = 8 << 20
 """Total size in bytes of the large requests in progress. When it is reached, further ones wait."""
 MAX_WAITING_BYTES = 3 * MAX_LARGE_REQUEST_BYTES
 """The waiting large requests of one caller. Up to this size, the node still reads the renewals behind them."""
+MAX_SET_ASIDE_BYTES = 4 * MAX_LARGE_REQUEST_BYTES
+"""The large writes that need a slow group, and have given up their seats. Their window limits those in the log."""
 assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader also gets the other members' requests"
 
 
@@ -40,6 +42,7 @@ class LargeRequests(Gate):
         self._readers: Final[dict[Reader, Flow]] = {}  # Connections that are not read while requests wait.
         self._waiting_bytes: Final[dict[Account, int]] = {}
         self._all_waiting_bytes = 0
+        self._set_aside_bytes = 0
 
     def handle(self, call: ServerCall, message: bytes) -> None:
         """Handle this request now, or later if it is large and too many bytes are in progress."""
@@ -53,6 +56,21 @@ class LargeRequests(Gate):
             if not self.enter(applicant):
                 return
         call.handle(message)
+
+    def set_aside(self, call: ServerCall) -> bool:
+        """Free the seat of a call that will take long, if it has one. Returns False if such calls fill their memory."""
+        seated = self.seats.get(call)
+        if seated is None:
+            return True
+        if self._set_aside_bytes >= MAX_SET_ASIDE_BYTES * self.scale:
+            return False
+        self.leave(call)
+        self._set_aside_bytes += seated.size
+        call.open_inbox().on_answered[self] = partial(self._free_set_aside, seated.size)
+        return True
+
+    def _free_set_aside(self, size: int) -> None:
+        self._set_aside_bytes -= size
 
     def must_wait(self, reader: Reader, flow: Flow) -> bool:
         """True if a connection with an incomplete request must not be read, until its `continue_reading` is called."""

@@ -17,6 +17,7 @@ from ostraka.database.commands import Range
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.scheduling.scheduler import lane_of
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, RpcApplicant, WaitingCalls
+from ostraka.server.admission.slow_groups import slow_group_of
 from ostraka.server.rpc.backpressure import is_stream, must_read_first
 from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.read_memory import ReadMemory
@@ -101,6 +102,7 @@ class LongReads:
 
     def __init__(self, waiting: WaitingCalls, memory: ReadMemory) -> None:
         self.node: Final = _Seats(waiting, MAX_LONG_READS)
+        self._slow: Final = _Seats(waiting, MAX_LONG_READS)  # For the reads that need a slow group.
         self._waiting: Final = waiting
         self._single: Final[dict[object, _Seats]] = {}  # One seat for each `_key`, and for each capped account.
         self._unread: Final = _Memory(waiting, "earlier replies still fill this connection", must_read_first)
@@ -123,14 +125,18 @@ class LongReads:
 
     def may_continue(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> bool:
         """True if a read may have a further slice."""
-        if rpc.call in self.node.seats or rpc.call.over:
+        shared = self.node
+        if rpc.call in self._slow.seats or slow_group_of(rpc, query):
+            shared = self._slow
+            self.node.leave(rpc.call)
+        if rpc.call in shared.seats or rpc.call.over:
             return True
         rpc.is_long_read = True
         if not self._single_seat(_key(rpc, query)).enter(_Read(rpc, query, begin)):
             return False
         # A cap makes reads slow, so they must not hold the seats of other callers.
         account = rpc.flow.account
-        seats = self._single_seat(account) if account.cap else self.node
+        seats = self._single_seat(account) if account.cap else shared
         return SHORT_READ_DIVISOR * rpc.cost < seats.longest() or seats.enter(_Read(rpc, query, begin))
 
     def _single_seat(self, key: object) -> _Seats:
@@ -140,7 +146,8 @@ class LongReads:
 
     def leave(self, rpc: Rpc, query: object) -> None:
         """Free the seats of a read that waits for something else."""
-        for gate in (self.node, self._scarce, self._single.get(_key(rpc, query)), self._single.get(rpc.flow.account)):
+        single = [self._single.get(_key(rpc, query)), self._single.get(rpc.flow.account)]
+        for gate in [self.node, self._slow, self._scarce, *single]:
             if gate is not None:
                 gate.leave(rpc.call)
 

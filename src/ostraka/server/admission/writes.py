@@ -2,7 +2,7 @@
 
 In the log, nothing can overtake a write, not even a renewal. So writes wait before it, in a fair order. Writes of a few
 single keys are not counted: applying one takes about as long as reading its request, which the scheduler shares.
-The window also bounds the bytes on the node's links: see `transit`.
+The window also bounds the bytes on the node's links: see `transit`. A node has a second one for `slow_groups`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
 from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
 from ostraka.server.admission.gate import (
     CHECK_INTERVAL,
@@ -21,6 +21,7 @@ from ostraka.server.admission.gate import (
     WaitingCalls,
     averaged,
 )
+from ostraka.server.admission.slow_groups import needed_groups, slow_groups
 from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
 from ostraka.server.rpc.calls import Rpc
 from ostraka.transport.http2.server import ServerCall
@@ -31,13 +32,25 @@ UNKNOWN_ESTIMATE: Final[Duration] = WINDOW // 8  # The least estimate without a 
 ESTIMATE_LIFETIME: Final[Duration] = SECOND
 MAX_STAY: Final[Duration] = 250 * MILLISECOND  # After this time, a write waits for something else, such as a lock.
 MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests before their wait would make a refusal costly.
+SIZE_LANES: Final = 64  # One for each bit length of a size. Each slow group has as many further lanes.
 
 
 class _Write(RpcApplicant):
     def __init__(self, rpc: Rpc, begin: Callable[[], None]) -> None:
         super().__init__(rpc, begin)
-        self.lane = rpc.size.bit_length()
-        self.similar: Final = rpc.flow.writes.setdefault(self.lane, SimilarWrites())
+        self._needed: set[GroupId] | None = None
+        self.is_misplaced = False  # True if it must choose its window again.
+        self.similar: Final = rpc.flow.writes.setdefault(rpc.size.bit_length(), SimilarWrites())
+        self.lane = rpc.size.bit_length() + SIZE_LANES * self.slow_group()
+
+    def slow_group(self) -> GroupId:
+        """A slow group that it needs; 0: none. An unparsed write may need any."""
+        slow = slow_groups(self.rpc)
+        if slow and self.rpc.ask is not None:
+            if self._needed is None:
+                self._needed = needed_groups(self.rpc, self.rpc.ask)
+            slow = slow & self._needed
+        return min(slow) if slow else 0
 
     def estimate(self, now: Instant) -> Duration:
         similar = self.similar
@@ -62,8 +75,13 @@ class _Write(RpcApplicant):
 class WriteWindow(Gate):
     """The size of a seat is the estimated time of its write."""
 
-    def __init__(self, waiting: WaitingCalls) -> None:
-        super().__init__(waiting, "this node gets more writes than it can apply in time")
+    def __init__(self, waiting: WaitingCalls, is_for_slow_groups: bool = False) -> None:
+        if is_for_slow_groups:
+            shortage = "a group that this write needs is slow, or has no quorum"
+        else:
+            shortage = "this node gets more writes than it can apply in time"
+        super().__init__(waiting, shortage)
+        self._is_for_slow_groups: Final = is_for_slow_groups
         self._round_trip: Duration = MAX_STAY  # The time of a write that no other delays.
         self._limit: Duration = WINDOW
         self.transit: Final = Transit()
@@ -71,28 +89,42 @@ class WriteWindow(Gate):
 
     def admit(self, rpc: Rpc, begin: Callable[[], None]) -> bool:
         """True if the write may go on. Otherwise it waits for `begin`, or is refused."""
-        rpc.has_met_window = True
+        rpc.window = self
         return self.enter(_Write(rpc, begin))
 
     def passes(self, rpc: Rpc) -> bool:
         """True if a write that is quick to apply may go on without a seat. Otherwise it needs `admit`."""
-        if rpc.size <= MAX_UNCOUNTED_BYTES:
-            return True
         now = self.host.clock.now()
         if self.waiters or not self.transit.has_room(rpc.size, now):
             return False
+        rpc.window = self
         rpc.sent = self.transit.begin(rpc.size, now)
         return True
 
+    def finish(self, rpc: Rpc) -> None:
+        """Called when a write has its result, also if its caller has gone."""
+        if rpc.sent is not None:
+            if rpc.is_applied:
+                self.transit.applied(rpc.sent, rpc.tally.now())
+            else:
+                self.transit.failed(rpc.sent)
+        if rpc.call.over:
+            self.leave(rpc.call)
+
     def expects(self, rpc: Rpc) -> bool:
         """True if a long request is similar to writes in the full window. It waits unparsed, in less memory."""
-        if not self.waiters or rpc.size <= MAX_EARLY_PARSE_BYTES:
+        if not self.waiters or rpc.size <= MAX_EARLY_PARSE_BYTES or slow_groups(rpc):
             return False
         similar = rpc.flow.writes.get(rpc.size.bit_length())
         return similar is not None and similar.in_window > 0
 
     def is_ready(self, applicant: Applicant) -> bool:
         assert isinstance(applicant, _Write)
+        # A group is known to be slow only after a while. The writes that have queued for it until then must leave, or
+        # each of them would still hold up this window. So they pass without a seat, and the pipeline chooses again.
+        applicant.is_misplaced = bool(applicant.slow_group()) != self._is_for_slow_groups
+        if applicant.is_misplaced:
+            return True
         if not self.transit.has_room(applicant.rpc.size, self.host.clock.now()):
             return applicant.lacks_leader
         # A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here.
@@ -101,6 +133,9 @@ class WriteWindow(Gate):
 
     def has_room(self, applicant: Applicant, now: Instant) -> bool:
         assert isinstance(applicant, _Write)
+        if applicant.is_misplaced:
+            applicant.size = 0
+            return True
         applicant.size = min(applicant.estimate(now), self._limit)
         self._release_blocked(now)
         # A lock would wait for a whole window before the log, and for another in it. So it has extra room.
@@ -118,6 +153,9 @@ class WriteWindow(Gate):
 
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         assert isinstance(applicant, _Write)
+        if applicant.is_misplaced:
+            applicant.rpc.window = None
+            return
         applicant.similar.in_window += applicant.size
         if applicant.rpc.size > MAX_UNCOUNTED_BYTES:
             applicant.rpc.sent = self.transit.begin(applicant.rpc.size, now)

@@ -54,6 +54,7 @@ from ostraka.transport.http2.server import ServerCall
 if TYPE_CHECKING:
     from ostraka.node.sharding.open_keyspace import OpenKeyspace
     from ostraka.server.admission.transit import SentWrite
+    from ostraka.server.admission.writes import WriteWindow
     from ostraka.server.rpc.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.
@@ -101,7 +102,6 @@ class Rpc:
         "call",
         "cost",
         "flow",
-        "has_met_window",
         "is_applied",
         "is_held",
         "is_long_read",
@@ -112,6 +112,7 @@ class Rpc:
         "sent",
         "size",
         "tally",
+        "window",
         "writes",
     )
 
@@ -129,7 +130,7 @@ class Rpc:
         self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
         self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
         self.is_long_read = False  # True once it has asked for a seat.
-        self.has_met_window = False
+        self.window: WriteWindow | None = None  # The one that it waits for, or has passed.
         self.sent: SentWrite | None = None  # Its bytes in the window. They stay on their way if the caller leaves.
         self.is_applied = False  # True once a write has its reply, so that `cost` is complete.
         self.flow.account.calls += 1
@@ -224,14 +225,9 @@ class Rpc:
         self.cost += applied
 
     def _end(self, status: int, took: Duration) -> None:
-        if self.sent is not None:
-            transit = self.member.gates.window.transit
-            if self.is_applied:
-                transit.applied(self.sent, self.tally.now())
-            else:
-                transit.failed(self.sent)
+        if self.window is not None:
+            self.window.finish(self)
         if self.call.over:
-            self.member.gates.window.leave(self.call)
             self.flow.account.abandoned += 1
             status = Status.CANCELLED
         if took >= self.member.slow_call_time and self.call.unary is not None and self.member.on_slow_call:

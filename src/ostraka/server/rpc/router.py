@@ -25,7 +25,8 @@ from google.protobuf.message import DecodeError
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.mirror.steps import FINISHED
 from ostraka.node.tasks.backlog import MAX_WRITE_GAP
-from ostraka.server.admission.writes import MAX_EARLY_PARSE_BYTES
+from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES
+from ostraka.server.admission.writes import MAX_EARLY_PARSE_BYTES, WriteWindow
 from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
@@ -247,8 +248,9 @@ class Pipeline:
         try:
             if rpc.call.head.has_options and has_levels(rpc):
                 rpc.level = level_of(self._member.cluster_id, rpc.call.head)
-            may_be_costly = None if rpc.has_met_window else self._may_be_costly
-            if may_be_costly and self._member.gates.window.expects(rpc) and self._must_wait(rpc, message):
+            may_be_costly = self._may_be_costly if rpc.window is None else None
+            window = self._member.gates.window
+            if may_be_costly and window.expects(rpc) and self._must_wait(window, rpc, message):
                 return
             rpc.ask = ask = self._parse(message) if rpc.ask is None else rpc.ask
             self._admit(rpc, ask)
@@ -260,14 +262,17 @@ class Pipeline:
             rpc.refuse(refused.refusal, refused.detail, refused.error)
 
     def _waits_for_window(self, rpc: Rpc, message: bytes, is_costly: bool | None) -> bool:
-        if is_costly is None or rpc.has_met_window:
+        if is_costly is None or rpc.window is not None:
             return False
-        if not is_costly and self._member.gates.window.passes(rpc):
+        if not is_costly and rpc.size <= MAX_UNCOUNTED_BYTES:
             return False
-        return self._must_wait(rpc, message)
+        window = self._member.gates.choose_window(rpc)
+        if not is_costly and window.passes(rpc):
+            return False
+        return self._must_wait(window, rpc, message)
 
-    def _must_wait(self, rpc: Rpc, message: bytes) -> bool:
-        return not self._member.gates.window.admit(rpc, partial(self._check_again, rpc, message))
+    def _must_wait(self, window: WriteWindow, rpc: Rpc, message: bytes) -> bool:
+        return not window.admit(rpc, partial(self._check_again, rpc, message))
 
     def _handle_stream(self, rpc: Rpc, stream: _WaitingStream) -> None:
         self._admit(rpc, None)

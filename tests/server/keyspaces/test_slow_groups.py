@@ -1,0 +1,136 @@
+"""Calls that wait for one group take no room from the calls for other groups."""
+
+import itertools
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.api.services import KEYSPACE
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.server.admission import large_requests
+from ostraka.sharding.writes.batches import GROUP_TIMEOUT
+from tests.node.remote.fixed_placement import no_moves  # noqa: F401
+from tests.server.placed import PUT, RANGE, Placed, Port
+
+TXN = "/etcdserverpb.KV/Txn"
+PROMPT = 50 * MILLISECOND  # Virtual time.
+
+
+def put(key, size=20_000):
+    return PUT, etcd.PutRequest(key=key, value=bytes(size))
+
+
+def large_put(key):
+    return put(key, 200_000)
+
+
+def deletion(key):
+    return "/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=key, range_end=key + b"\1")
+
+
+def two_puts(key):
+    return TXN, etcd.TxnRequest(success=[{"request_put": put(each)[1]} for each in (b"b" + key, key)])
+
+
+def many_puts(prefix):
+    return TXN, etcd.TxnRequest(success=[{"request_put": {"key": b"%s/%d" % (prefix, each)}} for each in range(128)])
+
+
+def commit(key):
+    writes = [{"key": key, "value": bytes(20_000)}]
+    return "/ostraka.v1.Transactions/Commit", etcd.CommitRequest(request=key.ljust(16), writes=writes)
+
+
+def listing(key):
+    return RANGE, etcd.RangeRequest(key=b"a", range_end=key)
+
+
+class Program:
+    """One connection to a member. Keys from "m" on need node 6, and the others don't."""
+
+    def __init__(self, groups=((4, 5), (5, 6))):
+        self.cluster = Placed(groups)
+        self.port = Port(self.cluster, 1, "")
+        self.port.server.on_large_request = self.port.member.gates.large_requests.handle
+        self.numbers = itertools.count()
+
+    def call(self, make, prefix, keyspace="orders"):
+        key = b"%s%d" % (prefix, next(self.numbers))
+        return self.port.call(*make(key), **({KEYSPACE: keyspace} if keyspace else {}))
+
+    def crowd(self, make, prefix=b"x", keyspace="orders"):
+        """Begin a hundred calls within two seconds."""
+        calls = []
+        for _ in range(100):
+            calls.append(self.call(make, prefix, keyspace))
+            self.cluster.wait(0.02)
+        return calls
+
+    def finish(self, calls):
+        """Returns the errors of these calls."""
+        loop = self.cluster.loop
+        end = loop.time + 30 * SECOND
+        while not all(calls):  # `until` would go on for some turns.
+            assert loop.time < end
+            loop.turn()
+            self.port.deliver()
+        return [outcome.message for [outcome] in calls if outcome.status]
+
+    def longest_wait(self, make, keyspaces=("orders", "")):
+        waits = []
+        for keyspace in keyspaces * 3:
+            began = self.cluster.loop.time
+            assert not self.finish([self.call(make, b"c", keyspace) for _ in range(2)])
+            waits.append(self.cluster.loop.time - began)
+            self.cluster.wait(0.15)
+        return max(waits)
+
+
+@pytest.mark.parametrize("write", [put, large_put, deletion, two_puts, commit])
+def test_writes_to_a_group_without_a_quorum_delay_no_others(write):
+    program = Program()
+    program.cluster.kill(6)
+    program.crowd(write)
+    keyspaces = ("orders",) if write is commit else ("orders", "")  # The default keyspace demands a session.
+    assert program.longest_wait(write, keyspaces) < PROMPT
+
+
+def test_writes_to_a_group_with_a_slow_disk_succeed_and_delay_only_their_batch():
+    program = Program()
+    loop, disk = program.cluster.loop, program.cluster.nodes[6].disk
+    disk.sync_dir = lambda done, point: loop.call_at(loop.time + 600 * MILLISECOND, lambda: done(None))
+    calls = program.crowd(put)
+    assert program.longest_wait(put, ("",)) < PROMPT
+    assert program.longest_wait(put, ("orders",)) < GROUP_TIMEOUT + PROMPT, "they may share a batch"
+    del disk.sync_dir
+    assert not program.finish(calls[-50:])
+
+
+def test_writes_to_a_default_keyspace_without_a_quorum_delay_no_sharded_ones():
+    program = Program()
+    program.cluster.cut((1,), (2, 3))
+    program.cluster.wait(6)
+    program.crowd(large_put, keyspace="")
+    assert program.longest_wait(large_put, ("orders",)) < PROMPT
+
+
+def test_lists_that_reach_a_group_without_a_quorum_delay_no_others():
+    program = Program(((4,), (6,)))
+    assert not program.finish([program.call(many_puts, b"a") for _ in range(20)])
+    program.cluster.kill(6)
+    program.call(listing, b"x")
+    program.cluster.wait(1)
+    for _ in range(40):
+        program.call(listing, b"x")
+    program.cluster.wait(0.2)
+    assert program.longest_wait(listing, ("orders",)) < PROMPT
+
+
+def test_writes_to_a_failing_group_are_refused_when_they_fill_their_memory(monkeypatch):
+    monkeypatch.setattr(large_requests, "MAX_SET_ASIDE_BYTES", 1 << 20)
+    program = Program()
+    program.cluster.kill(6)
+    assert program.finish([program.call(put, b"x")])
+    calls = program.crowd(large_put)
+    assert program.longest_wait(large_put) < PROMPT
+    assert len([each for each in calls if each and "nothing was done: writes that wait" in repr(each)]) > 80

@@ -1,4 +1,4 @@
-"""A backup counts the data nodes, so that the restore of a lost cluster can wait for them.
+"""A restore waits for the data nodes of a lost cluster, and for replicas that leave a full node.
 
 Data nodes can join only after the restore's command has let the members found their cluster. Without a wait, the
 members alone would get all sharded keyspaces and buckets, with fewer groups and replicas, and might have no room.
@@ -9,7 +9,9 @@ Evidence: tests/advice/test_lost_disks.py. Design: docs/decisions/0078.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import accumulate
 from typing import Any, Final
 
 from msgspec import UNSET, UnsetType
@@ -19,9 +21,11 @@ from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
 from ostraka.backup.whole.manifest import SavedDataNodes
 from ostraka.client import Client
-from ostraka.errors import OstrakaError
+from ostraka.errors import NoSpace, OstrakaError
 
 DATA_NODES_TIMEOUT: Final = 60.0  # Seconds without a further data node, after which a restore does without the rest.
+ROOM_TIMEOUT: Final = 30.0  # Seconds without a move or a loaded key, after which a full node ends a restore.
+ROOM_INTERVAL: Final = 5.0  # Seconds between two attempts.
 
 
 def saved_data_nodes(client: Client) -> SavedDataNodes | UnsetType:
@@ -51,6 +55,36 @@ def await_data_nodes(client: Client, saved: int, reporter: Reporter) -> None:
             reporter.warn(f"only {running} of {saved} data nodes have joined, so the present nodes get all data")
             return
         time.sleep(POLL_INTERVAL)
+
+
+def load_with_moves(client: Client, load: Callable[[], Iterator[int]]) -> Iterator[int]:
+    """Load a sharded keyspace, and continue when a full node has given replicas away. Yields numbers of new keys.
+
+    A small member gets as many empty groups as a large data node. The next restore would create them anew, and so
+    fill that member again. `load` must skip the keys that are there, but count them.
+    """
+    loaded = 0
+    progress_at = time.monotonic()
+    while True:
+        try:
+            for total in accumulate(load()):
+                if total > loaded:
+                    progress_at = time.monotonic()
+                yield max(total - loaded, 0)
+                loaded = max(total, loaded)
+            return
+        except NoSpace:
+            listed = _list(client)
+            can_move = any(each.wanted < len(listed.nodes) for each in listed.groups)
+            if not can_move or time.monotonic() > progress_at + ROOM_TIMEOUT:
+                raise
+        while True:
+            time.sleep(ROOM_INTERVAL)
+            is_moving = any(each.joining or each.leaving for each in _list(client).groups)
+            yield 0  # The caller checks that no other restore has taken over.
+            if not is_moving:
+                break
+            progress_at = time.monotonic()
 
 
 def _list(client: Client) -> Any:

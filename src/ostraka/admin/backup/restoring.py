@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
-from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost
+from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
 from ostraka.admin.backup.founding import let_found
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.clusters import cluster_of
@@ -206,7 +207,8 @@ class Restore:
             self._reporter.warn(warning)
         if request.mirror:
             self._closed.append(ClosedKeyspace(self._client, part.name))
-            yield from self._closed[-1].load(self._source, file, part.leases.items(), revision)
+            load = partial(self._closed[-1].load, self._source, file, part.leases.items(), revision)
+            yield from load_with_moves(self._client, load)
             return
         self._reporter.warn(f"the keys of the {part.title} get new revisions, since this cluster is not upgraded")
         with another_client(self._client, keyspace=part.name) as client:

@@ -72,6 +72,8 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
     found = [each if each.kind in KINDS else replace(each, kind="other") for each in _findings(member, nodes)]
     if (mirror := member.query(ReadMirror())) is not None and mirror.phase in OPEN:  # Reports are some seconds old.
         found = [each for each in found if each.kind != "restore"]
+    elif mirror is not None and mirror.restores:  # Data nodes take the keyspaces that it loads for mirrors.
+        found = [each for each in found if each.kind != "mirror"]
     if not for_root:
         found = [replace(each, what=KINDS[each.kind], advice="log in with the role root for details") for each in found]
     statuses = [

@@ -102,7 +102,9 @@ class NodesService:
     def _set_state(self, node: Node, state: NodeState) -> Steps[Result]:
         overview = overview_of(self.member)
         if state is NodeState.DRAINING and (
-            reason := _drain_objection(overview, node) or _ring_objection(overview, node)
+            reason := _absence_objection(overview, node)
+            or _drain_objection(overview, node)
+            or _ring_objection(overview, node)
         ):
             return refusal(reason)
         active = sum(each.state is NodeState.ACTIVE for each in self.member.read(ListNodes()))
@@ -159,17 +161,25 @@ def _drain_objection(overview: Overview, node: Node) -> str:
     return ""
 
 
-def _ring_objection(overview: Overview, node: Node) -> str:
-    """The reason why this node could not hand its buckets over, or ""."""
-    ring = overview.ring.holders
-    if node.id not in ring:
-        return ""
-    if not overview.alive([node.id]):
+def _absence_objection(overview: Overview, node: Node) -> str:
+    """The refusal for a silent node with buckets, or "". It comes first: once they are dropped, no drain is needed."""
+    if node.id in overview.ring.holders and not overview.alive([node.id]):
         return (
             "it stores buckets, and does not answer: start it, or, if its disk is lost, run "
             f"`ostraka bucket ring --drop {node.id:x}`"
         )
-    others = [each for each in ring - {node.id} if each in overview.nodes and overview.nodes[each].takes_replicas]
+    return ""
+
+
+def _ring_objection(overview: Overview, node: Node) -> str:
+    """The reason why this node could not hand its buckets over, or ""."""
+    ring = overview.ring
+    if node.id not in ring.holders:
+        return ""
+    # A server that was just added joins the ring some seconds later. The handover then waits for it.
+    active = {each for each, view in overview.nodes.items() if view.node.machine == each and state_of(view) == "active"}
+    owners = active.difference(ring.left).union(ring.holders) - {node.id}
+    others = [each for each in owners if each in overview.nodes and overview.nodes[each].takes_replicas]
     if any(len(others) < each.min_replicas for each in overview.buckets):
         return "too few nodes would be left for the replicas of the buckets: first add a node"
     return ""

@@ -1,4 +1,7 @@
-"""`messages.toml` lists each message of the source that advises deleting, emptying or restoring something."""
+"""`messages.toml` lists each message of the source that advises deleting, emptying or restoring something.
+
+`procedures.toml` lists the sections of the main guides, and the commands of findings.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "ostraka"
 LISTED = tomllib.loads(Path(__file__).with_name("messages.toml").read_text())["advice"]
+PROCEDURES = tomllib.loads(Path(__file__).with_name("procedures.toml").read_text())
 
 WITHOUT_USERS_DATA = ("checkers", "labs", "simulation", "harness", "cli/demo", "cli/command_table.py")
 HELP_TEXTS = re.compile(r"add_argument|[pP]arser|Flag$")
@@ -56,5 +60,29 @@ def test_each_advice_has_a_test_or_a_reason_to_need_none():
     for each in LISTED:
         assert each.get("tests") or each.get("harmless"), each
         for test in each.get("tests", ()):
-            file, name = test.split("::")
-            assert f"def {name}(" in (ROOT / "tests" / file).read_text(), test
+            assert exists(test), test
+
+
+def exists(test):
+    file, _, name = test.partition("::")
+    source = (ROOT / "tests" / file).read_text()
+    return not name or f"def {name}(" in source
+
+
+def test_each_section_with_steps_has_a_test():
+    for page, listed in PROCEDURES["pages"].items():
+        text = re.sub(r"(?s)```.*?```", "    code", (ROOT / page).read_text())
+        sections = dict(each.split("\n", 1) for each in re.split(r"(?m)^#+ ", text)[1:])
+        assert sections.keys() == listed.keys(), f"update {page} in procedures.toml"
+        for title, tests in listed.items():
+            assert tests or not re.search(r"(?m)^(    |1\. )", sections[title]), f"{title} needs a test"
+            assert all(map(exists, tests)), title
+
+
+def test_each_command_of_a_finding_has_a_test():
+    sources = [path.read_text() for path in SOURCE.rglob("*.py")]
+    trees = [ast.parse(each) for each in sources if re.search(r"\b(Problem|Finding|waits_for)\(", each)]
+    command = re.compile(r"(?:`|^)ostraka (init --[a-z-]+|[a-z]+(?: [a-z][a-z-]*)?)(?=[ `{]|$)")
+    found = {name for tree in trees for text in texts(tree) for name in command.findall(text)}
+    assert found == PROCEDURES["commands"].keys(), "write a test that runs the command, and add it to procedures.toml"
+    assert all(tests and all(map(exists, tests)) for tests in PROCEDURES["commands"].values())

@@ -1,56 +1,173 @@
-"""The steps after the loss of disks, in a cluster from `ostraka init` that has a data node and is over a week old."""
+"""The steps of the manual and of `doctor` after the loss of disks and machines."""
 
+import json
+import os
 import re
-import shutil
-from contextlib import closing
+import threading
+import time
 from pathlib import Path
 
 import pytest
 
-from ostraka.admin import Catalog
-from ostraka.cli.init.certificates import Authority, read_certificate
-from tests.advice.data import check_data, store_data
-from tests.conftest import CONSENSUS
-from tests.deploy.manual import Manual
-from tests.process.recorder import until
-from tests.process.secured import Nodes, address
+from ostraka.api import etcd
+from ostraka.server.process.bootstrap import JOIN_TIMEOUT
+from tests.advice.data import check_data
+from tests.advice.operating import in_soak
+from tests.deploy.manual import PAGES, commands_of
+from tests.virtual.cluster import TIMEOUT, until
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reason="`init` sets up the default engine")]
-
-MEMBER, DATA_NODE = "cluster/n1", "cluster/d1"
+OFTEN = "--backup-interval=10s"
 
 
-def expire(path):
-    path.write_bytes(Authority.read(Path("cluster/admin"), "ca").renew(read_certificate(path), days=0))
+def test_a_lost_disk_and_then_a_lost_machine_are_replaced(operator):
+    _, second, third = operator.found()
+    second.lose_disk()
+    operator.advice("down", "if its disk is lost, start it with an empty data directory")
+    operator.start("n2")
+    operator.check()
+
+    third.lose_disk()
+    assert operator.advice("down", "down, or unreachable") == ["member remove NAME"]
+    assert "drain" not in operator.do("node remove n3", code=1)
+    operator.follow("bucket ring --drop n3")
+    operator.follow("member remove n3")
+    operator.add_member("db3.example.com")
+    operator.check()
 
 
-@pytest.mark.timeout(400)
-def test_all_disks_are_restored_onto_members_and_data_nodes(tmp_path, monkeypatch, capsys):
-    monkeypatch.chdir(tmp_path)
-    with closing(Nodes()) as nodes:
-        manual = Manual(nodes, capsys)
-        manual.do(f"init {address()}")
-        nodes.launch(MEMBER, "--backup-dir=")
-        nodes.wait(MEMBER)
-        manual.do(f"init --add-data-node {address()}")
-        nodes.start(DATA_NODE)
-        expire(Path(DATA_NODE, "join.crt"))
-        store_data(manual.do, "--replicas 2")
-        nodes.kill(MEMBER)
-        nodes.launch(MEMBER, "--backup-interval=3s")
-        until(lambda: any(not each.missing for each in Catalog(f"{MEMBER}/backups").backups), "a backup is saved")
+def test_the_disk_of_an_old_data_node_is_replaced(operator):
+    operator.found(2)
+    node = operator.add_data_node("db5.example.com", days_ago=8)
+    operator.check()
+    node.lose_disk()
+    [remove] = operator.advice("down", "down, or unreachable")
+    remove = remove.replace("NAME", "d1")
+    [drop] = re.findall("`ostraka (.+?)`", operator.do(remove, code=1))
+    operator.do(drop)
+    operator.do(remove)
+    assert operator.launch("d1").process.wait(TIMEOUT) == 1
+    [renew] = re.findall("can't start.*`ostraka (.+?)`", node.output())
+    operator.do(renew)
+    operator.start("d1")
+    operator.check()
 
-        nodes.close()
-        for folder in (MEMBER, DATA_NODE):
-            shutil.rmtree(f"{folder}/data")
-        nodes.launch(MEMBER)
-        until(lambda: "waits for an operator" in manual.do("doctor", None), "the member asks")
-        nodes.launch(DATA_NODE, "--log-outputs=stderr,log")
-        assert nodes.processes[DATA_NODE].wait() == 1
-        [renew] = re.findall(r"can't start.*`ostraka (init .*?)`", Path("log").read_text())
-        manual.do(renew)
-        nodes.launch(DATA_NODE)
-        report = manual.run("cluster: backup restore --newest")
-        assert "room for" not in report and "data nodes" not in report
-        check_data(manual.do)
-        assert re.search(r"d1", manual.do("nodes --groups"))
+
+def test_a_lost_quorum_is_recovered(operator):
+    first, *lost = operator.found(3, OFTEN)
+    operator.await_backup()
+    for each in lost:
+        each.lose_disk()
+    assert operator.advice("leader", "no quorum") == ["recover"]
+    first.stop()
+    [(_, data, aside)] = [each.split() for each in commands_of(PAGES / "cluster.md") if each.startswith("mv ")]
+    Path(data).rename(aside)
+    printed = operator.follow("recover cluster/n1/old --data-dir cluster/n1/data --save-keyspaces saved")
+    operator.start("n1", OFTEN)
+    assert "n2" not in operator.follow("members")
+    for host in ("db2.example.com", "db3.example.com"):
+        operator.add_member(host)
+    for command in re.findall(r"ostraka ((?:keyspace|bucket) .*)", printed):
+        operator.do(command)
+    [retire] = operator.advice("backup_branches")
+    old = json.loads(operator.do("backup list backups -o json"))[0]["series"]
+    operator.do(retire.replace("--series ID", f"--series {old}"))
+    operator.check()
+
+
+def lose_all_disks(operator):
+    """A member and two data nodes lose their data. The member starts again. Returns its last backup."""
+    nodes = operator.found(1, OFTEN)
+    nodes += [operator.add_data_node("db5.example.com"), operator.add_data_node("db6.example.com", days_ago=8)]
+    operator.check()
+    manifest = operator.await_backup()
+    for each in nodes:
+        each.lose_disk()
+    operator.follow("init --renew", "data-nodes")
+    operator.launch("n1")
+    return manifest
+
+
+@pytest.mark.parametrize("is_newest", [True, pytest.param(False, marks=in_soak)])
+def test_all_disks_are_restored_onto_members_and_data_nodes(operator, is_newest):
+    manifest = lose_all_disks(operator)
+    data_nodes = [operator.launch(name) for name in ("d1", "d2")]
+    newest, _ = operator.advice("waiting", "waits for an operator")
+    time.sleep(JOIN_TIMEOUT + 10 if is_newest else 0)
+    assert all(each.is_running for each in data_nodes)
+    data_nodes[1].pause()  # It joins much later than the restore could begin.
+    threading.Timer(15, data_nodes[1].resume).start()
+    report = operator.follow(newest) if is_newest else operator.do(f"backup restore {manifest}")
+    assert "room for" not in report and "get all data" not in report
+    with operator.client() as client:
+        groups = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).groups
+    assert groups and all(len(each.nodes) == 3 and not each.joining for each in groups)
+    operator.check()
+
+
+@in_soak
+def test_a_restore_does_without_data_nodes_that_come_too_late(operator):
+    lose_all_disks(operator)
+    assert "only 0 of 2 data nodes" in operator.follow("backup restore --newest")
+    check_data(operator.do)
+    for name in ("d1", "d2"):
+        operator.start(name)
+    operator.check()
+
+
+@in_soak
+def test_a_reset_cluster_begins_empty_and_its_backups_stay(operator):
+    [node] = operator.found(1, OFTEN)
+    manifest = operator.await_backup()
+    node.lose_disk()
+    node.start()
+    _, start_empty = operator.advice("waiting", "waits for an operator")
+    operator.follow(start_empty)
+    assert operator.do("get '' --prefix") == ""
+    operator.await_backup()
+    node.lose_disk()
+    node.start()
+    operator.do(f"backup restore {manifest}")
+    check_data(operator.do)
+
+
+@in_soak
+def test_an_automatic_restore_is_acknowledged(operator):
+    [node] = operator.found(1, OFTEN)
+    operator.await_backup()
+    node.lose_disk()
+    operator.start("n1", "--auto-restore")
+    [acknowledge] = operator.advice("auto_restore")
+    operator.follow(acknowledge)
+    operator.check()
+
+
+@in_soak
+@pytest.mark.parametrize("data_nodes", ["in time", "late", "too small at first"])
+def test_data_that_a_member_cannot_hold_is_restored(operator, data_nodes):
+    small = f"--quota-backend-bytes={2 << 20}"
+    nodes = operator.found(1, OFTEN, options="--replicas 1")
+    nodes += [operator.add_data_node(host) for host in ("db5.example.com", "db6.example.com")]
+    operator.do("keyspace create large --sharded --groups 3 --split 3 --split 6 --replicas 2")
+    values = {f"{number % 10}/{number}": os.urandom(100_000) for number in range(120)}
+    with operator.client(keyspace="large") as client:
+        for key, value in values.items():
+            client.put(key, value)
+    operator.await_backup()
+    for each in nodes:
+        each.lose_disk()
+    operator.launch("n1", small)
+    if data_nodes != "in time":
+        first = [operator.launch(name, small) for name in ("d1", "d2") if data_nodes != "late"]
+        assert "space exceeded" in operator.do("backup restore --newest", code=3)
+        assert "mirror" not in {each["kind"] for each in operator.findings()}
+        for each in first:
+            each.stop()
+    for name in ("d1", "d2"):
+        operator.launch(name)
+    if data_nodes == "in time":
+        operator.follow("backup restore --newest")
+    with operator.client() as client:
+        until(lambda: client.get("apple"))
+    check_data(operator.do)
+    with operator.client(keyspace="large") as client:
+        assert all(client.get(key).value == value for key, value in values.items())

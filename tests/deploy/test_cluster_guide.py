@@ -1,8 +1,7 @@
-"""The guide to clusters, from one member to a lost quorum; and the examples of settings, limits and installations."""
+"""The manual's examples of probes, passwords, settings, limits and installations. tests/advice has the procedures."""
 
 import io
 import re
-import shutil
 from contextlib import closing
 from pathlib import Path
 
@@ -24,38 +23,15 @@ from tests.timeouts import WHILE_STARTING
 @pytest.mark.process
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")
 @pytest.mark.timeout(300)
-def test_a_cluster_grows_loses_its_quorum_and_is_repaired(tmp_path, monkeypatch, capsys):
+def test_a_member_has_the_documented_limits_and_answers_the_probe(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with closing(Nodes("--backup-dir=")) as nodes:
         manual = Manual(nodes, capsys)
         manual.do(f"init {address()}")
         nodes.start("cluster/n1")
         check_the_size_limits()
-        second = address()
-        add_member(manual, "n2", second)
-        assert " leads" in manual.run("cluster: move-leader")
-        manual.do("put key value")
-
-        nodes.close()
-        shutil.rmtree("cluster/n2/data")
-        shell(manual.text("cluster: mv"))
-        manual.run("cluster: recover")
-        nodes.start("cluster/n1")
-        assert "n2" not in manual.run("cluster: members")
-        add_member(manual, "n3", second)
-
-        assert "node n3 is drained" in manual.run("cluster: node drain", ("n4", "n3"))
-        assert " is removed" in manual.run("cluster: member remove", ("n4", "n3"))
-        assert nodes.processes["cluster/n3"].wait() == 0
-        assert manual.do("get key") == "key\nvalue\n"
-
-
-def add_member(manual, name, host):
-    manual.run("cluster: init --add-member", ("db4.example.com", host))
-    manual.nodes.start(f"cluster/{name}")
-    probe = manual.text("cluster: curl", ("https://db1.example.com:2379", url_of(f"cluster/{name}")))
-    until(lambda: shell(f"no_proxy='*' {probe}").strip() == "ok", f"{name} is ready")
-    until(lambda: re.search(rf" {name} .* False", manual.run("cluster: members")), f"{name} votes")
+        probe = manual.text("cluster: curl", ("https://db1.example.com:2379", url_of("cluster/n1")))
+        until(lambda: shell(f"no_proxy='*' {probe}").strip() == "ok", "it is ready")
 
 
 def check_the_size_limits():

@@ -53,7 +53,8 @@ ELSEWHERE = (
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
     r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
     r"cluster: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py
-    r"cluster: (init --add-member|member|move-leader|node drain|mv|recover|curl)",  # test_cluster_guide.py
+    r"cluster: (init --add-member|member|move-leader|node drain|mv|recover)",  # tests/advice/procedures.toml
+    r"cluster: curl",  # test_cluster_guide.py
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py
     r"install: ",  # They need systemd or Docker. test_cluster_guide.py compares them with the files in deploy.
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
@@ -409,3 +410,5 @@ def start_an_open_cluster(manual):
         manual.nodes.spawn(n, *SERVE[:-1], *own(serve.replace("$n", n)).removesuffix("&").split())
     options = "--endpoints", own(export).partition("=")[2], f"--timeout={WHILE_STARTING}"
     assert main(["put", "key", "value", *options]) == main([manual.text("cluster: status"), *options]) == 0
+    with Client(options[1].split(",")[-1], timeout=WHILE_STARTING) as client:
+        assert client.get("key").value == b"value"

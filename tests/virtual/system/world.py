@@ -16,6 +16,7 @@ from unittest.mock import patch
 
 import greenlet
 
+from . import tls  # noqa: F401 - it registers its replacements.
 from .machines import Machine, virtual_datetime
 from .network import Network
 from .processes import Process, client_threads

@@ -1,7 +1,7 @@
 """`--initial-cluster-state auto`: a member without data finds out whether to found the cluster or to join it.
 
 It joins a running cluster once that has added it: see `auto_join`. Otherwise `waiting.rule` decides. Until then it
-stores nothing, so a volume that is mounted late finds the cluster as it has left it.
+stores no data, so a volume that is mounted late finds the cluster as it has left it.
 
 Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py. Design: docs/decisions/0078.
 """
@@ -30,6 +30,7 @@ from ostraka.server.waiting import rule
 from ostraka.server.waiting.peers import MAX_ASKED_URLS, Peers
 from ostraka.server.waiting.ports import WaitingPorts
 from ostraka.server.waiting.rule import Notice, Plan, Search
+from ostraka.storage.disk import make_directories
 from ostraka.storage.identity import FILE as IDENTITY
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
@@ -37,6 +38,7 @@ from ostraka.transport.tcp import CONNECT_BACK_DELAY, MAX_RETRY_DELAY, TcpNetwor
 from ostraka.transport.urls import is_valid
 
 CALL_WAIT = CONNECT_BACK_DELAY + MAX_RETRY_DELAY + 1  # Seconds in which a running member calls an absent one.
+CALLERS_FILE: Final = "callers"  # In the data directory, in the format of `members_file`.
 DECISION_INTERVAL: Final = 0.1  # Seconds.
 LATE_VOLUME_WAIT: Final = (
     300.0  # Seconds for which a member waits for its volume, after those of the others have come late.
@@ -78,6 +80,7 @@ class EmptyMember:
         self._searches: Final = founding.Searches(config)
         self._callers: Final[list[str]] = []
         self._record: Final = self._read_record()
+        self._recall_callers()
         self._proposed: Final[dict[int, Plan]] = {}  # By the ids of their clusters.
         self._network: Final = self._listen(stack)
         self._publish(self._notice(None))
@@ -143,6 +146,30 @@ class EmptyMember:
                 url,
             )
             self._inquiry.urls.append(url)
+
+    def _remember_callers(self, joined: JoinInfo) -> None:
+        """Store the members of a cluster that this one knows only from calls. Raises OSError.
+
+        A replacement first removes the former member, and then nobody calls this address. After a restart at that
+        moment, the sole founder of a grown cluster would hear of no other member, and found a second cluster.
+        """
+        config = self._config
+        others = [each.peer_urls for each in joined.members if not founding.is_among(config, each.peer_urls)]
+        urls = [url for each in others for url in each[:1] if is_valid(url)]
+        if founding.unlisted(config, urls) == urls and set(urls).isdisjoint(self._record.peer_urls):
+            make_directories(config.data_dir.absolute())
+            members_file.write(config.data_dir / CALLERS_FILE, config.token, urls)
+
+    def _recall_callers(self) -> None:
+        path = self._config.data_dir / CALLERS_FILE
+        if path.exists() and (urls := members_file.read(path, self._config.token).peer_urls):
+            log.warning(
+                "it has begun to join the members at %s; to found a new cluster instead, delete %s, and restart it",
+                ", ".join(urls),
+                path,
+            )
+            self._callers.extend(urls)
+            self._inquiry.urls.extend([url for url in urls if url not in self._inquiry.urls])
 
     def _notice(self, search: Search | None) -> Notice:
         config = self._config
@@ -216,6 +243,8 @@ class EmptyMember:
                 "its volume, since those of other members have come late",
                 f"mount it; if it is lost, restart this member, or wait {LATE_VOLUME_WAIT / 60:.0f} minutes",
             )
+        if is_replacement:
+            self._remember_callers(joined)
         await self._send_application(url)
         return waits_for(
             "the running cluster to add it",

@@ -209,6 +209,7 @@ def test_a_missing_configuration_file_is_reported():
         (["--election-timeout", "50000"], "--election-timeout[50000ms] is too long"),
         (["--initial-cluster-state", "old"], 'invalid value "old" for --initial-cluster-state: give new or existing'),
         (["--auto-compaction-mode", "daily"], "--auto-compaction-mode: give periodic or revision"),
+        (["--keep-history", "24"], 'invalid duration "24" for --keep-history: give a number with its unit'),
         (["--auto-compaction-retention", "1 day"], 'invalid duration "1 day" for --auto-compaction-retention'),
         (["--auto-compaction-mode=revision", "--auto-compaction-retention=1h"], 'invalid value "1h"'),
         (["--log-level", "loud"], 'invalid value "loud" for --log-level'),
@@ -239,6 +240,9 @@ def test_a_wrong_flag_is_an_error_that_names_it(arguments, words):
     ("arguments", "retention"),
     [
         ([], Retention(age=24 * HOUR, only_when_full=True)),
+        (["--keep-history=0"], Retention(age=24 * HOUR, only_when_full=True)),
+        (["--keep-history=7d", "--auto-compaction-retention=auto"], Retention.up_to(168 * HOUR)),
+        (["--keep-history=7d", "--auto-compaction-retention=0"], Retention()),
         (["--auto-compaction-retention", "0"], Retention()),
         (["--auto-compaction-retention", "12"], Retention(age=12 * HOUR)),
         (["--auto-compaction-retention", "1h30m"], Retention(age=HOUR * 3 // 2)),

@@ -37,7 +37,7 @@ def test_a_folder_works_at_any_path_without_a_warning(tmp_path):
     assert not warnings and config.data_dir == tmp_path / "a b: ü/data" and config.peer_tls.key_file.exists()
     assert config.advertise_client_urls == ("https://db1.example:2479",)
     assert config.initial_cluster["n2"] == ("https://[::1]:4001",)
-    assert config.requires_users and config.retention.age and config.backups.directory
+    assert config.requires_users and config.retention.max_age == 86_400e9 and config.backups.directory
 
 
 def test_localhost_and_its_address_get_different_ports():

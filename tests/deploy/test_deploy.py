@@ -516,15 +516,38 @@ def test_only_a_release_that_chose_so_opens_empty_beside_backups(tmp_path, monke
     ],
 )
 def test_only_new_backups_become_incremental(tmp_path, monkeypatch, installed, setting, schedule):
-    monkeypatch.setitem(globals(), "CHART", shutil.copytree(CHART, tmp_path / "chart"))
-    found = json.dumps({"spec": {"replicas": 3, "template": {"spec": {"containers": [installed]}}}})
-    for name, lookup, result in ("upgrade", r"{{ lookup .* toJson }}", found), ("pod", r'\(lookup [^)]* ""\)', "true"):
-        path = CHART / f"templates/_{name}.tpl"
-        path.write_text(re.sub(lookup, result, path.read_text()))
+    answer_lookups(tmp_path, monkeypatch, installed)
     member = pods("--set", f"backups.claim=shared,{setting}")[0]
     variables = {name: value for name, value in member.variables.items() if "BACKUP" in name}
     backups = configure(member.arguments[1:], variables)[0].backups
     assert (backups.is_incremental, backups.interval / 1e9, backups.keep) == schedule
+
+
+def answer_lookups(tmp_path, monkeypatch, installed):
+    """Use a copy of the chart that finds this container in Kubernetes. None: the release is new."""
+    monkeypatch.setitem(globals(), "CHART", shutil.copytree(CHART, tmp_path / "chart"))
+    spec = {"replicas": 3, "template": {"spec": {"containers": [installed]}}}
+    found = json.dumps({"spec": spec} if installed else {})
+    for name, lookup, result in ("upgrade", r"{{ lookup .* toJson }}", found), ("pod", r'\(lookup [^)]* ""\)', "true"):
+        path = CHART / f"templates/_{name}.tpl"
+        path.write_text(re.sub(lookup, result, path.read_text()))
+
+
+@pytest.mark.parametrize(
+    ("variable", "setting", "hours"),
+    [
+        (None, "", 24),
+        (None, "settings.keep-history=7d", 168),
+        (None, "settings.auto-compaction-retention=auto", 0),
+        ("POD_NAME", "", 0),
+        ("OSTRAKA_DEFAULT_KEEP_HISTORY", "", 24),
+    ],
+)
+def test_only_a_new_release_limits_its_history(tmp_path, monkeypatch, variable, setting, hours):
+    answer_lookups(tmp_path, monkeypatch, variable and {"args": ["serve"], "env": [{"name": variable, "value": "24h"}]})
+    member = pods("--set", setting)[0]
+    variables = {name: value for name, value in member.variables.items() if "HISTORY" in name}
+    assert configure(member.arguments[1:], variables)[0].retention.max_age == hours * 3600e9
 
 
 def test_users_can_be_required_with_certificates_of_another_ca() -> None:

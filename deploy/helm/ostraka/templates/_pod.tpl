@@ -151,6 +151,13 @@ spec:
         - name: OSTRAKA_DEFAULT_BACKUP_INCREMENTAL
           value: "true"
         {{- end }}
+        {{- /* Only a release that is certainly new limits its history. The settings of `ostraka init` decide for themselves. */}}
+        {{- $isFirst := and (not $installed) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+        {{- $hasRetention := or (hasKey $settings "auto-compaction-retention") (include "ostraka.initSecret" .) }}
+        {{- if or $installed.OSTRAKA_DEFAULT_KEEP_HISTORY (and $isFirst .Release.IsInstall (not $hasRetention)) }}
+        - name: OSTRAKA_DEFAULT_KEEP_HISTORY
+          value: 24h
+        {{- end }}
         {{- $hadChoice := and $hadBackups (ne (toString $installed.OSTRAKA_AUTO_JOIN) "false") }}
         {{- $awaits := or (not $hadChoice) (has "true" (list $installed.OSTRAKA_AWAIT_RESTORE $installed.OSTRAKA_AUTO_RESTORE)) }}
         - name: OSTRAKA_AWAIT_RESTORE

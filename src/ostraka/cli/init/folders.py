@@ -69,7 +69,7 @@ class Issuer(NamedTuple):
         settings = {
             "initial-cluster-token": token,
             "require-users": True,
-            "auto-compaction-retention": "auto",
+            "keep-history": "24h",
             **({"backup-dir": backups} if backups else {}),
             "backup-incremental": True,
             "auto-join": True,

@@ -206,7 +206,7 @@ def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> 
             settings, "max-learners", _number(settings, "experimental-max-learners", default.max_learners)
         ),
         quota=max(0, _number(settings, "quota-backend-bytes", default.quota, minimum=-1)),
-        retention=_retention(settings, default.retention),
+        retention=_retention(settings),
         corruption_checks=_corruption_checks(settings),
         backups=_backup_settings(settings, default.backups),
         repair_after=_duration(settings, ("repair-after",), default.repair_after),
@@ -235,6 +235,8 @@ def _require_advertised_urls(text: Mapping[str, str]) -> None:
 
 def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[str]) -> None:
     """Add a warning for each setting that is allowed, but probably a mistake."""
+    if text.get("keep-history", "") not in ("", "0") and not config.retention.only_when_full:
+        warnings.append("--keep-history has no effect, because --auto-compaction-retention is given")
     for prefix, urls in (("", config.grpc_and_http_urls), ("peer-", config.listen_peer_urls)):
         if text.get(f"{prefix}auto-tls") in TRUE and text.get(f"{prefix}cert-file"):
             warnings.append(f"--{prefix}auto-tls has no effect, because --{prefix}cert-file is given")
@@ -340,12 +342,14 @@ def _engine_settings(settings: Mapping[str, Setting]) -> Settings:
     )
 
 
-def _retention(settings: Mapping[str, Setting], default: Retention) -> Retention:
+def _retention(settings: Mapping[str, Setting]) -> Retention:
     """The history that automatic compaction keeps. A number without a unit means hours, or revisions."""
     mode = _one_of(settings, "auto-compaction-mode", ("periodic", "revision"), "periodic")
     setting = settings.get("auto-compaction-retention")
+    kept = settings.get("keep-history")
+    max_age = duration(kept) if kept is not None and kept.text else 0
     if setting is None or setting.text in ("", "auto"):
-        return default
+        return Retention.up_to(max_age)
     if mode == "revision":
         return Retention(revisions=number(setting))
     return Retention(age=int(setting.text) * HOUR if setting.text.isdecimal() else duration(setting))

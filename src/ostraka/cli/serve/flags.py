@@ -96,12 +96,19 @@ _STORAGE = (
         "Maximum data size in bytes; above it, puts are refused. 0 or -1: limited only by the disk.",
     ),
     Flag(
+        "keep-history",
+        T,
+        "0",
+        "Keep history for this time, such as 24h or 7d, and less if space is short. 0: no age limit. `ostraka init`\n"
+        "      sets 24h. A time or a number in --auto-compaction-retention has priority.",
+    ),
+    Flag(
         "auto-compaction-retention",
         T,
         "",
         "History to keep; older history is compacted. periodic: a time such as 30m, or a number of hours. revision:\n"
-        "      a number of revisions. 0: never compact. auto, the default: compact history older than 24h while the\n"
-        "      data takes more than half of its space, and newer history before it fills that space.",
+        "      a number of revisions. 0: never compact. auto, the default: follow --keep-history; without it, compact\n"
+        "      history older than 24h while the data takes over half its space, and newer history before it is full.",
     ),
     Flag("auto-compaction-mode", T, "periodic", "Unit of --auto-compaction-retention: periodic (time) or revision."),
     Flag("snapshot-count", N, "1000", "Number of log entries after which the log is compacted."),

@@ -19,6 +19,7 @@ def shared_settings(config: ServerConfig, tokens: str) -> dict[str, str]:
     }
     if not config.inherits_retention:
         values["auto-compaction-retention"] = _retention(config.retention)
+        values["keep-history"] = _seconds(config.retention.max_age)
     if not config.is_data_node:
         values |= {
             "auth-token-ttl": _seconds(config.jwt.ttl if config.jwt else config.token_ttl),

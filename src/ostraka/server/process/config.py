@@ -32,6 +32,7 @@ MIN_BACKUP_INTERVAL: Duration = SECOND
 FULL_BACKUP_INTERVAL: Final[Duration] = 3600 * SECOND  # The defaults of regular backups. Both kinds keep a day.
 FULL_BACKUPS: Final = 24
 INCREMENTAL_BACKUP_INTERVAL: Final[Duration] = 60 * SECOND
+DAY = 86_400 * SECOND
 MAX_PROCESSES = 64
 MAX_LABEL_LENGTH = 200  # Characters of a zone, and of the name of a data node.
 MAX_REQUEST_BYTES = 64 << 20  # The upper limit of --max-request-bytes.
@@ -44,6 +45,15 @@ class Retention(msgspec.Struct, frozen=True):
     age: Duration = 0
     revisions: int = 0
     only_when_full: bool = False  # Compact only while the data fills most of its space.
+    max_age: Duration = 0  # --keep-history. It replaces `age`, and applies with ample space, too.
+
+    @classmethod
+    def up_to(cls, max_age: Duration) -> Retention:
+        """Keep history this long, and less if space is short. 0: the default, which compacts only for space.
+
+        Earlier releases ignore `max_age` in a node's reports. They see the default, and so keep guarding their disks.
+        """
+        return cls(age=DAY, only_when_full=True, max_age=max_age)
 
 
 JWT_METHODS = (*[f"{family}{bits}" for family in ("RS", "PS", "ES", "HS") for bits in (256, 384, 512)], "EdDSA")
@@ -135,7 +145,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_txn_ops: int = 128
     max_learners: int = 1
     quota: int = 0  # Maximum size of the state in bytes; above it, puts are refused. 0: limited only by the disk.
-    retention: Retention = Retention(age=24 * 3600 * SECOND, only_when_full=True)
+    retention: Retention = Retention.up_to(0)
     corruption_checks: CorruptionChecks = CorruptionChecks()
     backups: BackupSettings = BackupSettings()
     max_connections: int = 1 << 20  # Open files and memory usually allow fewer.
@@ -177,8 +187,8 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def inherits_retention(self) -> bool:
-        """True for a data node without --auto-compaction-retention: it compacts as the members do."""
-        return self.is_data_node and self.retention.only_when_full
+        """True for a data node without a retention of its own: it compacts as the members do."""
+        return self.is_data_node and self.retention.only_when_full and not self.retention.max_age
 
     @property
     def may_rejoin(self) -> bool:

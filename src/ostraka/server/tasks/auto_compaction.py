@@ -51,13 +51,13 @@ class Revisions:
         """The revision up to which history may be compacted. `revision`: the present one."""
         if self._retention.revisions:
             return revision - self._retention.revisions
-        seen = self._seen
+        seen, age = self._seen, self._retention.max_age or self._retention.age
         if not seen or revision > seen[-1][1]:
             seen.append((now, revision))
-        while len(seen) > 1 and now - seen[1][0] >= self._retention.age:
+        while len(seen) > 1 and now - seen[1][0] >= age:
             seen.popleft()
         since, oldest = seen[0]
-        return oldest if now - since >= self._retention.age else 0
+        return oldest if now - since >= age else 0
 
 
 class AutoCompaction:
@@ -94,7 +94,7 @@ class AutoCompaction:
             self._task.start()
 
     def _check(self) -> None:
-        member, age, now = self._member, self._retention.age, self._member.host.clock.now()
+        member, age, now = self._member, self._retention.max_age or self._retention.age, self._member.host.clock.now()
         if not (age or self._retention.revisions):
             return
         self._task.every = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
@@ -123,7 +123,7 @@ class AutoCompaction:
 
     def _needed(self) -> bool:
         """False if there is enough space that history need not be compacted yet."""
-        return not self._retention.only_when_full or self._is_short_of_space()
+        return self._retention.max_age > 0 or not self._retention.only_when_full or self._is_short_of_space()
 
     def _is_short_of_space(self) -> bool:
         if self._member.group.query(ReadStatus()).full_members:

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import rocksdict
 
-from ostraka.backup.new_directory import write_directory
+from ostraka.backup.restoring.new_directory import write_directory
 from ostraka.cli.serve.command import configure
 from ostraka.database.commands import COMMAND_VERSION, KeyValue
 from ostraka.database.mvcc import encode_change_id, next_header

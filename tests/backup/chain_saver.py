@@ -11,9 +11,9 @@ from ostraka.admin.backup import regular, regular_saves, saving
 from ostraka.admin.backup.regular_saves import IncrementalSave
 from ostraka.admin.reporter import LOG
 from ostraka.backup.chains.stream import decode_header, decode_page, read_frames
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export import changes_since, state_at
-from ostraka.backup.export_keyspace import KeyspaceState, ReceivedHistory, keyspace_changes
+from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.saving.export import changes_since, state_at
+from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory, keyspace_changes
 from ostraka.backup.whole.locations import Directory
 from ostraka.backup.whole.manifest import Manifest, Origin, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
@@ -21,7 +21,7 @@ from ostraka.backup.whole.schedule import BackupJob, SaverCache, read_record
 from ostraka.backup.whole.series import Writer, next_save
 from ostraka.backup.whole.survey import survey
 from ostraka.database.commands import Series
-from ostraka.server.tasks.keyspace_backup import BackupPages
+from ostraka.server.backup.keyspace_backup import BackupPages
 from tests.backup.random_databases import APPLIED
 from tests.backup.saver import MIDNIGHT
 from tests.database.dict_table import DictTable

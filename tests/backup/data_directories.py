@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ostraka.backup.new_directory import write_directory
+from ostraka.backup.restoring.new_directory import write_directory
 from ostraka.model.ids import SECOND
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity

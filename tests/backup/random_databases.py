@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from random import Random
 
-from ostraka.backup import bbolt
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export import MemberState, backup
-from ostraka.backup.restore import fill
+from ostraka.backup.etcd_file import bbolt
+from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.restoring.restore import fill
+from ostraka.backup.saving.export import MemberState, backup
 from ostraka.database.commands import (
     Compact,
     DeleteRange,

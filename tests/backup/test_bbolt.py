@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.backup import bbolt
+from ostraka.backup.etcd_file import bbolt
 from ostraka.errors import Corruption
 from tests.seeds import share
 

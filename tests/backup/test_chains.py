@@ -16,7 +16,7 @@ from ostraka.admin.reporter import LOG
 from ostraka.admin.undo.backups import SavedKeys
 from ostraka.admin.undo.differences import differences
 from ostraka.backup.chains import writer
-from ostraka.backup.contents import lease_ttls, newest_pairs
+from ostraka.backup.etcd_file.contents import lease_ttls, newest_pairs
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
 from ostraka.cli.__main__ import main
@@ -243,7 +243,7 @@ async def test_a_cluster_is_restored_from_chains_despite_automatic_compaction(tm
     place, is_due = tmp_path / "saved", False
     flags = f"--backup-dir={place}", "--backup-incremental", "--backup-interval=1h", "--auto-compaction-retention=1ms"
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ostraka.server.tasks.series_writer.SeriesWriter.needs_backup", needs_backup)
+        patch.setattr("ostraka.server.backup.series_writer.SeriesWriter.needs_backup", needs_backup)
         async with Machines(tmp_path / "old", *flags) as machines:
             [old] = await machines.found(1)
             await until(lambda: old.server.host.metrics.backups_saved)

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup import new_directory
-from ostraka.backup.export import read_state
+from ostraka.backup.restoring import new_directory
+from ostraka.backup.saving.export import read_state
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.client import Client

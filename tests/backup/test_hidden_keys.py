@@ -2,8 +2,8 @@
 
 import pytest
 
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export import backup, read_state
+from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.saving.export import backup, read_state
 from ostraka.cli.__main__ import main
 from ostraka.database import commands as c
 from ostraka.database.rows.table import MvccTable

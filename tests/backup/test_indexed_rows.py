@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.backup import export
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export import backup, read_state
+from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.saving import export
+from ostraka.backup.saving.export import backup, read_state
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import Compact, DeleteRange, Put
 from ostraka.database.mvcc import decode_pair

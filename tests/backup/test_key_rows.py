@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import BboltFile, write
-from ostraka.backup.contents import present_pairs
-from ostraka.backup.history import change_row, parse_change
-from ostraka.backup.key_rows import census, read_pair, stored_pair, sub_revision, whole_revisions
+from ostraka.backup.etcd_file.bbolt import BboltFile, write
+from ostraka.backup.etcd_file.contents import present_pairs
+from ostraka.backup.etcd_file.history import change_row, parse_change
+from ostraka.backup.etcd_file.key_rows import census, read_pair, stored_pair, sub_revision, whole_revisions
 from ostraka.database.commands import KeyValue
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import Corruption

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import LEAF_BYTES, with_digest
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export_keyspace import KeyspaceState
+from ostraka.backup.etcd_file.bbolt import LEAF_BYTES, with_digest
+from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import KeyValue, Put

@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from ostraka.backup import present_keys
-from ostraka.backup.bbolt import with_digest
-from ostraka.backup.contents import without_history
-from ostraka.backup.export import backup, state_at
-from ostraka.backup.export_keyspace import KeyspaceState
+from ostraka.backup.etcd_file.bbolt import with_digest
+from ostraka.backup.etcd_file.contents import without_history
+from ostraka.backup.saving import present_keys
+from ostraka.backup.saving.export import backup, state_at
+from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database.commands import DeleteRange, Put, Txn
 from ostraka.model.ids import SECOND
 from ostraka.sharding.commands import BeginMove, Split

@@ -13,9 +13,9 @@ from random import Random
 import pytest
 
 import ostraka
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export import backup, read_state
+from ostraka.backup.etcd_file.contents import open_backup
 from ostraka.backup.recovery.survivors import Recovered, read_survivor
+from ostraka.backup.saving.export import backup, read_state
 from ostraka.cli.__main__ import main
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import (

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from ostraka.backup import new_directory, revisions
-from ostraka.backup.bbolt import with_digest
-from ostraka.backup.contents import newest_pairs, open_backup, summary
-from ostraka.backup.export import read_state
-from ostraka.backup.history import change_row
+from ostraka.backup.etcd_file.bbolt import with_digest
+from ostraka.backup.etcd_file.contents import newest_pairs, open_backup, summary
+from ostraka.backup.etcd_file.history import change_row
+from ostraka.backup.restoring import new_directory, revisions
+from ostraka.backup.saving.export import read_state
 from ostraka.cli.__main__ import main
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import (

@@ -17,9 +17,9 @@ from ostraka.admin.backup import restoring, saving
 from ostraka.admin.backup.keyspaces import ClosedKeyspace
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
-from ostraka.backup.bbolt import with_digest
-from ostraka.backup.contents import newest_pairs, open_backup
-from ostraka.backup.history import change_row
+from ostraka.backup.etcd_file.bbolt import with_digest
+from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
+from ostraka.backup.etcd_file.history import change_row
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import MANIFEST, Part
 from ostraka.cli.__main__ import main

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.contents import Summary, open_backup, summary
+from ostraka.backup.etcd_file.contents import Summary, open_backup, summary
 from ostraka.cli.__main__ import main
 
 from .conftest import Run, serve_node
@@ -106,7 +106,7 @@ def test_a_restored_keyspace_continues_above_its_backup_if_the_clock_is_behind(
     for value in "123":
         assert run("put", "--keyspace", "ahead", "a", value)[0] == 0
     assert run("snapshot", "save", str(file), "--keyspace", "ahead")[0] == 0
-    monkeypatch.setattr("ostraka.backup.revisions.time", SimpleNamespace(time_ns=lambda: 0))
+    monkeypatch.setattr("ostraka.backup.restoring.revisions.time", SimpleNamespace(time_ns=lambda: 0))
     assert run("keyspace", "restore", "behind", str(file))[0] == 0
     (pair,) = json.loads(run("get", "--keyspace", "behind", "a", "-o", "json")[1])["kvs"]
     assert int(pair["mod_revision"]) > summary(open_backup(file)).revision

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
-from ostraka.backup.contents import open_backup
-from ostraka.backup.export import backup, changes_since, state_at
-from ostraka.backup.export_keyspace import KeyspaceState, keyspace_changes
-from ostraka.backup.restore import fill
+from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.restoring.restore import fill
+from ostraka.backup.saving.export import backup, changes_since, state_at
+from ostraka.backup.saving.export_keyspace import KeyspaceState, keyspace_changes
 from ostraka.database.commands import Put, Range, Txn
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import SECOND

@@ -20,7 +20,7 @@ SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensu
         ("ostraka.server.process.main", ("cryptography", "ostraka.consensus.multipaxos", "ostraka.consensus.pbft")),
         ("ostraka.server.process.main", ("starlette", "uvicorn", "prometheus_client", "http")),
         ("ostraka.server.process.main", ("argparse", "difflib", "google.protobuf.json_format")),
-        ("ostraka.server.process.main", ("ostraka.buckets.replica", "ostraka.backup.export")),
+        ("ostraka.server.process.main", ("ostraka.buckets.replica", "ostraka.backup.saving.export")),
         ("ostraka.cli.serve.command", ("argparse", "difflib")),
     ],
 )

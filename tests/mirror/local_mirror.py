@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ostraka.api import etcd
-from ostraka.backup.contents import open_backup
+from ostraka.backup.etcd_file.contents import open_backup
 from ostraka.database import commands as c
 from ostraka.database.machine import Database
 from ostraka.database.mirror import actions as a

@@ -1,7 +1,7 @@
 """A keyspace with one replica of each group on three processes."""
 
 from ostraka.api import etcd
-from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from tests.timeouts import DURING_FAULTS

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import EventsLost, NotExecuted, OstrakaError, OutcomeUnknown

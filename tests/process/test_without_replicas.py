@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.contents import lease_ttls, open_backup
+from ostraka.backup.etcd_file.contents import lease_ttls, open_backup
 from ostraka.backup.recovery.survivors import Survivor
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import Cluster

@@ -1,1 +1,7 @@
-"""Backups in etcd's own file format: a bbolt database, followed by the SHA-256 of its bytes."""
+"""Backups: their formats, and the work on them that needs neither a client nor a running member.
+
+Formats:  `etcd_file` (one keyspace), `bucket_file` (one bucket), `chains` (increments), `whole` (a cluster's manifest).
+Work:     `saving` (a table to a file), `keeping` (retention), `restoring` (a file to a table), `recovery` (survivors).
+
+`admin.backup` saves and restores a running cluster as its client, and `server.backup` has a member's part.
+"""

@@ -13,7 +13,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.monitoring import NODES, NodeStatus
 from ostraka.api.services import COPIER, KEYSPACE, MIRROR_STATUS, MIRROR_STEP
-from ostraka.backup.key_rows import stored_pair
+from ostraka.backup.etcd_file.key_rows import stored_pair
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.login import Tokens

@@ -17,7 +17,7 @@ from contextlib import aclosing, closing, suppress
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.backup.revisions import DEFAULT_BUMP
+from ostraka.backup.restoring.revisions import DEFAULT_BUMP
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.watch import ResponseStream
 from ostraka.database.commands import KeyValue

@@ -13,11 +13,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import changes, lease_ttls
-from ostraka.backup.key_rows import read_pair, stored_pair, whole_revisions
-from ostraka.backup.own_buckets import OBJECTS, with_keyspace_permissions
-from ostraka.backup.users import read_users
+from ostraka.backup.etcd_file.bbolt import BboltFile
+from ostraka.backup.etcd_file.contents import changes, lease_ttls
+from ostraka.backup.etcd_file.key_rows import read_pair, stored_pair, whole_revisions
+from ostraka.backup.etcd_file.own_buckets import OBJECTS, with_keyspace_permissions
+from ostraka.backup.etcd_file.users import read_users
 from ostraka.client.backup import download_backup
 from ostraka.database.commands import KeyValue
 from ostraka.database.mirror.actions import Load, Loaded, Phase, SetLeases, SetUsers

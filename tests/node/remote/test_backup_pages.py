@@ -2,11 +2,11 @@
 
 import pytest
 
-from ostraka.backup.export_keyspace import KeyspaceState, ReceivedHistory
 from ostraka.backup.recovery.surviving_keyspace import newest_copies
+from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory
 from ostraka.database import commands as c
 from ostraka.errors import StorageError
-from ostraka.server.tasks.keyspace_backup import BackupPages
+from ostraka.server.backup.keyspace_backup import BackupPages
 from ostraka.sharding.commands import BeginMove, ListHeldRanges
 from ostraka.sharding.groups import range_copy
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.export_keyspace import KeyspaceState
+from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database import commands as c
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, SECOND

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup import bbolt
+from ostraka.backup.etcd_file import bbolt
 from ostraka.client.connections.outcomes import error_of, is_temporary
 from ostraka.database import commands as c
 from ostraka.model.buckets import ValueType

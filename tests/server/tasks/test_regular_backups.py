@@ -18,10 +18,10 @@ from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
+from ostraka.server.backup import schedule
+from ostraka.server.backup.schedule import BackupSchedule
 from ostraka.server.monitoring.records import Report
 from ostraka.server.process.config import BackupSettings
-from ostraka.server.tasks import backup_schedule
-from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.backup.saver import MIDNIGHT
@@ -280,7 +280,7 @@ def test_a_held_cluster_saves_its_full_backups_less_often():
 @pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])
 @in_loop
 async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path, monkeypatch, size, flag):
-    monkeypatch.setattr(backup_schedule, "START_DELAY", 0)
+    monkeypatch.setattr(schedule, "START_DELAY", 0)
     async with Machines(tmp_path, flag) as machines:
         first, *_ = await machines.found(size)
         if size == 1:

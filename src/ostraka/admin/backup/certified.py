@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_CHECKPOINT
-from ostraka.backup.export import backup, state_at
+from ostraka.backup.saving.export import backup, state_at
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.bft.trusted_members import call_member
 from ostraka.client.connections.endpoints import Endpoint

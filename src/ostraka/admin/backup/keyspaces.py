@@ -15,9 +15,9 @@ from ostraka.admin.bulk_puts import put_all, put_with_leases
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
-from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import by_creation, lease_ttls, newest_pairs, open_backup, present_pairs, summary
-from ostraka.backup.revisions import next_revision
+from ostraka.backup.etcd_file.bbolt import BboltFile
+from ostraka.backup.etcd_file.contents import by_creation, lease_ttls, newest_pairs, open_backup, present_pairs, summary
+from ostraka.backup.restoring.revisions import next_revision
 from ostraka.client import Client, Transaction
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.database.mirror.actions import ClaimSharded, FailOver, Load, Loaded, Phase

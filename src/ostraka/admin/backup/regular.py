@@ -29,6 +29,7 @@ from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
+from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
 from ostraka.backup.whole.links import Chains, chain_of
@@ -36,7 +37,6 @@ from ostraka.backup.whole.locations import Directory, Location, location_of
 from ostraka.backup.whole.lost import lost_backups, own_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers
 from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
-from ostraka.backup.whole.retention import Retention
 from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, SaverCache, SaverOutput, read_record
 from ostraka.backup.whole.survey import Survey, survey_of
 from ostraka.client import Client

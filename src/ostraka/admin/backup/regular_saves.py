@@ -18,12 +18,12 @@ from ostraka.admin.reporter import Reporter
 from ostraka.api.services import AT_REVISION, CHANGES_SINCE, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
 from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, decode_page, pages_of, read_frames
 from ostraka.backup.chains.writer import ChainWriter
-from ostraka.backup.contents import lease_row
+from ostraka.backup.etcd_file.contents import lease_row
+from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.whole.locations import Directory, Location, OnBytes
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
 from ostraka.backup.whole.names import file_name
-from ostraka.backup.whole.retention import Retention
 from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup

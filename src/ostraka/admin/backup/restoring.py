@@ -27,11 +27,11 @@ from ostraka.api import etcd
 from ostraka.api.services import COPIER
 from ostraka.api.waiting import Consent
 from ostraka.backup import bucket_file
-from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.chains.merging import with_saved_settings
-from ostraka.backup.contents import lease_ttls
-from ostraka.backup.own_buckets import restored_objects
-from ostraka.backup.revisions import next_revision
+from ostraka.backup.etcd_file.bbolt import BboltFile
+from ostraka.backup.etcd_file.contents import lease_ttls
+from ostraka.backup.etcd_file.own_buckets import restored_objects
+from ostraka.backup.restoring.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
 from ostraka.backup.whole.series import after_restore
 from ostraka.client import Client

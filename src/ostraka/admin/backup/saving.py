@@ -26,9 +26,9 @@ from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter, receiving
 from ostraka.api import etcd
 from ostraka.api.services import AT_REVISION, KEYSPACE, UNCONFIRMED, VERSION, WITH_MOMENT
-from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import lease_ttls, revision_of
-from ostraka.backup.own_buckets import OBJECTS
+from ostraka.backup.etcd_file.bbolt import BboltFile
+from ostraka.backup.etcd_file.contents import lease_ttls, revision_of
+from ostraka.backup.etcd_file.own_buckets import OBJECTS
 from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import (
     FORMAT,

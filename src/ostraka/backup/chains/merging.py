@@ -12,11 +12,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.bbolt import BboltFile, Buckets, Row, with_digest
 from ostraka.backup.chains.checks import pieces_of, require_digest
 from ostraka.backup.chains.compression import checked_digest, open_compressed
 from ostraka.backup.chains.stream import KEYS, SPLITS, Page, decode_page, read_frames
-from ostraka.backup.contents import at_positions, lease_ttls, present_positions, with_only
+from ostraka.backup.etcd_file.bbolt import BboltFile, Buckets, Row, with_digest
+from ostraka.backup.etcd_file.contents import at_positions, lease_ttls, present_positions, with_only
 from ostraka.backup.whole.links import Chains
 from ostraka.backup.whole.locations import Location, OnBytes, in_parallel
 from ostraka.backup.whole.manifest import Part

@@ -12,7 +12,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from ostraka.backup.bbolt import Buckets, Row
+from ostraka.backup.etcd_file.bbolt import Buckets, Row
 from ostraka.backup.pages import framed
 
 KEYS: Final = b"key"

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.backup.export import MemberState, buckets_of, state_at
-from ostraka.backup.own_buckets import OBJECTS
+from ostraka.backup.etcd_file.own_buckets import OBJECTS
 from ostraka.backup.recovery.survivors import Survivor, require_one_cluster
+from ostraka.backup.saving.export import MemberState, buckets_of, state_at
 from ostraka.consensus.pbft.certificates import Unfounded, claims_of_entry, digest_of
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION, Configuration
 from ostraka.consensus.pbft.messages import Committed, Kept, Prepared

@@ -19,10 +19,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.bbolt import with_digest
-from ostraka.backup.export_keyspace import KeyspaceState
+from ostraka.backup.etcd_file.bbolt import with_digest
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
 from ostraka.backup.recovery.survivors import Recovered
+from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database import mvcc
 from ostraka.database.cluster.keyspaces import first_revision
 from ostraka.database.commands import Keyspace

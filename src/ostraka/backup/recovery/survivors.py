@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ostraka.backup.new_directory import require_finished
 from ostraka.backup.recovery.divergence import changes, continues, require_no_fork, require_one_lineage
 from ostraka.backup.recovery.lost_files import find_birth, find_identity
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
-from ostraka.backup.restore import PartialCommits, raise_revision
+from ostraka.backup.restoring.new_directory import require_finished
+from ostraka.backup.restoring.restore import PartialCommits, raise_revision
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
 from ostraka.database.access.users import ReadAuth

@@ -42,6 +42,8 @@ from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.simple_tokens import SimpleTokens
+from ostraka.server.backup.auto_restore import AutoRestore
+from ostraka.server.backup.schedule import BackupSchedule
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process import bootstrap
@@ -54,8 +56,6 @@ from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.router import router_of
 from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
-from ostraka.server.tasks.auto_restore import AutoRestore
-from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.early_compaction import EarlyCompaction

@@ -19,12 +19,12 @@ from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.signing import Signer
 from ostraka.server.auth.passwords import RunInThread, run_at_once
+from ostraka.server.backup.auto_restore import Founding, Restorer
+from ostraka.server.backup.series_writer import BackupSaver
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.services.cluster.snapshot import StartBackup
-from ostraka.server.tasks.auto_restore import Founding, Restorer
 from ostraka.server.tasks.disk_space import Reserves
-from ostraka.server.tasks.series_writer import BackupSaver
 
 log = logging.getLogger("ostraka.server")
 

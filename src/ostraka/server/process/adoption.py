@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from ostraka.backup.new_directory import is_unfinished
+from ostraka.backup.restoring.new_directory import is_unfinished
 from ostraka.errors import ConfigurationError, WrongIdentity
 from ostraka.files import sync_directory
 from ostraka.server.process.config import ServerConfig
@@ -52,9 +52,9 @@ def adopt_etcd_data(config: ServerConfig) -> None:
 
 
 def _convert(config: ServerConfig, folder: Path) -> None:
-    from ostraka.backup.bbolt import BboltFile  # Few members need these modules.
-    from ostraka.backup.etcd_directory import SAVE_ADVICE, restored_member
-    from ostraka.server.process.restore import convert_etcd_member
+    from ostraka.backup.etcd_file.bbolt import BboltFile  # Few members need these modules.
+    from ostraka.backup.restoring.etcd_directory import SAVE_ADVICE, restored_member
+    from ostraka.server.backup.restore import convert_etcd_member
 
     file = BboltFile(folder / "snap" / "db")
     found = restored_member(file, folder / "wal" if (folder / "wal").exists() else config.directories[-1])

@@ -20,9 +20,9 @@ from ostraka.errors import OstrakaError
 from ostraka.files import WholeFile
 from ostraka.model.ids import SECOND
 from ostraka.model.paths import is_url
+from ostraka.server.backup.auto_restore import Founding
 from ostraka.server.process import loop_clock
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.tasks.auto_restore import Founding
 from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup
 from ostraka.storage.disk import make_directories
 from ostraka.transport.urls import endpoint, is_valid

@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.new_directory import require_finished
+from ostraka.backup.restoring.new_directory import require_finished
 from ostraka.errors import (
     ConfigurationError,
     Corruption,
@@ -26,6 +26,7 @@ from ostraka.node.flush_policy import SEGMENTS_PER_VOLUME, small_volume_policy, 
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.passwords import PasswordThread
+from ostraka.server.backup.process import start_export
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process import bootstrap, founding
@@ -42,7 +43,6 @@ from ostraka.server.process.resources import (
 )
 from ostraka.server.process.sync_watchdog import SyncWatchdog
 from ostraka.server.tasks import disk_space
-from ostraka.server.tasks.backup_process import start_export
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk, ThreadDisk
 from ostraka.storage.identity import REJOIN_ADVICE, Identity

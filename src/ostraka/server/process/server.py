@@ -24,6 +24,7 @@ from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.assembly.node import ServerNode
+from ostraka.server.backup.regular import RegularBackups
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
 from ostraka.server.connections.sockets import BACKLOG
@@ -36,7 +37,6 @@ from ostraka.server.process.counters import Activity
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.platform import ServerPlatform
-from ostraka.server.process.regular_backups import RegularBackups
 from ostraka.server.process.rejoining import record_rejoin_id
 from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.sync_watchdog import Watched

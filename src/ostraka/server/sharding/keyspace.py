@@ -42,6 +42,7 @@ from ostraka.model.machine import TableView
 from ostraka.node.group import Group
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.sharding.routes import Done
+from ostraka.server.backup.keyspace_backup import KeyspaceBackup
 from ostraka.server.keyspaces.interface import KeyspaceStatus, LocalHistory, ServedKeyspace
 from ostraka.server.kv.transactions import commit_sharded, reserve_sharded
 from ostraka.server.rpc.calls import Call, Rpc
@@ -59,7 +60,6 @@ from ostraka.server.sharding.kv import ShardedKV, reply_of, unless_finished
 from ostraka.server.sharding.lock_waiter import ShardedWaiter
 from ostraka.server.sharding.pages import hash_keys
 from ostraka.server.sharding.watch import ShardedWatch
-from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.sharding import steps
 from ostraka.sharding.commands import FindTime, HeldRanges, HoldHistory, ListHeldRanges, RequestComparison, Snapshot
 from ostraka.sharding.permissions import permitted

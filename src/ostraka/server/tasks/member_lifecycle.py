@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.revisions import next_revision
+from ostraka.backup.restoring.revisions import next_revision
 from ostraka.consensus.quorum import Quorum, phases
 from ostraka.database import error_messages
 from ostraka.database.cluster.members import MemberAddress, MembershipStatus, with_version

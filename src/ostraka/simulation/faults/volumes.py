@@ -35,7 +35,7 @@ def snapshot_of(member: SimulatedMember) -> Volume:
 
 
 def new_volume(birth: Birth, disk_id: int, backup: dict[bytes, bytes] | None) -> Volume:
-    """An empty directory, or one with these keys and no log, as `backup.new_directory` writes it."""
+    """An empty directory, or one with these keys and no log, as `backup.restoring.new_directory` writes it."""
     store, index = MemoryStore(lambda callback: callback()), int(backup is not None)
     if backup is not None:
         table = store.table(Descriptor().prefix(DEFAULT_GROUP))

@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack
 from functools import cache, partial
 from typing import Any, Final
 
-from ostraka.backup.revisions import next_revision
+from ostraka.backup.restoring.revisions import next_revision
 from ostraka.cli.connection import complete_login, complete_tls, tls_of
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import print_as

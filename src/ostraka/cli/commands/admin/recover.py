@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.backup.bucket_file import SUFFIX
-from ostraka.backup.export import backup
 from ostraka.backup.recovery.confirmed_state import continue_all, latest_confirmed, needed_confirmations
 from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
 from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
+from ostraka.backup.saving.export import backup
 from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
@@ -25,8 +25,8 @@ from ostraka.database.commands import Keyspace, NodeState
 from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.model.placement import KeyspaceSettings
+from ostraka.server.backup.restore import continue_cluster
 from ostraka.server.process.config import ServerConfig, parse_cluster
-from ostraka.server.process.restore import continue_cluster
 from ostraka.text import printable
 
 DESCRIPTION: Final = """\

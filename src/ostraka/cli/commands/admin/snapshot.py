@@ -11,9 +11,9 @@ import msgspec
 
 from ostraka.admin.backup.certified import save_certified
 from ostraka.admin.reporter import receiving
-from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
-from ostraka.backup.etcd_directory import require_whole_database
-from ostraka.backup.revisions import first_bump
+from ostraka.backup.etcd_file.contents import DIGEST_BYTES, open_backup, summary
+from ostraka.backup.restoring.etcd_directory import require_whole_database
+from ostraka.backup.restoring.revisions import first_bump
 from ostraka.cli.backup.progress import TERMINAL, Progress, clear
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
@@ -33,7 +33,7 @@ from ostraka.client.backup import save_backup
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
-from ostraka.server.process.restore import restore_backup
+from ostraka.server.backup.restore import restore_backup
 
 BOOLEANS: Final = {
     "--mark-compacted=true": "--mark-compacted",
@@ -156,7 +156,7 @@ def _require_token(consensus: str, options: argparse.Namespace) -> None:
 
 
 def new_revision(old: int, bump: int | None) -> str:
-    """The text that reports the revision of a new cluster. `bump`: see `backup.restore.fill`."""
+    """The text that reports the revision of a new cluster. `bump`: see `backup.restoring.restore.fill`."""
     if bump is None:
         return f"revision {old} is now {old + first_bump(old)}, and rises further when the cluster starts"
     return f"revision {old} is now {old + bump}"

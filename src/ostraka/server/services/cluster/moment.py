@@ -39,7 +39,7 @@ _CHANGING: Final = "its commits could not be paused until this member had flushe
 
 
 class MomentFinder:
-    """Answers each request of a process of `backup.export` with a new `Moment`."""
+    """Answers each request of a process of `backup.saving.export` with a new `Moment`."""
 
     def __init__(self, rpc: Rpc, send: Callable[[bytes], None]) -> None:
         self._rpc: Final = rpc

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from ostraka.api import etcd
 from ostraka.api.packing import pack_snapshot_part
 from ostraka.api.services import CHANGES_SINCE, LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
-from ostraka.backup.bbolt import size_of
+from ostraka.backup.etcd_file.bbolt import size_of
 from ostraka.backup.pages import REQUEST
 from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature

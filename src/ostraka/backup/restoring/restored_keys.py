@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ostraka.backup.bbolt import BboltFile, Row
-from ostraka.backup.key_rows import read_pair, sub_revision
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row
+from ostraka.backup.etcd_file.key_rows import read_pair, sub_revision
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.database.seen_keys import SeenKeys

@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.packing import pack_key_value, varint
-from ostraka.backup.bbolt import BboltFile, Row, SizedRows
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row, SizedRows
 from ostraka.backup.low_priority import paced
 from ostraka.database import mvcc
 from ostraka.database.commands import KeyValue

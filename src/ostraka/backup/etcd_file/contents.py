@@ -14,9 +14,9 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.packing import varint
-from ostraka.backup.bbolt import BboltFile, Buckets, Row
-from ostraka.backup.history import parse_change
-from ostraka.backup.key_rows import census, read_pairs
+from ostraka.backup.etcd_file.bbolt import BboltFile, Buckets, Row
+from ostraka.backup.etcd_file.history import parse_change
+from ostraka.backup.etcd_file.key_rows import census, read_pairs
 from ostraka.database import lease
 from ostraka.database.commands import KeyValue
 from ostraka.errors import Corruption, StorageError

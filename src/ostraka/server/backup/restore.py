@@ -10,11 +10,11 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.etcd_directory import RestoredMember
-from ostraka.backup.new_directory import FIRST_INDEX, write_directory
+from ostraka.backup.etcd_file.bbolt import BboltFile
 from ostraka.backup.recovery.survivors import Recovered
-from ostraka.backup.restore import Restored, fill
+from ostraka.backup.restoring.etcd_directory import RestoredMember
+from ostraka.backup.restoring.new_directory import FIRST_INDEX, write_directory
+from ostraka.backup.restoring.restore import Restored, fill
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
 from ostraka.database.call_journal import ENVELOPE, EXACT, JOURNAL, OBJECT_ROWS, SAVE
@@ -38,7 +38,7 @@ def restore_backup(
     mark_compacted: bool,
     advance: Callable[[int], None] = lambda changes: None,
 ) -> Restored:
-    """Restore the backup for the member that `config` describes. For the other arguments, see `backup.restore.fill`.
+    """Restore the backup for the member that `config` describes. For the other arguments, see `fill`.
 
     The id of the new cluster is a hash of the backup and the options. So a member with another initial state, or
     without one, is refused by all others. Raises ConfigurationError, StorageError, OSError.

@@ -16,7 +16,7 @@ from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.tasks import steps
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait, Waits
-from ostraka.server.tasks.backup_process import BackupProcess, content_flags
+from ostraka.server.backup.process import BackupProcess, content_flags
 from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import (
     HoldHistory,
@@ -105,7 +105,7 @@ class KeyspaceBackup(BackupProcess):
         since: int | None = None,
     ) -> None:
         arguments = ["", "0", str(timestamp), *content_flags(without_history, since)]
-        super().__init__("backup.export_keyspace", arguments, partial(self._received, on_data), on_end)
+        super().__init__("backup.saving.export_keyspace", arguments, partial(self._received, on_data), on_end)
         self._keyspace: Final = keyspace
         self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp, since or 0)
         self._has_sent_all = False

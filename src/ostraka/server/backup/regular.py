@@ -33,13 +33,13 @@ from ostraka.database.commands import Series
 from ostraka.database.mirror.actions import ReadChoice, ReadMirror
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
+from ostraka.server.backup.process import BackupProcess
+from ostraka.server.backup.surveys import Surveyor
 from ostraka.server.connections.detector import ProtocolDetector
 from ostraka.server.connections.listener import Listener
 from ostraka.server.process import founding
-from ostraka.server.process.backup_surveys import Surveyor
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.services.cluster.service import known_members
-from ostraka.server.tasks.backup_process import BackupProcess
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX

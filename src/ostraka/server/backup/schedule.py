@@ -24,10 +24,10 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
+from ostraka.server.backup.series_writer import BackupSaver, SeriesWriter
 from ostraka.server.monitoring.records import BackupState, trusted_details
 from ostraka.server.process.config import FULL_BACKUP_INTERVAL, BackupSettings
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.series_writer import BackupSaver, SeriesWriter
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 START_DELAY: Duration = 3 * SECOND  # The time in which a starting member hears the reports of the others.

@@ -19,7 +19,7 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from ostraka.backup.bbolt import BboltFile, Row
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row
 from ostraka.errors import Corruption, StorageError
 from ostraka.model.ids import Index, NodeId
 

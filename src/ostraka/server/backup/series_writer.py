@@ -25,9 +25,9 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.model.paths import is_url
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
+from ostraka.server.backup.rivals import RivalFindings
 from ostraka.server.monitoring.records import BackupState
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.backup_rivals import RivalFindings
 
 READ_RETRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to get a read index.
 WATCH_INTERVAL: Final[Duration] = 2 * SECOND  # Time between two listings of a directory.

@@ -9,8 +9,8 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from ostraka.backup.bbolt import BboltFile, Row
-from ostraka.backup.history import parse_change
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row
+from ostraka.backup.etcd_file.history import parse_change
 from ostraka.database.commands import KeyValue
 
 HASH_LISTS: Final = 256  # The keys' hashes are compared in this many parts, since a set takes eight times their memory.

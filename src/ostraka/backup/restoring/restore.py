@@ -17,11 +17,11 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import BboltFile, Row
-from ostraka.backup.own_buckets import restored_objects
-from ostraka.backup.restored_keys import RestoredKeys
-from ostraka.backup.revisions import first_bump
-from ostraka.backup.users import restore_users
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row
+from ostraka.backup.etcd_file.own_buckets import restored_objects
+from ostraka.backup.etcd_file.users import restore_users
+from ostraka.backup.restoring.restored_keys import RestoredKeys
+from ostraka.backup.restoring.revisions import first_bump
 from ostraka.database import compaction, lease
 from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import COMMAND_VERSION

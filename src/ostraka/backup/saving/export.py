@@ -5,8 +5,8 @@ Departs:  the file has no members, since a restored cluster has new ones. It has
           from 3.5 on can restore it. It may have `own_buckets`.
 Evidence: tests/backup/test_migration.py.
 
-The server runs this module in a separate process (`python -m ostraka.backup.export`), which reads the files of the
-table. So a backup does not block the server's thread, even if the state is large.
+The server runs this module in a separate process (`python -m ostraka.backup.saving.export`), which reads the files
+of the table. So a backup does not block the server's thread, even if the state is large.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ostraka.backup.bbolt import Buckets, Row, with_digest
 from ostraka.backup.chains.stream import KEYS, Header, write_stream
-from ostraka.backup.contents import lease_row, with_only, without_history
-from ostraka.backup.history import History, last_changes
+from ostraka.backup.etcd_file.bbolt import Buckets, Row, with_digest
+from ostraka.backup.etcd_file.contents import lease_row, with_only, without_history
+from ostraka.backup.etcd_file.history import History, last_changes
+from ostraka.backup.etcd_file.own_buckets import OBJECTS, own_buckets
+from ostraka.backup.etcd_file.users import auth_rows, role_rows, user_rows
 from ostraka.backup.low_priority import lower_priority
-from ostraka.backup.own_buckets import OBJECTS, own_buckets
 from ostraka.backup.pages import received_pages
-from ostraka.backup.present_keys import PresentKeys
-from ostraka.backup.users import auth_rows, role_rows, user_rows
+from ostraka.backup.saving.present_keys import PresentKeys
 from ostraka.backup.whole.moment import MOMENT_BUCKET, Moment
 from ostraka.database import lease, mvcc
 from ostraka.database.access.auth import AuthState

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.bbolt import BboltFile, Row
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import Role
 from ostraka.database.call_journal import JOURNAL, OBJECT_ROWS

@@ -1,4 +1,4 @@
-"""Runs a backup in a separate process, which reads the files of the table. See `backup.export`."""
+"""Runs a backup in a separate process, which reads the files of the table. See `backup.saving.export`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def start_export(
     since: int | None = None,
 ) -> BackupProcess:
     """Start a backup of the table in this directory: see `services.snapshot.StartBackup`."""
-    module = "backup.export_keyspace" if keyspace else "backup.export"
+    module = "backup.saving.export_keyspace" if keyspace else "backup.saving.export"
     flags = ["--with-moment"] * with_moment + content_flags(without_history, since)
     return BackupProcess(module, [str(directory), *map(str, keyspace), *flags], on_data, on_end)
 

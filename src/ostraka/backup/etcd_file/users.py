@@ -7,7 +7,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import BboltFile, Row
+from ostraka.backup.etcd_file.bbolt import BboltFile, Row
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import Role, User
 from ostraka.database.commands import Permission

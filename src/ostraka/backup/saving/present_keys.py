@@ -13,8 +13,8 @@ from struct import Struct
 from tempfile import SpooledTemporaryFile
 from typing import Final
 
-from ostraka.backup.bbolt import Row, SizedRows
-from ostraka.backup.history import NAME, converted, of_ranges, value_bytes
+from ostraka.backup.etcd_file.bbolt import Row, SizedRows
+from ostraka.backup.etcd_file.history import NAME, converted, of_ranges, value_bytes
 from ostraka.backup.low_priority import paced
 from ostraka.database import mvcc
 from ostraka.errors import Corruption, StorageError

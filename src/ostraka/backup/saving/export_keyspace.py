@@ -23,14 +23,14 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.bbolt import Buckets, Row, with_digest
 from ostraka.backup.chains.stream import KEYS, Header, write_stream
-from ostraka.backup.contents import lease_row, without_history, without_obsolete
-from ostraka.backup.export import BLOCK_CACHE_BYTES, Write, of_present_keys, since_in, write_out
-from ostraka.backup.history import History, change_row, last_changes, of_ranges, up_to
+from ostraka.backup.etcd_file.bbolt import Buckets, Row, with_digest
+from ostraka.backup.etcd_file.contents import lease_row, without_history, without_obsolete
+from ostraka.backup.etcd_file.history import History, change_row, last_changes, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
-from ostraka.backup.present_keys import rows_at
+from ostraka.backup.saving.export import BLOCK_CACHE_BYTES, Write, of_present_keys, since_in, write_out
+from ostraka.backup.saving.present_keys import rows_at
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError

@@ -1,0 +1,1 @@
+"""Retention: the choice of the regular backups that stay, and the deletion of the others."""

@@ -324,9 +324,7 @@ class Endpoints:
             if self.closed:
                 raise Unavailable("this client is closed")
             now = loop.time()
-            for endpoint in self.each:
-                if endpoint.should_connect(now):
-                    endpoint.connect(loop, endpoint is self.sole)
+            self.reconnect(loop, now)
             probes = {} if heard_since is None else self._probe(heard_since)
             found = self._pick(avoid, probes, preferred)
             if found is not None:
@@ -340,6 +338,12 @@ class Endpoints:
             else:
                 next_retry = min(each.retry_at for each in self.each)
                 await asyncio.sleep(max(min(next_retry, deadline) - now, 0.001))
+
+    def reconnect(self, loop: asyncio.AbstractEventLoop, now: float) -> None:
+        """Start to connect to each endpoint that has no connection, unless it has just failed."""
+        for endpoint in self.each:
+            if endpoint.should_connect(now):
+                endpoint.connect(loop, endpoint is self.sole)
 
     def next_inline(self, now: float, preferred: Sequence[Endpoint]) -> Endpoint | None:
         """The result of `next`. None: it needs the loop."""

@@ -194,7 +194,12 @@ class Races:
             return
         if self._race is not None and not self._race.done():
             return
-        if (sole := self._endpoints.sole) is not None and sole.is_avoided:
+        sole = self._endpoints.sole
+        if sole is None and any(each.endpoint.is_avoided for each in self._pending):
+            # Otherwise only new calls connect. After a rolling restart, a client that only watches would have no rival
+            # for its stalled endpoint.
+            self._endpoints.reconnect(loop, now)
+        if sole is not None and sole.is_avoided:
             self._raced_at = now
             self._race = self._start(self._run_alone(sole))
         elif len(runners := self._runners(now)) > 1:

@@ -92,7 +92,6 @@ LEAKS = """
 import os, signal, time
 import pytest
 from ostraka.client import Client, lease
-from tests import virtual_time
 
 def state():
     return lease.clock, Client.put, time.sleep, os.getenv("LEAK"), os.getcwd(), signal.getsignal(signal.SIGTERM)
@@ -100,9 +99,9 @@ def state():
 BEFORE = state()
 
 def test_clock(monkeypatch):
-    async def patch():
+    with pytest.MonkeyPatch.context() as ends_earlier:
+        ends_earlier.setattr(lease, "clock", int)
         monkeypatch.setattr(lease, "clock", float)
-    virtual_time.run(patch())
 
 def test_method(): Client.put = print
 def test_standard_module(): time.sleep = print

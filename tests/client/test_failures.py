@@ -19,7 +19,7 @@ from ostraka.errors import FutureRevision, NotExecuted, NotLeader, OutcomeUnknow
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
 from tests.timeouts import NEVER_REACHED
-from tests.virtual_time import VirtualLoop
+from tests.virtual.coroutines import stall
 
 from .scripted import NO_LEADER, Server, after, fails, found, hang_up, header, put_done
 
@@ -124,13 +124,6 @@ async def test_a_member_without_a_leader_is_avoided_for_a_while() -> None:
         assert len(cut_off.calls) > 5
 
 
-def advance_clock(seconds: float) -> None:
-    """Advance the virtual time."""
-    loop = asyncio.get_running_loop()
-    assert isinstance(loop, VirtualLoop)
-    loop.now += seconds
-
-
 async def test_a_hanging_server_is_avoided_and_its_reads_go_to_another() -> None:
     async with (
         Server() as silent,
@@ -144,10 +137,10 @@ async def test_a_hanging_server_is_avoided_and_its_reads_go_to_another() -> None
         readers += [asyncio.create_task(client.get("k")) for _ in range(6)]
         while not silent.calls:
             await asyncio.sleep(0)
-        advance_clock(1.1)
+        stall(1.1)
         assert {kv.value for kv in await asyncio.gather(*readers)} == {b"v"}
         silent.calls.clear()
-        advance_clock(0.4)  # Less than the reads had to wait, so the server is still avoided.
+        stall(0.4)  # Less than the reads had to wait, so the server is still avoided.
         writes = [asyncio.create_task(client.put("k")) for _ in range(5)]
         while not silent.calls and not all(write.done() for write in writes):
             await asyncio.sleep(0)

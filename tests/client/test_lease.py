@@ -76,9 +76,9 @@ def test_leases_for_threads(endpoint: str) -> None:
 class Clock:
     """The clock of the client. It stands still until `now` is changed."""
 
-    def __init__(self) -> None:
+    def __init__(self, monkeypatch) -> None:
         self.now = 1000.0
-        lease.clock = lambda: self.now  # `virtual_time.run` puts the real clock back.
+        monkeypatch.setattr(lease, "clock", lambda: self.now)
 
 
 class Leases(Server):
@@ -104,8 +104,8 @@ class Leases(Server):
         call.reply(etcd.LeaseKeepAliveResponse(ID=self.granted[-1].ID, TTL=self.ttl).SerializeToString())
 
 
-async def test_the_time_to_live_counts_from_the_sending_of_the_last_successful_renewal() -> None:
-    clock = Clock()
+async def test_the_time_to_live_counts_from_the_sending_of_the_last_successful_renewal(monkeypatch) -> None:
+    clock = Clock(monkeypatch)
     async with Leases() as server, AsyncClient([server.endpoint]) as client:
         server.ttl = 60
         async with client.lease(60) as held:
@@ -125,9 +125,9 @@ async def test_the_time_to_live_counts_from_the_sending_of_the_last_successful_r
             assert held.lost.is_set() and "not renewed in time" in held.lost.reason, "60 s after it was sent"
 
 
-async def test_a_stalled_process_still_detects_the_loss_of_its_lease() -> None:
+async def test_a_stalled_process_still_detects_the_loss_of_its_lease(monkeypatch) -> None:
     """After a suspended process or machine continues, no timer of the event loop has run yet."""
-    clock = Clock()
+    clock = Clock(monkeypatch)
     async with Leases() as server, AsyncClient([server.endpoint]) as client, client.lease(1) as held:
         clock.now += 1.01
         assert held.lost.is_set()

@@ -33,10 +33,12 @@ MOVED = {
     "ostraka.recipes.saga_calls": "ostraka.recipes.user_calls",
 }
 """Internal modules with which the tests start their servers, and their present names."""
+VIRTUAL_TIME = "cd0c7f91:tests/virtual_time.py"
+"""The releases' tests replace the clocks of internal modules. Earlier versions of this file have outdated names."""
 
 
 def main(arguments):
-    from tests.releases import RELEASES, ROOT, check_out, commit_of, git
+    from tests.releases import RELEASES, check_out, commit_of, git
 
     signal.signal(signal.SIGINT, signal.default_int_handler)  # In the background, the tests would inherit SIG_IGN.
     end = arguments.index("--") if "--" in arguments else len(arguments)
@@ -47,7 +49,7 @@ def main(arguments):
             place = check_out(release, Path(name), "tests", "docs", "examples", "README.md", "pyproject.toml")
             for file in ("own_tests.py", "own_tests.toml", f"{release}.txt"):
                 shutil.copy(HERE / file, place)
-            shutil.copy(ROOT / "tests/virtual_time.py", place / "tests")  # It replaces the clocks of internal modules.
+            (place / "tests/virtual_time.py").write_bytes(git("show", VIRTUAL_TIME))
             (place / ".git").write_bytes(b"gitdir: " + git("rev-parse", "--absolute-git-dir"))  # For earlier releases.
             command = [sys.executable, "-m", "pytest", "-p", "own_tests", "--release", release, "-rfEsx"]
             command += [f"--ignore={path}" for path in COVERED]

@@ -11,11 +11,11 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 import uvloop
-from tests import virtual_time
 from tests.client.proxy import Proxy
 from tests.client.scripted import Server, put_done
 from tests.timeouts import NEVER_REACHED
 from tests.transport.pairs import RecordingReceiver, hello, listening
+from tests.virtual.coroutines import run_virtually, stall
 
 from ostraka.client import AsyncClient
 from ostraka.errors import OutcomeUnknown
@@ -60,7 +60,7 @@ def test_members_replace_a_silent_connection(channel):
             assert (two.receiver.frames, one.receiver.frames) == ([(1, b"there")], [(2, b"back")])
             assert one.receiver.refusals == two.receiver.refusals == 0
 
-    virtual_time.run(scene())
+    run_virtually(scene())
 
 
 @pytest.mark.parametrize("version", [1, wire.VERSION])
@@ -68,11 +68,11 @@ def test_idle_members_stay_connected_and_receive_nothing(version):
     async def scene():
         async with members(version_of_second=version) as (one, two, _):
             await asyncio.sleep(30)
-            asyncio.get_running_loop().now += 100  # Both stall.
+            stall(100)
             await asyncio.sleep(10)
             assert [(each.receiver.downs, each.receiver.frames) for each in (one, two)] == [(0, [])] * 2
 
-    virtual_time.run(scene())
+    run_virtually(scene())
 
 
 @pytest.mark.parametrize("seconds", [4, 7, 30])
@@ -94,7 +94,7 @@ def test_a_paused_member_keeps_its_connection_even_if_it_first_answers_the_probe
             await asyncio.sleep(10)
             assert two.receiver.frames == [(1, b"waits")] and one.receiver.downs == two.receiver.downs == 0
 
-    virtual_time.run(scene())
+    run_virtually(scene())
 
 
 @pytest.mark.parametrize(("timeout", "pause"), [(0.2, 2), (1, 2), (5, 2), (7, 2), (1, 60)])
@@ -115,7 +115,7 @@ def test_a_client_that_pauses_between_its_calls_replaces_a_silent_connection(tim
                 await asyncio.sleep(pause)
             assert (await client.put("k", timeout=timeout)).revision == 2
 
-    virtual_time.run(scene())
+    run_virtually(scene())
 
 
 def test_a_client_keeps_its_connection_to_a_slow_server():
@@ -127,7 +127,7 @@ def test_a_client_keeps_its_connection_to_a_slow_server():
             await asyncio.sleep(60)
             assert server.connections == [connection]
 
-    virtual_time.run(scene())
+    run_virtually(scene())
 
 
 @pytest.fixture

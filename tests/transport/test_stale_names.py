@@ -7,8 +7,8 @@ from contextlib import ExitStack
 from unittest.mock import patch
 
 import pytest
-from tests import virtual_time
 from tests.transport.pairs import RecordingReceiver, hello, listening, url
+from tests.virtual.coroutines import run_virtually
 
 from ostraka.transport import resolver
 from ostraka.transport.network import Channel
@@ -53,4 +53,4 @@ def test_a_further_connection_goes_to_the_address_of_the_link(former):
             await scene(stack)
         await asyncio.sleep(0.1)
 
-    virtual_time.run(run())
+    run_virtually(run())

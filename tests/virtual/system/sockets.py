@@ -29,7 +29,7 @@ def failure(number):
 
 
 class Socket:
-    """`socket.socket`. One for datagrams can only find its own address."""
+    """`socket.socket`. One for datagrams can only hold a port, and find its own address."""
 
     proto = 0
 
@@ -91,7 +91,7 @@ class Socket:
         self.endpoint.options[level, name] = value
 
     def getsockopt(self, level, name, size=0):
-        if size:
+        if size and (level, name) not in self.endpoint.options:
             raise failure(errno.ENOPROTOOPT)
         if (level, name) == (socket.SOL_SOCKET, socket.SO_ERROR):
             return self.endpoint.error
@@ -117,10 +117,11 @@ class Socket:
         address = self._resolved(address)
         if not is_local(address) and address[0] != own.machine:
             raise failure(errno.EADDRNOTAVAIL)
-        if network.find(own.machine, address):
+        ports = own.machine if self.type == socket.SOCK_STREAM else f"{own.machine}, UDP"
+        if network.find(ports, address):
             raise failure(errno.EADDRINUSE)
         own.address = address[0], address[1] or next(self._world.ports)
-        network.bound[own.machine, *own.address] = own
+        network.bound[ports, *own.address] = own
 
     def listen(self, backlog=0):
         self.endpoint.backlog = self.endpoint.backlog or deque()
@@ -177,10 +178,13 @@ class Socket:
         buffer[: len(data)] = data
         return len(data)
 
-    def makefile(self, mode):
+    def dup(self):
         copy = Socket(fileno=self._process.open(self.endpoint))
         copy.settimeout(self._timeout)
-        return as_file(copy, mode)
+        return copy
+
+    def makefile(self, mode):
+        return as_file(self.dup(), mode)
 
     def _resolved(self, address):
         return look_up(self._world, *address[:2])[0][-1]

@@ -18,6 +18,7 @@ import signal
 import socket
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -92,6 +93,16 @@ state_of_test = pytest.fixture(keep_global_state, name="state_of_test", autouse=
 
 # As a fixture of the session, the plugin's idle cluster would run beside all later tests.
 shared_cluster = pytest.fixture(inspect.unwrap(plugin._ostraka_session), name="_ostraka_session", scope="module")
+
+
+@pytest.fixture
+def virtual_processes(state_of_test):
+    """Run the test, and the clusters that it starts, in virtual time. OSTRAKA_TEST_REAL=1 keeps both real."""
+    from tests.virtual.loopback import virtual_loopback  # `make test-lowest` lacks its packages.
+
+    is_real = os.environ.get("OSTRAKA_TEST_REAL") or os.environ.get("OSTRAKA_TEST_SERVER")
+    with nullcontext() if is_real else virtual_loopback():
+        yield
 
 
 @pytest.fixture

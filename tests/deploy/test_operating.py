@@ -52,7 +52,7 @@ ELSEWHERE = (
     r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
     r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
-    r"cluster: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py
+    r"cluster: backup (restore --newest|start-empty)$",  # tests/clusters/test_empty_nodes.py
     r"cluster: (init --add-member|member|move-leader|node drain|mv|recover)",  # tests/advice/procedures.toml
     r"cluster: curl",  # test_cluster_guide.py
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py

@@ -49,6 +49,7 @@ class Process:
         self.world = world
         self.machine = machine
         self.random = Random(seed)
+        self.pid = next(world.numbers)
         self.returncode = None
         self.may_run = True
         self.threads = []
@@ -77,7 +78,7 @@ class Process:
                 endpoint.close()
 
     def start(self, command, environment, output=None):
-        """`output`: the path to which it appends its output and errors. Without one, it must have three pipes."""
+        """`output`: the path or descriptor for its output and errors. Without one, it must have three pipes."""
         run = partial(self._run, list(command), dict(environment), output)
         threads.start(self.world, threading.Thread(target=run, name="MainThread"), self)
 

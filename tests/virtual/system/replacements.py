@@ -82,7 +82,8 @@ def _exchange_references(counterparts):
         for each in partials:
             each.__setstate__((exchanged(each.func), each.args, each.keywords, None))
         for each in functions:
-            each.__defaults__ = tuple(map(exchanged, each.__defaults__))
+            each.__defaults__ = tuple(map(exchanged, each.__defaults__ or ()))
+            each.__kwdefaults__ = {name: exchanged(value) for name, value in (each.__kwdefaults__ or {}).items()}
 
 
 @cache
@@ -92,10 +93,13 @@ def _references(module):
     def is_replaced(value):
         return id(value) in _virtual_of or id(value) in _real_of
 
+    def defaults(function):
+        return *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
+
     values = list(vars(module).values())
     values += [method for each in values if isinstance(each, type) for method in vars(each).values()]
     return (
         [name for name, value in vars(module).items() if is_replaced(value)],
         [each for each in values if type(each) is partial and is_replaced(each.func)],
-        [each for each in values if type(each) is FunctionType and any(map(is_replaced, each.__defaults__ or ()))],
+        [each for each in values if type(each) is FunctionType and any(map(is_replaced, defaults(each)))],
     )

@@ -1,6 +1,6 @@
 """The monitor of a server process: each second it looks for changes, and reports them to the other nodes.
 
-Evidence: tests/server/monitoring/test_monitoring.py, tests/process/test_events.py.
+Evidence: tests/server/monitoring/test_monitoring.py, tests/clusters/test_events.py.
 """
 
 from __future__ import annotations

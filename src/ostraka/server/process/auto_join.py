@@ -1,7 +1,7 @@
 """`--auto-join`: a member adds an empty node that asks for it, in place of the member whose disk that node has lost.
 
 These are the ordinary membership changes, with all their checks. The node repeats its request until it is listed, so
-nothing is remembered. Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
+nothing is remembered. Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ A node with a wrong replica marks its table as damaged, and stops. Its next star
 the other replicas. Only one node does that at a time: see `database.cluster.repairs`. If a repair could lose data,
 or no majority agrees, the alarm CORRUPT is raised, as in etcd.
 
-Evidence: tests/server/tasks/test_corruption_check.py, tests/process/test_corruption.py.
+Evidence: tests/server/tasks/test_corruption_check.py, tests/clusters/test_corruption.py.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 import shutil
 from pathlib import Path
 
-import pytest
-
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import COMMAND_VERSION
@@ -18,7 +16,6 @@ RELEASE = "8b6a9973"  # Its command version must be older than the present one.
 RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"
 
 
-@pytest.mark.process
 def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with MovableCluster(

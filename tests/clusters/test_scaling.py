@@ -1,4 +1,4 @@
-"""The commands of docs/operate/scaling.md on real processes: one member and two data nodes."""
+"""The commands of docs/operate/scaling.md: one member and two data nodes."""
 
 import json
 import time

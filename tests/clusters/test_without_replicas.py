@@ -8,9 +8,9 @@ from ostraka.backup.recovery.survivors import Survivor
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import Cluster
 from ostraka.model.placement import PlacedReplica
+from tests.clusters.spread_keyspace import connect, has_one_group_on_each_node, run, saved_pairs
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
-from tests.process.spread_keyspace import connect, has_one_group_on_each_node, run, saved_pairs
 
 PAIRS = {b"%c%d" % (first, number): b"%d" % number * 300_000 for number in range(3) for first in b"xka"}
 

@@ -1,4 +1,4 @@
-"""The commands of docs/operate/sites.md on real processes, and the leader zones of a keyspace's copies."""
+"""The commands of docs/operate/sites.md, and the leader zones of a keyspace's copies."""
 
 import json
 import re

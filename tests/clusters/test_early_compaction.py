@@ -13,7 +13,6 @@ from ostraka.harness.cluster import Cluster
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.process
 QUOTA = ("--quota-backend-bytes", "4000000")
 VALUE = Random(0).randbytes(50_000)
 

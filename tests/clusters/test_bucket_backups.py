@@ -1,4 +1,4 @@
-"""Backups of buckets on real processes: regular ones, during a partition, after the loss of a disk, and by recovery."""
+"""Backups of buckets: regular ones, during a partition, after the loss of a disk, and by recovery."""
 
 from __future__ import annotations
 
@@ -20,10 +20,9 @@ from ostraka.harness.proxies import Proxied
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from tests.conftest import CONSENSUS
+from tests.process.conftest import FAST
+from tests.process.recorder import until
 from tests.timeouts import FOR_BULK_WORK
-
-from .conftest import FAST
-from .recorder import until
 
 pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")
 

@@ -1,4 +1,4 @@
-"""The quota of a real member, as etcd's tests of the alarm use it."""
+"""The quota of a member, as etcd's tests of the alarm use it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from ostraka.errors import NoSpace
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.timeouts import FOR_BULK_WORK
 
-pytestmark = pytest.mark.process
 MAINTENANCE = "/etcdserverpb.Maintenance/"
 
 

@@ -1,4 +1,4 @@
-"""Volume snapshots from different moments on real processes, and the way out that the error names."""
+"""Volume snapshots from different moments, and the way out that the error names."""
 
 import shlex
 import shutil
@@ -8,9 +8,9 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.errors import Refused
 from ostraka.harness.cluster import Cluster
+from tests.clusters.spread_keyspace import connect, has_one_group_on_each_node, run, saved_pairs
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
-from tests.process.spread_keyspace import connect, has_one_group_on_each_node, run, saved_pairs
 
 
 def balances(moved):

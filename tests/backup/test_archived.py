@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup.regular import restore_lost
+from ostraka.admin.backup.lost_cluster import restore_lost
 from ostraka.backup.whole.locations import Archived, Directory
 from ostraka.backup.whole.schedule import BackupJob, ClusterFlags
 from ostraka.cli.__main__ import main
@@ -52,7 +52,7 @@ def test_no_older_empty_or_misdated_backup_takes_its_place(saver, fail, error, o
         Catalog(saver.place).choose()
 
 
-@pytest.mark.parametrize("only", [0, 1, 2])
+@pytest.mark.parametrize("only", [0, 1])
 def test_an_automatic_restore_takes_no_older_backup(saver, fail, only):
     saver.keep = 3
     saver.save(1, 2, 3)

@@ -130,7 +130,8 @@ def test_a_broken_link_is_reported_until_it_is_back(saver, harm, restarts):
         path.symlink_to(saver.place.parent)
     elif harm != "is missing":
         path.write_bytes(content[:-6] + bytes(6) if harm == "is damaged" else (saver.place / link(last)).read_bytes())
-    with pytest.raises(Corruption, match=f"{harm}.*{whole.path}$"):
+    error, advice = (OSError, "try again") if harm == "can't be read" else (Corruption, whole.path)
+    with pytest.raises(error, match=f"{harm}.*{advice}$"):
         Catalog(saver.place).choose().verify()
     assert main(["backup", "list", str(saver.place)]) == (harm == "is missing")
     if restarts:

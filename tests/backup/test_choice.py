@@ -13,7 +13,7 @@ import pytest
 from msgspec import UNSET
 
 from ostraka.admin import Backup, Catalog
-from ostraka.admin.backup import regular
+from ostraka.admin.backup import lost_cluster
 from ostraka.backup.whole.manifest import Origin
 from ostraka.backup.whole.schedule import BackupJob, ClusterFlags, read_record
 from ostraka.cli.__main__ import main
@@ -134,12 +134,12 @@ def test_an_automatic_restore_during_an_upgrade_continues_the_branch(saver, tmp_
     record = tmp_path / "new"
     job = BackupJob(str(saver.place), 2, "a", str(record), 0, (), "unix://never-called", "", ClusterFlags("a1", "", []))
     monkeypatch.setattr(Backup, "verify", MagicMock())
-    monkeypatch.setattr(regular.Client, "call", lambda *_: MagicMock(command_version=VERSION_15))
-    monkeypatch.setattr(regular, "note_automatic_restore", MagicMock())
-    monkeypatch.setattr(regular, "Restore", MagicMock(side_effect=[Refused("another has begun"), MagicMock()]))
+    monkeypatch.setattr(lost_cluster.Client, "call", lambda *_: MagicMock(command_version=VERSION_15))
+    monkeypatch.setattr(lost_cluster, "note_automatic_restore", MagicMock())
+    monkeypatch.setattr(lost_cluster, "Restore", MagicMock(side_effect=[Refused("another has begun"), MagicMock()]))
     with pytest.raises(Refused):
-        regular.restore_lost(job)
+        lost_cluster.restore_lost(job)
     assert not record.exists()
-    regular.restore_lost(job)
+    lost_cluster.restore_lost(job)
     saver.save(3, disk=record.name, heard=[read_record(record, job.location).newest])
     assert chosen(saver) == 3

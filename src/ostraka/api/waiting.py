@@ -5,6 +5,9 @@ Such a node must not answer gRPC while others may serve: etcd's clients would se
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Sequence
+from datetime import datetime
 from typing import Final
 
 import msgspec
@@ -18,6 +21,8 @@ RESTORE_COMMAND: Final = "ostraka backup restore --newest"
 START_EMPTY_COMMAND: Final = "ostraka backup start-empty"
 FINISHED_RESTORE: Final = "the lost cluster is restored"  # The start of the event that names the backup.
 FAILED_RESTORE: Final = "the ordered restore fails"  # The start of a finding.
+NEWER_INCOMPLETE: Final = "newer backups are incomplete"  # The start of `incomplete_warning`, which ends an advice.
+MAX_NAMED_PARTS: Final = 5
 CONSENT_LIFETIME: Final = 5.0  # Seconds. A command repeats its consent, so that it ends with the command.
 
 
@@ -26,6 +31,21 @@ class Consent(msgspec.Struct, frozen=True):
 
     without: tuple[str, ...] = ()  # The peer URLs of members that are gone for good.
     needs_backup: bool = False  # True if the members must have found a backup.
+
+
+def incomplete_warning(
+    whole: datetime, newest: datetime, missing: Sequence[str], path: str, member: str = "", options: str = ""
+) -> str:
+    """The warning before a whole backup is restored in place of newer ones. The other arguments describe the newest."""
+    lacks = " and the ".join(missing[:MAX_NAMED_PARTS])
+    if len(missing) > MAX_NAMED_PARTS:
+        lacks += f" and {len(missing) - MAX_NAMED_PARTS} more"
+    where = f" on {member}," if member else ""
+    return (
+        f"{NEWER_INCOMPLETE}, so all keyspaces go back to {whole:%Y-%m-%d %H:%M:%S} UTC; the newest backup, of "
+        f"{newest:%Y-%m-%d %H:%M:%S} UTC, lacks the {lacks}; to take that one instead,{where} run "
+        f"`ostraka backup restore {shlex.quote(path)} --incomplete{options}`"
+    )
 
 
 def waits_for(what: str, advice: str, outage: bool = False) -> Finding:

@@ -99,7 +99,7 @@ async def test_a_silent_location_is_reported_and_does_not_keep_the_process(confi
     answers = threading.Event()
     search = founding.search
     monkeypatch.setattr(founding, "SEARCH_TIMEOUT", 0)
-    monkeypatch.setattr(founding, "search", lambda config: answers.wait() and search(config))
+    monkeypatch.setattr(founding, "search", lambda config, _: answers.wait() and search(config))
     searches = founding.Searches(replace(config, await_restore=True, backups=BackupSettings(directory=config.data_dir)))
     await until(searches.last)
     assert "does not answer" in searches.last().failure and searches._thread.daemon

@@ -6,6 +6,7 @@ Evidence: tests/backup/test_choice.py. Design: docs/decisions/0081-a-series-has-
 from __future__ import annotations
 
 import shutil
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
@@ -15,12 +16,13 @@ from typing import Final
 
 from ostraka.admin.backup.verifying import Contents, read_contents
 from ostraka.admin.reporter import LOG, Reporter
-from ostraka.backup.chains.checks import ChainChecks
-from ostraka.backup.chains.merging import merged
+from ostraka.api.waiting import incomplete_warning
+from ostraka.backup.chains.checks import ChainChecks, UnreadableLink
+from ostraka.backup.restoring.local_files import LocalFiles
 from ostraka.backup.whole.branches import Branch, branches_of, of_series, past_of, retired_series, tips_of
 from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.locations import Location, location_of
-from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests, size_and_digest
+from ostraka.backup.whole.locations import Archived, Location, location_of
+from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests
 from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of, time_of
 from ostraka.backup.whole.survey import survey
 from ostraka.errors import Corruption, Refused, StorageError
@@ -62,6 +64,11 @@ class Backup:
         self._name: Final = backup_of(self._file)
         self._last = self  # The backup after which its restore continues. A choice passes over incomplete ones.
         self._contents: Contents | None = None
+        self._files: Final[dict[int, LocalFiles]] = {}  # By thread: several may restore this backup at once.
+        self._warning = ""  # Names the newer, incomplete backups that its choice has passed over.
+        # A cluster remembers this number. Earlier releases take the first digits. They also load deleted keys, so their
+        # restores can't be continued.
+        self._source: Final = int(manifest.sha256[-16:], 16)
 
     def verify(self, *, incomplete: bool = False, reporter: Reporter = LOG) -> None:
         """Read all files as a restore does. Raises OstrakaError or OSError unless the backup can be restored.
@@ -116,40 +123,59 @@ class Backup:
 
     def _verified(self, reporter: Reporter) -> Contents:
         if self._contents is None:
-            names = self._location.names()
-            if absent := [part.file for part in self._manifest.parts if not part.chain and part.file not in names]:
-                raise Corruption(f"the backup lacks {', '.join(absent)}: copy it again, or use another one")
-            self._contents = read_contents(self._manifest, lambda part: self._reading(part, reporter), reporter)
+            with self._open(keeps=False) as files:
+                plain = [part.file for part in self._manifest.parts if not part.chain]
+                if absent := [name for name in plain if name not in files.names]:
+                    raise Corruption(f"the backup lacks {', '.join(absent)}: copy it again, or use another one")
+                self._contents = read_contents(self._manifest, lambda part: self._reading(part, reporter), reporter)
         return self._contents
+
+    @contextmanager
+    def _open(self, keeps: bool) -> Iterator[LocalFiles]:
+        """All readings within the outermost of these blocks share one `LocalFiles`."""
+        thread = threading.get_ident()
+        if thread in self._files:
+            yield self._files[thread]
+            return
+        self._files[thread] = LocalFiles(self._location, keeps)
+        try:
+            yield self._files[thread]
+        finally:
+            self._files.pop(thread).close()
 
     @contextmanager
     def _reading(self, part: Part, reporter: Reporter) -> Iterator[Path]:
         """The file of a part, if it is still the saved one."""
-        if part.chain:
-            with ExitStack() as stack:
-                try:
-                    path = stack.enter_context(merged(self._location, part, partial(reporter.progress, unit="bytes")))
-                except Corruption as error:
-                    raise Corruption(f"{self._file} can't be restored, since {error}: {self._way_back()}") from error
-                yield path
-            return
-        with self._location.reading(part.file, reporter.progress("downloaded", part.size, "bytes")) as path:
-            if size_and_digest(path) != (part.size, part.sha256):
-                raise Corruption(f"{part.file} is damaged: its SHA-256 is wrong; copy it again, or use another backup")
+        with self._open(keeps=False) as files, ExitStack() as stack:
+            try:
+                path = stack.enter_context(files.reading(part, partial(reporter.progress, unit="bytes")))
+            except UnreadableLink as error:
+                raise UnreadableLink(f"{error}: the file may be intact, so correct that, and try again") from error
+            except Corruption as error:
+                if not part.chain:
+                    raise
+                raise Corruption(f"{self._file} can't be restored, since {error}: {self._way_back()}") from error
             yield path
 
     def _way_back(self) -> str:
         """The advice for a backup with a broken chain."""
-        manifests = survey(self._location).manifests | {self._file: self._manifest}
+        found = survey(self._location)
+        manifests = found.manifests | {self._file: self._manifest}
         checks = ChainChecks(self._location, self._location.stamps(), {})
         past = sorted(past_of(self._file, manifests).items(), key=lambda pair: (pair[1].past.number, pair[1].began))
+        advice = "put that file back, since no backup before it is whole"
         for name, each in reversed(past):
             if not each.is_empty and checks.is_whole(each):
                 last = Backup(self.path.removesuffix(self._file) + name, self._location, each)
-                return (
+                advice = (
                     f"put that file back, or give the last whole backup before it, of {last._shown_end()}: {last.path}"
                 )
-        return "put that file back, since no backup before it is whole"
+                break
+        unread = [name for name, each in checks.files.items() if not each.stamp]
+        unread += [name for name, error in found.unreadable.items() if _may_pass(error)]
+        if unread:  # The advice may go back too far.
+            return f"put that file back; to learn the last whole backup, try again once {unread[0]} can be read"
+        return advice
 
 
 class Catalog:
@@ -192,19 +218,52 @@ class Catalog:
         `cluster`: only those of the cluster with this hexadecimal id. `series`: only those of this series, and their
         ancestors. `before`: only those that ended by this time.
         """
-        return self._choose(self._branch(cluster, series), before, None, reporter)
+        own = self._branch(cluster, series)
+        chosen = self._choose(own, before, None, reporter)
+        newest = _ended_by(before, own)[-1]
+        chosen._warning = ""
+        if newest.missing and not chosen.missing and chosen._name != MANIFEST:
+            chosen._warning = incomplete_warning(chosen.began, newest.began, list(newest.missing), newest.path)
+            reporter.warn(chosen._warning)
+        return chosen
 
-    def _branch(self, cluster: str, series: str) -> list[Backup]:
-        """The backups of the only branch that fits, the oldest first."""
+    def _continue_or_choose(
+        self, source: int, reporter: Reporter, cluster: str = "", series: str = "", before: datetime | None = None
+    ) -> Backup:
+        """`choose`, but a backup whose restore has begun comes first, unless the arguments exclude it.
+
+        `source`: the number that the cluster remembers. A new choice would differ as soon as the location has a newer
+        backup or another branch, or if `before` was given as an age. The cluster would refuse that backup.
+        """
+        fitting = self._fitting(cluster, series)
+        begun = next((each for each in _ended_by(before, fitting) if each._source == source), None)
+        if begun is None:
+            for error in self.unreadable.values():
+                if source and _may_pass(error):  # It may be the begun one.
+                    raise error
+            return self.choose(cluster=cluster, series=series, before=before, reporter=reporter)
+        by_file = {each._file: each for each in fitting}
+        branches = branches_of({each._file: each._manifest for each in fitting})
+        names = next((each.manifests for each in branches if begun._file in each.manifests), [begun._file])
+        own = [by_file[name] for name in names]
+        begun._last = _continued_after(begun, own)
+        if (newest := _ended_by(before, own)[-1]) is not begun:
+            reporter.warn(f"this cluster has begun with {begun._file}; {newest.path} is newer, but needs a new cluster")
+        return begun
+
+    def _fitting(self, cluster: str, series: str) -> list[Backup]:
         if not self.backups:
             for error in self.unreadable.values():
                 raise error
             raise Refused(f"this location has no {self._wanted}: it is no backup, or its save has not finished")
         number = read_id(cluster, {read_id(each.cluster, UNSIGNED_IDS) or 0 for each in self.backups})
         fitting = self._of_cluster(f"{number:x}" if number else cluster.lower().lstrip("0"))
-        if series:
-            fitting = self._of_series(series.lower(), fitting)
-        else:
+        return self._of_series(series.lower(), fitting) if series else fitting
+
+    def _branch(self, cluster: str, series: str) -> list[Backup]:
+        """The backups of the only branch that fits, the oldest first."""
+        fitting = self._fitting(cluster, series)
+        if not series:
             fitting = [each for each in fitting if each.series not in self.retired] or fitting
         branch, *others = branches_of({each._file: each._manifest for each in fitting})
         by_file = {each._file: each for each in fitting}
@@ -246,14 +305,12 @@ class Catalog:
                 number = max(other._manifest.number for other in own if other.began <= each.began)
             return prefers_manual and is_manual, not each.missing, number, each.began <= latest, each.began
 
-        early = [each for each in own if before is None or each.ended <= before.astimezone()]
-        chosen = next(filter(is_early, sorted(early, key=rank, reverse=True)), None)
+        chosen = next(filter(is_early, sorted(_ended_by(before, own), key=rank, reverse=True)), None)
         if chosen is None and is_early is not None:
             raise Refused("no backup is old enough: all have a later revision than the given one")
         if chosen is None:
             raise Refused(f"no backup is old enough: the oldest one has ended at {own[0]._shown_end()}")
-        if all(each.missing for each in own[own.index(chosen) + 1 :]):
-            chosen._last = own[-1]
+        chosen._last = _continued_after(chosen, own)
         self._require_readable(chosen, min(latest, (before or latest).astimezone()), reporter)
         if self._is_series or not prefers_manual:  # The chosen one may be much older than the time that was given.
             reporter.say(
@@ -297,6 +354,20 @@ class Catalog:
             reporter.warn(f"{own[-1].path} is newer")
         elif own[-1].missing and own[-1] is not chosen:
             reporter.say(f"the newest incomplete backup is {own[-1].path}")
+
+
+def _ended_by(before: datetime | None, backups: list[Backup]) -> list[Backup]:
+    return [each for each in backups if before is None or each.ended <= before.astimezone()]
+
+
+def _continued_after(chosen: Backup, branch: list[Backup]) -> Backup:
+    """The value for `Backup._last`."""
+    return branch[-1] if all(each.missing for each in branch[branch.index(chosen) + 1 :]) else chosen
+
+
+def _may_pass(error: StorageError) -> bool:
+    """True if the next attempt may be able to read this manifest."""
+    return isinstance(error.__cause__, OSError) and not isinstance(error.__cause__, Archived)
 
 
 def names_manifest(text: str) -> bool:

@@ -1,12 +1,13 @@
 """An operator's answers to an empty cluster that waits beside its backups.
 
 Each first lets the members found a closed cluster. Its log then decides between competing answers.
-Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
+Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -14,7 +15,7 @@ import msgspec
 
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
-from ostraka.api.monitoring import EVENTS, ClusterEvent
+from ostraka.api.monitoring import EVENTS, ClusterEvent, Finding
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.api.waiting import CONSENT_LIFETIME, FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, Consent
 from ostraka.client import Client
@@ -33,15 +34,27 @@ POLL_INTERVAL: Final = 0.25  # Seconds.
 POLL_TIMEOUT: Final = 1.0  # Seconds.
 
 
-def let_found(client: Client, consent: Consent, reporter: Reporter, start_timeout: float = 0) -> None:
+def let_found(
+    client: Client,
+    consent: Consent,
+    reporter: Reporter,
+    start_timeout: float = 0,
+    review: Callable[[Sequence[Finding]], None] | None = None,
+) -> None:
     """Let waiting members found their cluster. Raises NotExecuted if they still wait; other problems are left to calls.
 
     `start_timeout`: seconds in which members that are just starting must answer.
+    `review`: gets their findings before each consent. It may ask the operator, and raise.
     """
     deadline = time.monotonic() + start_timeout
     settled_at = deadline
     reasons: set[str] = set()
     while not _answers(client):
+        if review is not None:
+            findings = ask_waiting(client)
+            asked_at = time.monotonic()
+            review(findings)
+            deadline += time.monotonic() - asked_at
         may_consent = time.monotonic() < deadline or not reasons
         waiting = ask_waiting(client, consent if may_consent else None)
         if waiting and may_consent:
@@ -85,6 +98,16 @@ def _answers(client: Client) -> bool:
     return True
 
 
+def begun_source(client: Client, timeout: float | None = None) -> int:
+    """The number of the backup whose restore has begun in the cluster; 0 if none has. Raises OstrakaError."""
+    return int(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest(), timeout).source)
+
+
+def restore_findings(client: Client) -> list[Finding]:
+    """The findings of a founded cluster that waits for its restore. Raises OstrakaError."""
+    return [each for node in list_nodes(client) for each in node.findings if each.kind == "restore"]
+
+
 def choose(client: Client, choice: Choice) -> None:
     """Store a choice in the cluster. Raises OstrakaError."""
     wait_for(client, Target(calls_of(client)).begin(Choose(choice)))
@@ -122,7 +145,7 @@ def _report(client: Client) -> str:
 
 def _is_restored(client: Client) -> bool:
     """True if the members' restore has ended. Raises OstrakaError if it has failed."""
-    found = [each for node in list_nodes(client) for each in node.findings if each.kind == "restore"]
+    found = restore_findings(client)
     if client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).phase in OPEN:
         return True
     for each in found:

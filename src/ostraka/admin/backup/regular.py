@@ -20,13 +20,9 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.admin.backup.catalog import Catalog
-from ostraka.admin.backup.founding import note_automatic_restore
+from ostraka.admin.backup.lost_cluster import restore_lost
 from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
-from ostraka.admin.backup.restoring import Restore, source_of
 from ostraka.admin.reporter import Reporter, repeated
-from ostraka.api import etcd
-from ostraka.api.services import MIRROR_STATUS
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.keeping.retention import Retention
@@ -34,20 +30,26 @@ from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
 from ostraka.backup.whole.links import Chains, chain_of
 from ostraka.backup.whole.locations import Directory, Location, location_of
-from ostraka.backup.whole.lost import lost_backups, own_backups
+from ostraka.backup.whole.lost import own_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers
 from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
-from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, SaverCache, SaverOutput, read_record
+from ostraka.backup.whole.schedule import (
+    CALL_TIMEOUT,
+    JOB_VARIABLE,
+    BackupJob,
+    BackupRecord,
+    SaverCache,
+    SaverOutput,
+    read_record,
+)
 from ostraka.backup.whole.survey import Survey, survey_of
 from ostraka.client import Client
 from ostraka.database.commands import Series
-from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.paths import is_url
 
 MAX_NAME_DELAY: Final = 60  # Seconds by which a name may be later than its backup, if the earlier ones are taken.
 PROGRESS_INTERVAL = 30.0  # Seconds between two reports of a long save or restore.
-CALL_TIMEOUT: Final = 15.0  # Seconds for a call. It must outlast an election.
 
 
 class _Report(Reporter):
@@ -237,31 +239,6 @@ def _unrestored(job: BackupJob, found: Survey) -> str:
     )
 
 
-def restore_lost(job: BackupJob, report: _Report | None = None) -> str:
-    """Restore the newest backup of the lost cluster, and return its description. Raises OstrakaError, OSError."""
-    assert job.flags is not None, "members give their flags"
-    report = report or _Report()
-    catalog, lost = Catalog(job.location), lost_backups(job.location, job.flags)
-    catalog.unreadable.update(lost.unreadable)  # A manifest may fail in only one of the two readings.
-    catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
-    chosen = catalog.choose(reporter=report)
-    chosen.verify(reporter=report)
-    description = f"{chosen.path}{chosen._shown_series()}, so {chosen._shown_loss()}"
-    with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
-        if not job.is_ordered:
-            note_automatic_restore(client, source_of(chosen), description)
-        record = Path(job.record)
-        if not Feature.BACKUP_SERIES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
-            # Later backups must descend from this one, or the next loss would find two branches.
-            BackupRecord(job.location, newest=chosen._name).write(record)
-        try:
-            Restore(client, chosen, report, replaces=True).run()
-        except (NotExecuted, Refused):  # An operator may have chosen an older one. Then the newer ones must stay.
-            record.unlink(missing_ok=True)
-            raise
-    return "; ".join([description, *report.warnings])
-
-
 def _shares_disk(one: Path, other: Path) -> bool:
     return one.stat().st_dev == other.stat().st_dev
 
@@ -290,7 +267,10 @@ def main() -> int:
             os.mkdir(tempfile.tempdir, 0o700)
         report = _Report()
         with repeated(PROGRESS_INTERVAL, report.print_progress):
-            description = restore_lost(job, report) if job.restores else save_regular(job, cache, report)
+            if job.restores:
+                description = "; ".join([restore_lost(job, report), *report.warnings])
+            else:
+                description = save_regular(job, cache, report)
         _print(SaverOutput(description=description))
     except (OstrakaError, OSError) as error:
         sys.stderr.write(str(error))

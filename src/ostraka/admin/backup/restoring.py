@@ -3,13 +3,14 @@
 The cluster remembers the backup. So a repetition knows that all data there is its own: it continues the default
 keyspace, and replaces sharded keyspaces and buckets. Adding to a bucket's counters again would double them.
 
-Evidence: tests/backup/test_whole.py.
+Evidence: tests/backup/test_whole.py, tests/backup/test_newest_data.py.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
-from ostraka.admin.backup.founding import let_found
+from ostraka.admin.backup.founding import POLL_TIMEOUT, begun_source, let_found
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter
@@ -59,17 +60,36 @@ def restore_backup(
     `backup`: also a location, for `Catalog.choose`. `incomplete`: accept `Backup.missing` parts.
     Raises OutcomeUnknown if it is interrupted: call it again. After other errors, the cluster is unchanged.
     """
-    chosen = backup if isinstance(backup, Backup) else Catalog(backup).choose(reporter=reporter)
-    chosen.verify(incomplete=incomplete, reporter=reporter)
+
+    def choose(source: int) -> Backup:
+        return backup if isinstance(backup, Backup) else Catalog(backup)._continue_or_choose(source, reporter)
+
+    choose_and_restore(client, choose, lambda own: let_found(own, Consent(), reporter), incomplete, reporter)
+
+
+def choose_and_restore(
+    client: Client,
+    choose: Callable[[int], Backup],
+    found: Callable[[Client], None],
+    incomplete: bool,
+    reporter: Reporter,
+) -> Backup:
+    """Returns the restored backup. `choose` gets the `begun_source`. `found` ends the wait of empty members."""
     with another_client(client, keyspace="") as own:
-        let_found(own, Consent(), reporter)
-        Restore(own, chosen, reporter).run()
-
-
-def source_of(backup: Backup) -> int:
-    """The number by which a cluster remembers the backup that it restores."""
-    # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
-    return int(backup._manifest.sha256[-16:], 16)
+        source = 0
+        with suppress(OstrakaError):  # Waiting members don't answer, and must go on waiting if the backup is damaged.
+            source = begun_source(own, POLL_TIMEOUT)
+        while True:
+            backup = choose(source)
+            with backup._open(keeps=True):
+                backup.verify(incomplete=incomplete, reporter=reporter)
+                found(own)
+                restore = Restore(own, backup, reporter)
+                begun = wait_for(own, Target(calls_of(own)).read_status()).source
+                if begun in (source, backup._source):
+                    restore.run()
+                    return backup
+            source = begun  # The cluster has not answered at first, perhaps since it was restarting.
 
 
 class Restore:
@@ -84,15 +104,15 @@ class Restore:
         self._contents: Final = backup._verified(reporter)
         self._reporter: Final = reporter
         self._target: Final = Target(calls_of(client))
-        self._source: Final = source_of(backup)
+        self._source: Final = backup._source
         ca_file = arguments_of(client)["ca_cert"]
         self._revoked: Final = read_revoked(Path(ca_file).parent) if ca_file else {}
         self._closed: Final[list[ClosedKeyspace]] = []
         self._confirmed_at = 0.0  # When the last accepted step was sent.
+        self._require_fitting_client()
 
-    def run(self) -> None:
-        """Restore the backup. Raises NotExecuted if nothing has changed, ConfigurationError, or OutcomeUnknown."""
-        login, users, source = arguments_of(self._client), self._contents.users, self._source
+    def _require_fitting_client(self) -> None:
+        login, users = arguments_of(self._client), self._contents.users
         if login["cluster_keys"] or (users.enabled and any(is_stored_key(each.password) for each in users.users)):
             first = self._parts[0]
             file = f"{first.plain_name}, from `ostraka backup verify --extract DIR`," if first.chain else first.file
@@ -104,7 +124,16 @@ class Restore:
             login["user"] or login["cert"] or login["token"] or not isinstance(login["verify"], bool)
         ):
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
+
+    def run(self) -> None:
+        """Restore the backup. Raises NotExecuted if nothing has changed, ConfigurationError, or OutcomeUnknown."""
+        source = self._source
         status = wait_for(self._client, self._target.read_status())
+        if status.phase == Phase.LOADING and status.source != source:
+            raise Refused(
+                "this cluster has data of another backup or cluster: to finish an interrupted restore, repeat its "
+                "command; for this backup, or if that one is gone, start a new cluster; nothing was done"
+            )
         if status.phase != Phase.NONE and status.source != source:
             raise Refused("this cluster has data of another backup or cluster: start a new one; nothing was done")
         if status.phase in OPEN:

@@ -11,6 +11,7 @@ from typing import Any
 from ostraka.admin.backup.catalog import Backup
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
+from ostraka.backup.chains.checks import UnreadableLink
 from ostraka.backup.chains.merging import copy_link, pages_in
 from ostraka.backup.chains.stream import KEYS
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
@@ -30,7 +31,8 @@ def differences(
     saved: dict[int, int] = {}  # The hashes of the keys and values in `last`.
     last: Backup | None = None
     for backup in backups:
-        with suppress(Corruption, Refused, FileNotFoundError):  # It is damaged or deleted, or lacks the keyspace.
+        # It may be damaged, archived or deleted, or lack the keyspace.
+        with suppress(Corruption, UnreadableLink, FileNotFoundError, Refused):
             part = part_of(backup)
             files = chains.up_to(part.file) if part.chain else [part.file]
             changes: dict[int, int | None] = {}

@@ -19,12 +19,18 @@ class CheckedFile(NamedTuple):
     problem: str = ""
 
 
+class UnreadableLink(OSError):
+    """The location has failed to deliver a link, which may be intact."""
+
+
 def pieces_of(location: Location, name: str) -> Iterator[bytes]:
-    """Download a link. Raises Corruption, since an unreadable link breaks its chain like a damaged one."""
+    """Download a link. Raises Corruption if it is missing, and UnreadableLink."""
     try:
         yield from location.download(name)
+    except FileNotFoundError as error:
+        raise Corruption(f"{name} is missing") from error
     except OSError as error:
-        raise Corruption(f"{name} can't be read ({error})") from error
+        raise UnreadableLink(f"{name} can't be read ({error})") from error
 
 
 def require_digest(part: Part, digests: Iterable[str]) -> None:
@@ -87,7 +93,7 @@ class ChainChecks:
         try:
             digest = checked_digest(name, pieces_of(self._location, name), lambda piece: sizes.append(len(piece)))
             self.files[name] = CheckedFile(self._stamps[name], digest)
-        except Corruption as error:
+        except (Corruption, UnreadableLink) as error:
             may_pass = isinstance(error.__cause__, OSError)  # Without a stamp, the next check tries it again.
             self.files[name] = CheckedFile("" if may_pass else self._stamps[name], "", str(error))
         return sum(sizes)

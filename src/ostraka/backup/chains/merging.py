@@ -7,7 +7,6 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,6 +16,7 @@ from ostraka.backup.chains.compression import checked_digest, open_compressed
 from ostraka.backup.chains.stream import KEYS, SPLITS, Page, decode_page, read_frames
 from ostraka.backup.etcd_file.bbolt import BboltFile, Buckets, Row, with_digest
 from ostraka.backup.etcd_file.contents import at_positions, lease_ttls, present_positions, with_only
+from ostraka.backup.scratch import scratch_directory
 from ostraka.backup.whole.links import Chains
 from ostraka.backup.whole.locations import Location, OnBytes, in_parallel
 from ostraka.backup.whole.manifest import Part
@@ -26,14 +26,14 @@ _META: Final = dict.fromkeys([b"consistent_index", b"term"], (1).to_bytes(8, "bi
 
 
 @contextmanager
-def merged(location: Location, part: Part, progress: Callable[[str, int], OnBytes]) -> Iterator[Path]:
+def merged(location: Location, chains: Chains, part: Part, progress: Callable[[str, int], OnBytes]) -> Iterator[Path]:
     """A temporary file with the content of a part's chain. Raises Corruption, StorageError, OSError.
 
     `progress` begins a step, with its title and its bytes.
     """
     assert part.chain is not None, "other parts are one file"
-    names = Chains(location.names()).up_to(part.file)
-    with TemporaryDirectory(prefix="ostraka-") as directory:
+    names = chains.up_to(part.file)
+    with scratch_directory() as directory:
         paths = [Path(directory, name) for name in names]
         on_bytes = progress("downloaded", part.size)
         require_digest(part, in_parallel(lambda path: copy_link(location, path, on_bytes), paths))

@@ -6,6 +6,7 @@ import io
 import os
 import re
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
@@ -13,6 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, Protocol, TypeVar
 
+from ostraka.backup.scratch import scratch_directory
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
 from ostraka.model.paths import NEEDS_BOTO3, s3_place
@@ -26,6 +28,9 @@ Result = TypeVar("Result")
 MAX_PARALLEL_REQUESTS: Final = 8
 ITEMS_PER_THREAD: Final = 16  # Fewer requests are not worth a thread.
 PIECE_BYTES: Final = 1 << 20
+DOWNLOAD_PIECE_BYTES: Final = 64 << 10  # A broken connection loses the piece that it was receiving.
+MAX_DOWNLOAD_ATTEMPTS: Final = 6  # In a row, without a new piece.
+RESUME_PAUSE = 0.2  # Seconds before the second of these attempts. It doubles for each further one.
 UPLOAD_PART_BYTES: Final = 32 << 20  # S3 takes 10,000 parts, so a link has at most 312 GiB.
 
 _ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has the code only in its text.
@@ -49,6 +54,9 @@ _ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has
 
 class Archived(OSError):
     """A file is in a storage class from which it must be retrieved before it can be read."""
+
+
+_ERROR_CLASSES: Final = {"(InvalidObjectState)": Archived, "(NoSuchKey)": FileNotFoundError}
 
 
 class Location(Protocol):
@@ -201,11 +209,19 @@ class S3Prefix:
             import boto3.exceptions
             import botocore.exceptions as errors
             import botocore.session
+            from urllib3.exceptions import HTTPError
         except ImportError:
             raise ConfigurationError(NEEDS_BOTO3) from None
         self._bucket: Final = bucket
         self._prefix: Final = prefix and f"{prefix}/"
-        self._errors: Final = (boto3.exceptions.Boto3Error, errors.BotoCoreError, errors.ClientError, ValueError)
+        self._body_errors: Final = (errors.HTTPClientError, errors.IncompleteReadError, HTTPError)
+        self._errors: Final = (
+            boto3.exceptions.Boto3Error,
+            errors.BotoCoreError,
+            errors.ClientError,
+            HTTPError,
+            ValueError,
+        )
         with self._as_os_errors():
             session = botocore.session.get_session()
             # Dates stay texts, as in the program `aws`. Parsing them takes most of a listing's time.
@@ -218,7 +234,7 @@ class S3Prefix:
             yield
         except self._errors as error:
             advice = next((f": {text}" for sign, text in _ADVICE.items() if re.search(sign, repr(error))), "")
-            kind = Archived if "(InvalidObjectState)" in str(error) else OSError
+            kind = next((kind for code, kind in _ERROR_CLASSES.items() if code in str(error)), OSError)
             raise kind(f"s3://{self._bucket}/{self._prefix}: {str(error).rstrip('.')}{advice}") from error
 
     def names(self, prefix: str = "") -> list[str]:
@@ -237,10 +253,33 @@ class S3Prefix:
             return {each["Key"].removeprefix(self._prefix): each for page in pages for each in page.get("Contents", ())}
 
     def download(self, name: str) -> Iterator[bytes]:
+        """Continue wherever a connection breaks. botocore repeats a request only until its body begins."""
+        request = {"Bucket": self._bucket, "Key": self._prefix + name}
+        received = 0
+        failures = 0
         with self._as_os_errors():
-            body = self._store.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"]
-            with closing(body):
-                yield from body.iter_chunks(PIECE_BYTES)
+            while True:
+                response = self._store.get_object(**request)
+                # A store without ranges sends the whole file again.
+                position = received if "ContentRange" in response else 0
+                try:
+                    with closing(response["Body"]) as body:
+                        for piece in body.iter_chunks(DOWNLOAD_PIECE_BYTES):
+                            if new := piece[received - position :]:
+                                received += len(new)
+                                failures = 0
+                                yield new
+                            position += len(piece)
+                    return
+                except self._body_errors:
+                    failures += 1
+                    if failures == MAX_DOWNLOAD_ATTEMPTS:
+                        raise
+                time.sleep(RESUME_PAUSE * 2 ** (failures - 1))
+                if received:
+                    request["Range"] = f"bytes={received}-"
+                    if "ETag" in response:  # The halves of two versions would look like damage.
+                        request["IfMatch"] = response["ETag"]
 
     def upload(self, name: str, pieces: Iterator[bytes]) -> None:
         from boto3.s3.transfer import TransferConfig
@@ -255,12 +294,11 @@ class S3Prefix:
             self._store.delete_object(Bucket=self._bucket, Key=self._prefix + name)
 
     def read(self, name: str) -> bytes:
-        with self._as_os_errors():
-            return bytes(self._store.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"].read())
+        return b"".join(self.download(name))
 
     @contextmanager
     def reading(self, name: str, on_bytes: OnBytes) -> Iterator[Path]:
-        with TemporaryDirectory(prefix="ostraka-") as directory:
+        with scratch_directory() as directory:
             with self._as_os_errors():
                 self._store.download_file(self._bucket, self._prefix + name, f"{directory}/{name}", Callback=on_bytes)
             yield Path(directory, name)
@@ -285,5 +323,5 @@ class S3Prefix:
                     self._store.put_object(Body=content, **place)
                 elif code != "PreconditionFailed":
                     raise
-                elif self._store.get_object(**place)["Body"].read() != content:  # boto3 repeats after a lost reply.
+                elif self.read(name) != content:  # boto3 repeats after a lost reply.
                     raise FileExistsError(name) from error

@@ -7,10 +7,9 @@ from typing import Final, NamedTuple
 
 from msgspec import UNSET
 
-from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import Manifest
 from ostraka.backup.whole.schedule import ClusterFlags
-from ostraka.backup.whole.survey import Survey, survey
+from ostraka.backup.whole.survey import Survey
 from ostraka.errors import StorageError
 
 _RANDOM_TOKEN: Final = re.compile("[0-9a-f]{16}")  # As `ostraka init` draws it.
@@ -21,11 +20,6 @@ class LostBackups(NamedTuple):
 
     manifests: dict[str, Manifest]  # By the names of their files, the oldest first.
     unreadable: dict[str, StorageError]  # These manifests may be the cluster's, too.
-
-
-def lost_backups(text: str, flags: ClusterFlags) -> LostBackups:
-    """Search a location for the backups of a cluster with these flags. Raises ConfigurationError, OSError."""
-    return own_backups(survey(location_of(text)), flags)
 
 
 def own_backups(content: Survey, flags: ClusterFlags) -> LostBackups:

@@ -11,6 +11,7 @@ from ostraka.backup.whole.manifest import Manifest
 from ostraka.database.commands import Series
 from ostraka.files import WholeFile
 
+CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
 JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from rich.filesize import decimal
 
-from ostraka.admin import Backup, Catalog, restore_backup, retire_series, save_backup
+from ostraka.admin import Backup, Catalog, retire_series, save_backup
 from ostraka.admin.backup.founding import let_found
+from ostraka.admin.backup.restoring import choose_and_restore
 from ostraka.api.waiting import Consent
 from ostraka.backup.whole.locations import Archived
 from ostraka.cli.backup import founding, progress
@@ -109,9 +111,10 @@ def verify(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     backup = _chosen(options)
-    if options.extract:  # First, since single files help where a whole restore is refused.
-        backup.extract(options.extract, reporter=TERMINAL)
-    backup.verify(reporter=TERMINAL)
+    with backup._open(keeps=bool(options.extract)):
+        if options.extract:  # First, since single files help where a whole restore is refused.
+            backup.extract(options.extract, reporter=TERMINAL)
+        backup.verify(reporter=TERMINAL)
     return _print_result(options, backup, "can be restored")
 
 
@@ -135,11 +138,16 @@ def restore(arguments: Sequence[str]) -> int:
         if options.incomplete or options.from_cluster or options.series or options.to:
             parser.error("--newest leaves no choice: give a location instead")
         return founding.restore_newest(options)
+
+    def choose(source: int) -> Backup:
+        backup = _chosen(options, source)
+        if backup._warning:
+            founding.confirm_older_backup()
+        return backup
+
+    found = partial(let_found, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout)
     with open_client(options) as client:
-        backup = _chosen(options)
-        backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
-        let_found(client, Consent(options.without), TERMINAL, options.timeout)
-        restore_backup(client, backup, incomplete=options.incomplete, reporter=TERMINAL)
+        backup = choose_and_restore(client, choose, found, options.incomplete, TERMINAL)
     return _print_result(options, backup, "is restored")
 
 
@@ -166,10 +174,9 @@ def _offline_parser(name: str, description: str, location: str) -> argparse.Argu
     return parser
 
 
-def _chosen(options: argparse.Namespace) -> Backup:
-    return Catalog(options.location).choose(
-        cluster=options.from_cluster, series=options.series, before=options.to, reporter=TERMINAL
-    )
+def _chosen(options: argparse.Namespace, source: int = 0) -> Backup:
+    catalog = Catalog(options.location)
+    return catalog._continue_or_choose(source, TERMINAL, options.from_cluster, options.series, options.to)
 
 
 def _state(backup: Backup, catalog: Catalog) -> str:

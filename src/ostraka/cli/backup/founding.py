@@ -6,14 +6,16 @@ import argparse
 from collections.abc import Sequence
 
 from ostraka.admin.backup import founding
-from ostraka.api.waiting import Consent
+from ostraka.api.monitoring import Finding
+from ostraka.api.waiting import NEWER_INCOMPLETE, Consent
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import DONE, command_parser
+from ostraka.cli.request import DONE, command_parser, is_confirmed
 from ostraka.client import Client
 from ostraka.client.access import another_client
 from ostraka.database.mirror.actions import Choice
+from ostraka.errors import Refused
 from ostraka.text import printable
 from ostraka.transport.urls import is_valid
 
@@ -34,11 +36,31 @@ def start_empty(arguments: Sequence[str]) -> int:
 
 def restore_newest(options: argparse.Namespace) -> int:
     """Run `ostraka backup restore --newest`. Returns the exit code."""
+    is_warned = False
+
+    def review(findings: Sequence[Finding]) -> None:
+        nonlocal is_warned
+        for each in findings:
+            _, start, rest = each.advice.partition(NEWER_INCOMPLETE)
+            if start and not is_warned:
+                is_warned = True
+                TERMINAL.warn(start + rest)
+                confirm_older_backup()
+
     with _open(options) as client:
-        founding.let_found(client, Consent(options.without, needs_backup=True), TERMINAL, founding.step_timeout(client))
+        consent = Consent(options.without, needs_backup=True)
+        founding.let_found(client, consent, TERMINAL, founding.step_timeout(client), review)
+        # The members may have had a consent before their search ended, from this command or from an earlier one.
+        review(founding.restore_findings(client))
         report = founding.restore_newest(client)
     print_result(options.output, printable(report), choice="newest", report=report)
     return DONE
+
+
+def confirm_older_backup() -> None:
+    """Ask at a terminal, after the warning of newer backups. Raises Refused."""
+    if not is_confirmed("Restore the older, whole backup?"):
+        raise Refused("the older backup was not confirmed, so this command has restored nothing")
 
 
 def acknowledge(arguments: Sequence[str]) -> int:

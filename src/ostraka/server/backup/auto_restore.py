@@ -4,7 +4,7 @@ Each founder has looked for backups before its first start, and reports the time
 separate directories, so each waits for the reports of all. The one with the newest backup runs the ordinary restore,
 by an operator's order or by `--auto-restore`.
 
-Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
+Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
 RETRY_INTERVAL: Final[Duration] = 10 * SECOND
 
 _KEY: Final = "restore automatic"
+_WARNING_KEY: Final = "restore incomplete"
 _RESTORING: Final = Problem(
     "this cluster was lost, and serves no client until its backup is restored",
     "keep all members running, and wait",
@@ -44,6 +45,7 @@ class Founding(NamedTuple):
 
     saved_at: float  # The time of its newest backup; 0: it has no reason to keep the cluster closed.
     is_automatic: bool  # True if it restores without an order.
+    warning: str = ""  # Names newer, incomplete backups of any founder.
 
 
 class Restorer(Protocol):
@@ -70,6 +72,8 @@ class AutoRestore:
         self._next_attempt: Instant | None = 0  # None during an attempt.
         member.records.lost_backup = founding.saved_at
         member.is_founding = True
+        if founding.warning:  # At once, since an operator's command looks for it before it gives its order.
+            member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", founding.warning))
 
     def hear_founders(self) -> Waits[None]:
         """Wait until all founders have told what they have found."""
@@ -80,6 +84,8 @@ class AutoRestore:
         """Wait until the backup is restored, if there is one. An operator may also restore another one."""
         member, host = self._member, self._member.host
         while not self._is_filled() and any((found := self._reports()).values()):
+            if not member.awaits_restore:  # The choice is made.
+                host.report(_WARNING_KEY, None)
             is_ordered = member.group.query(ReadChoice()).choice is Choice.NEWEST
             restores = is_ordered or self._is_automatic
             host.report(_KEY, self._failure or (_ASKING if member.awaits_restore and not restores else _RESTORING))
@@ -96,6 +102,7 @@ class AutoRestore:
             yield Pause(CHECK_INTERVAL)
         restorer.end_founding()
         host.report(_KEY, None)
+        host.report(_WARNING_KEY, None)
         member.is_founding = False
 
     def _reports(self) -> dict[NodeId, float | None]:

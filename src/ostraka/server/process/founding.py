@@ -1,21 +1,22 @@
 """A founder's search for the backups of a lost cluster, with `--await-restore` or `--auto-restore`.
 
 The result is durable before the directory gets an identity, and stays until `tasks.auto_restore` has ended. So no
-restart opens the empty cluster. Evidence: tests/process/test_empty_nodes.py.
+restart opens the empty cluster. Evidence: tests/clusters/test_empty_nodes.py.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 from ostraka.backup.whole.branches import Branch, branches_of
-from ostraka.backup.whole.locations import location_of
+from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.lost import own_backups
+from ostraka.backup.whole.manifest import Manifest
 from ostraka.backup.whole.schedule import ClusterFlags
-from ostraka.backup.whole.survey import survey
+from ostraka.backup.whole.survey import Survey, survey
 from ostraka.errors import OstrakaError
 from ostraka.files import WholeFile
 from ostraka.model.ids import SECOND
@@ -23,11 +24,12 @@ from ostraka.model.paths import is_url
 from ostraka.server.backup.auto_restore import Founding
 from ostraka.server.process import loop_clock
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup
+from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup, passed_over
 from ostraka.storage.disk import make_directories
 from ostraka.transport.urls import endpoint, is_valid
 
-FOUNDING_FILE: Final = "founding"  # In the data directory. It has `Founding.saved_at`, and perhaps `_ASKS`.
+FOUNDING_FILE: Final = "founding"
+"""In the data directory. It has `Founding.saved_at`, and perhaps `_ASKS` and a line with `Founding.warning`."""
 UNKNOWN_TIME: Final = 1.0  # In place of a backup's time, it only keeps the cluster closed.
 SEARCH_TIMEOUT = 3.0  # Seconds after which a location counts as silent. The search goes on.
 SEARCH_INTERVAL: Final = 5.0  # Seconds between two searches. A location may be mounted or repaired late.
@@ -43,6 +45,7 @@ class Searches:
         self._thread: threading.Thread | None = None
         self._began = 0.0
         self._files = 0
+        self._manifests: dict[str, Manifest] = {}
         self._result: Search | None = None
 
     def last(self) -> Search | None:
@@ -63,37 +66,54 @@ class Searches:
         try:
             if self._result is None:
                 self._files = len(location_of(str(self._config.backups.directory)).names())
-            self._result = search(self._config)
+            self._result = search(self._config, self._survey)
         except (OstrakaError, OSError) as error:
             self._result = Search(failure=str(error) or type(error).__name__)
+
+    def _survey(self, location: Location) -> Survey:
+        """Read only the manifests that no earlier search could read."""
+        content = survey(location, Survey(set(), self._manifests, {}))
+        self._manifests = content.manifests
+        return content
 
 
 def flags_of(config: ServerConfig) -> ClusterFlags:
     return ClusterFlags(f"{config.cluster_id:x}", config.token, [*config.peer_addresses().values()])
 
 
-def search(config: ServerConfig) -> Search:
+def search(config: ServerConfig, read: Callable[[Location], Survey] = survey) -> Search:
     """Look into `--backup-dir`. Blocks. Raises OstrakaError, OSError."""
     location = str(config.backups.directory)
-    content = survey(location_of(location))
+    content = read(location_of(location))
     own = own_backups(content, flags_of(config)).manifests
     if branches := branches_of({name: each for name, each in own.items() if name in content.unretired}):
         *_, newest = own.values()
         cluster = newest.origin.cluster if newest.origin else ""
         voters = (*filter(is_valid, newest.members.peer_urls),) if newest.members else ()  # Since 0.6.0.
-        return Search(_tips(location, branches), is_automatic=config.auto_restore, cluster=cluster, voters=voters)
+        last = [_tip(location, each.newest, each.manifests[each.newest]) for each in branches]
+        incomplete = tuple(each for each in last if each.missing)
+        return Search(
+            _tips(location, branches),
+            is_automatic=config.auto_restore,
+            cluster=cluster,
+            voters=voters,
+            incomplete=incomplete,
+        )
     foreign = _tips(location, content.branches()) if config.await_restore else ()
     return Search(foreign=foreign, failure=next(map(str, content.unreadable.values()), ""))
 
 
 def _tips(location: str, branches: list[Branch]) -> tuple[Tip, ...]:
-    folder = location.rstrip("/") if is_url(location) else Path(location).absolute()
     tips = []
     for branch in branches:
         name = next((name for name, each in reversed(branch.manifests.items()) if not each.missing), branch.newest)
-        manifest = branch.manifests[name]
-        tips.append(Tip(f"{folder}/{name}", manifest.began.timestamp(), manifest.series or None))
+        tips.append(_tip(location, name, branch.manifests[name]))
     return tuple(tips)
+
+
+def _tip(location: str, name: str, manifest: Manifest) -> Tip:
+    folder = location.rstrip("/") if is_url(location) else Path(location).absolute()
+    return Tip(f"{folder}/{name}", manifest.began.timestamp(), manifest.series or None, tuple(manifest.missing or ()))
 
 
 def saved_members(config: ServerConfig, found: Search) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -131,10 +151,14 @@ def begin(config: ServerConfig, found: Search, plan: Plan | None) -> None:
     asks = plan.by_consent if plan else bool(found.failure or found.foreign)
     saved_at = max([each.saved_at for each in found.own], default=UNKNOWN_TIME if asks else 0)
     if plan and saved_at and (newest := newest_backup(plan.founders)) and newest.saved_at < saved_at:
-        saved_at = UNKNOWN_TIME  # A wrong clock must not make this member the one that restores.
+        saved_at = (
+            UNKNOWN_TIME  # A wrong clock or an incomplete backup must not make this member the one that restores.
+        )
     make_directories(config.data_dir.absolute())
     with WholeFile(config.data_dir / FOUNDING_FILE) as new:
         new.file.write(str(saved_at).encode() + (_ASKS if asks else b""))
+        if plan and (warning := passed_over(plan.founders)):
+            new.file.write(f"\n{warning}".encode(errors="replace"))
         new.finish()
 
 
@@ -143,8 +167,9 @@ def pending(config: ServerConfig) -> Founding | None:
     if not config.restores_backups:
         end(config)
     try:
-        content = (config.data_dir / FOUNDING_FILE).read_bytes()
-        return Founding(float(content.removesuffix(_ASKS)), config.auto_restore and not content.endswith(_ASKS))
+        line, _, warning = (config.data_dir / FOUNDING_FILE).read_bytes().partition(b"\n")
+        is_automatic = config.auto_restore and not line.endswith(_ASKS)
+        return Founding(float(line.removesuffix(_ASKS)), is_automatic, warning.decode(errors="replace"))
     except FileNotFoundError:
         return None
     except ValueError:

@@ -18,7 +18,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from ostraka.api.monitoring import Finding
-from ostraka.api.waiting import RESTORE_COMMAND, START_EMPTY_COMMAND, Consent, waits_for
+from ostraka.api.waiting import RESTORE_COMMAND, START_EMPTY_COMMAND, Consent, incomplete_warning, waits_for
 from ostraka.database.commands import Series
 from ostraka.transport.urls import endpoint, is_valid
 
@@ -33,6 +33,22 @@ class Tip(msgspec.Struct, frozen=True):
     path: str  # Of its manifest.
     saved_at: Annotated[float, msgspec.Meta(ge=0, le=2.5e11)]  # Seconds since 1970.
     series: Series | None = None  # None: an earlier release has saved it.
+    missing: tuple[str, ...] = ()  # The titles of the parts that it lacks.
+
+    @property
+    def time(self) -> datetime:
+        return datetime.fromtimestamp(self.saved_at, UTC)
+
+    @property
+    def arguments(self) -> str:
+        """The arguments of `ostraka backup restore` that take it."""
+        return shlex.quote(self.path) + (" --incomplete" if self.missing else "")
+
+    def outranks(self, other: Tip) -> bool:
+        """True if both are of one branch, and a restore prefers this one: a whole one, and then the newer one."""
+        if bool(self.missing) == bool(other.missing):
+            return self.descends_from(other)
+        return not self.missing and (self.descends_from(other) or other.descends_from(self))
 
     def descends_from(self, other: Tip) -> bool:
         if self.series is None or other.series is None:  # Nothing but the release and the time relates these.
@@ -41,7 +57,7 @@ class Tip(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         series = f" ({self.series.title()})" if self.series else ""
-        return f"the backup of {datetime.fromtimestamp(self.saved_at, UTC):%Y-%m-%d %H:%M:%S} UTC{series}"
+        return f"the {'incomplete ' if self.missing else ''}backup of {self.time:%Y-%m-%d %H:%M:%S} UTC{series}"
 
 
 class Search(msgspec.Struct, frozen=True):
@@ -53,6 +69,9 @@ class Search(msgspec.Struct, frozen=True):
     failure: str = ""  # The reason why the location can't be read.
     cluster: str = ""  # The id of the cluster that has saved the newest own backup, and its voters.
     voters: tuple[str, ...] = ()
+    incomplete: tuple[
+        Tip, ...
+    ] = ()  # The last backup of each own branch, if it lacks a part. `own` prefers whole ones.
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -174,15 +193,31 @@ def _wait_for_members(absent: Mapping[str, Peer], empty: list[Notice]) -> Findin
 
 
 def _choices(empty: list[Notice], options: str = "") -> str:
-    if newest := newest_backup(empty):
+    if (newest := newest_backup(empty)) and not newest.missing:
         restores = [f"to go back to {newest}, run `{RESTORE_COMMAND}{options}`"]
     else:
         restores = [
-            f"to go back to {tip}, on {name}, run `ostraka backup restore {shlex.quote(tip.path)}{options}`"
+            f"to go back to {tip}, on {name}, run `ostraka backup restore {tip.arguments}{options}`"
             for name, tip in _tips(empty)[:MAX_OFFERED]
         ]
     elsewhere = f"to restore a backup of your choice, give its location to `ostraka backup restore{options}`"
-    return f"{'; '.join(restores) or elsewhere}; to begin without data, run `{START_EMPTY_COMMAND}{options}`"
+    begin = f"to begin without data, run `{START_EMPTY_COMMAND}{options}`"
+    return "; ".join(filter(None, [*(restores or [elsewhere]), begin, passed_over(empty, options)]))
+
+
+def passed_over(empty: list[Notice], options: str = "") -> str:
+    """The warning if any member has incomplete backups after the `newest_backup`; "" if none has."""
+    whole = newest_backup(empty)
+    if whole is None or whole.missing:
+        return ""
+    incomplete = [(each.name, tip) for each in empty if each.search for tip in each.search.incomplete]
+    newest = whole
+    holder = ""
+    for name, tip in incomplete:
+        if tip.descends_from(newest):
+            newest = tip
+            holder = name
+    return incomplete_warning(whole.time, newest.time, newest.missing, newest.path, holder, options) if holder else ""
 
 
 def newest_backup(empty: list[Notice]) -> Tip | None:
@@ -202,7 +237,7 @@ def _tips(empty: list[Notice]) -> list[tuple[str, Tip]]:
         times = {tip.saved_at for tip in tips}
         elsewhere = [tip for _, others in locations for tip in others if tip.saved_at not in times]
         for tip in tips:
-            if not any(other.descends_from(tip) for other in elsewhere):
+            if not any(other.outranks(tip) for other in elsewhere):
                 found.setdefault(tip.saved_at, (name, tip))
     ids = {tip.series.id for _, tip in found.values() if tip.series}
 

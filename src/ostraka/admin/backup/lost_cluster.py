@@ -1,0 +1,74 @@
+"""The restore that a member runs for `--newest` and `--auto-restore`, in the process of its regular backups.
+
+The member notes its choice before it begins. The cluster's own memory is not enough: that may be of an operator's
+restore of an older backup, which the member must not take over.
+
+Evidence: tests/backup/test_newest_data.py. Design: docs/decisions/0078.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from ostraka.admin.backup.catalog import Backup, Catalog
+from ostraka.admin.backup.founding import begun_source, note_automatic_restore
+from ostraka.admin.backup.restoring import Restore
+from ostraka.admin.reporter import LOG, Reporter
+from ostraka.api import etcd
+from ostraka.api.services import MIRROR_STATUS
+from ostraka.backup.whole.lost import own_backups
+from ostraka.backup.whole.manifest import MANIFEST
+from ostraka.backup.whole.schedule import CALL_TIMEOUT, BackupJob, BackupRecord
+from ostraka.backup.whole.survey import Survey
+from ostraka.client import Client
+from ostraka.database.features import Feature
+from ostraka.errors import NotExecuted, Refused
+from ostraka.files import WholeFile
+
+CHOICES_SUFFIX: Final = ".chosen"  # After the name of the `BackupRecord`. Each line has the number of a backup.
+
+
+def restore_lost(job: BackupJob, reporter: Reporter = LOG) -> str:
+    """Restore the newest backup of the lost cluster, and return its description. Raises OstrakaError, OSError."""
+    path = Path(job.record + CHOICES_SUFFIX)
+    # All choices stay, since the claim of a killed attempt may reach the log after the next one has chosen.
+    choices = set(path.read_bytes().split()) if path.exists() else set()
+    with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
+        source = begun_source(client) if choices else 0
+        chosen = _own_catalog(job)._continue_or_choose(source if b"%d" % source in choices else 0, reporter)
+        with chosen._open(keeps=True):
+            chosen.verify(reporter=reporter)
+            with WholeFile(path) as new:
+                new.file.write(b"\n".join(sorted({*choices, b"%d" % chosen._source})))
+                new.finish()
+            description = _restore(client, chosen, job, reporter)
+    path.unlink(missing_ok=True)
+    return description
+
+
+def _own_catalog(job: BackupJob) -> Catalog:
+    assert job.flags is not None, "members give their flags"
+    catalog = Catalog(job.location)
+    regular = {each._file: each._manifest for each in catalog.backups if each._file != MANIFEST}
+    own = own_backups(Survey(set(regular), regular, {}), job.flags).manifests
+    catalog.backups[:] = [each for each in catalog.backups if each._file in own]
+    return catalog
+
+
+def _restore(client: Client, chosen: Backup, job: BackupJob, reporter: Reporter) -> str:
+    description = f"{chosen.path}{chosen._shown_series()}, so {chosen._shown_loss()}"
+    if chosen._last is not chosen:
+        description += f"; the newer {chosen._last.path} lacks the {' and the '.join(chosen._last.missing)}"
+    if not job.is_ordered:
+        note_automatic_restore(client, chosen._source, description)
+    record = Path(job.record)
+    if not Feature.BACKUP_SERIES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
+        # Later backups must descend from this one, or the next loss would find two branches.
+        BackupRecord(job.location, newest=chosen._name).write(record)
+    try:
+        Restore(client, chosen, reporter, replaces=True).run()
+    except (NotExecuted, Refused):  # An operator may have chosen an older one. Then the newer ones must stay.
+        record.unlink(missing_ok=True)
+        raise
+    return description

@@ -21,6 +21,7 @@ OstrakaError
 │       └── TlsError     the reason is a certificate, or http:// instead of https://
 ├── OutcomeUnknown       the request may have been executed
 │   ├── PartlyWritten    a bucket's write is on fewer replicas than requested
+│   ├── PartlyStored     `put_many` has stored only its first rows
 │   ├── NoSpace          a member's disk is full, or the quota is exceeded
 │   ├── Interrupted      `Lost` after the first effects, as in a saga
 │   └── SessionExpired   the cluster no longer knows the session or the reply
@@ -39,6 +40,16 @@ OstrakaError
 
 class OstrakaError(Exception):
     """The base class of all errors that Ostraka raises on purpose."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Python would call the constructor with only the message. If it needs more, a process pool breaks or hangs.
+        return _restored, (type(self), self.args), vars(self)
+
+
+def _restored(kind: type[OstrakaError], arguments: tuple[object, ...]) -> OstrakaError:
+    error = kind.__new__(kind)
+    error.args = arguments
+    return error
 
 
 class NotExecuted(OstrakaError):
@@ -163,6 +174,18 @@ class OutcomeUnknown(OstrakaError):
 
 class PartlyWritten(OutcomeUnknown):
     """A bucket's write is on fewer replicas than requested. The others get it later. The message names what failed."""
+
+
+class PartlyStored(OutcomeUnknown):
+    """`put_many` has stored its first `stored` rows, perhaps the next `uncertain` ones, and no others.
+
+    `__cause__` is the reason. To continue, skip the stored rows.
+    """
+
+    def __init__(self, message: str, stored: int, uncertain: int) -> None:
+        super().__init__(message)
+        self.stored = stored
+        self.uncertain = uncertain
 
 
 class NoSpace(OutcomeUnknown):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -12,6 +12,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 from uuid import UUID
 
+from ostraka.client.collections.bulk import BulkWrite
 from ostraka.client.collections.indexes import Indexes, IndexSchema
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.ranges import PairScan, Ranges, spellings
@@ -151,7 +152,28 @@ class AsyncCollection(Generic[Row]):
         async def put(t: AsyncTransaction) -> None:
             await self._indexes.write_row(t, key, replacing(await t._value(self._indexes.row_prefix + key)))
 
-        await self._change(put, key, replacing(None))
+        await self._change(put, [(key, replacing(None))])
+
+    async def put_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
+        """`put` each row in order, in many small transactions and bounded memory. Returns the number of rows.
+
+        Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
+        """
+        source = rows if isinstance(rows, AsyncIterable) else _asynchronous(iter(rows))
+        bulk = self._bulk_write()
+        with bulk.reporting(commits=self._transaction is None):
+            try:
+                async for row in source:
+                    if bulk.add(row):
+                        await bulk.flush()
+            except Exception:
+                await bulk.flush()  # The rows before the one that has failed.
+                raise
+            await bulk.flush()
+        return bulk.stored
+
+    def _bulk_write(self) -> BulkWrite[Row]:
+        return BulkWrite(self._type, self._indexes, self._change)
 
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
@@ -163,7 +185,7 @@ class AsyncCollection(Generic[Row]):
                 raise AlreadyExists(f"{self.name} has the row {key!r} already: use put() to replace it")
             await self._indexes.write_row(t, key, data)
 
-        await self._change(insert, key, data)
+        await self._change(insert, [(key, data)])
 
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
@@ -178,11 +200,18 @@ class AsyncCollection(Generic[Row]):
             await self._indexes.check_forms(t)
             return None
 
-        return await self._change(delete, spellings[0], None)
+        return await self._change(delete, [(spellings[0], None)])
 
     async def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
         return [row async for row in self.scan(index=tuple(values), prefix=tuple(values.values()))]
+
+    async def count(self, **selection: Unpack[Selection]) -> int:
+        """The number of rows in a `Selection`, without fetching them: `count(index="customer", prefix="ann")`."""
+        index = self._index_of(selection)
+        ranges = self._ranges(index, selection)
+        t = await self._checked_transaction(index, ranges)
+        return 0 if t is None else await ranges.count(t)
 
     async def scan(self, **selection: Unpack[Selection]) -> AsyncIterator[Row]:
         """The rows of a `Selection` in order, all at one revision. Iterate with `async for`.
@@ -271,27 +300,34 @@ class AsyncCollection(Generic[Row]):
         return spellings(fields, key, len(fields))
 
     async def _change(
-        self, change: Callable[[AsyncTransaction], Awaitable[Answer]], key: bytes, row: bytes | None
+        self, change: Callable[[AsyncTransaction], Awaitable[Answer]], rows: Sequence[tuple[bytes, bytes | None]]
     ) -> Answer:
+        """Run a change of rows in a transaction. `rows`: their keys, each with its new JSON or None."""
+        adds = any(data is not None for _, data in rows)
+
         async def run(t: AsyncTransaction) -> Answer:
             async with t._exclusive:
-                await self._indexes.load_for_write(t, key, row)
-                await self._require_ready(t, self._indexes.declared)
+                await self._indexes.load_for_write(t, rows)
+                for index in self._indexes.declared:
+                    if adds or not await self._indexes.is_needless(t, index):
+                        await self._require_ready(t, index)
                 return await change(t)
 
         return await (self._client._transact(run) if self._transaction is None else run(self._transaction))
 
-    async def _require_ready(self, t: AsyncTransaction, indexes: Sequence[IndexSchema]) -> None:
-        """Build missing indexes. A small collection needs one step, which is done in this transaction."""
-        for index in indexes:
-            if not await self._indexes.build_step(t, index):
-                await self.build_indexes()
-                raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
+    async def _require_ready(self, t: AsyncTransaction, index: IndexSchema) -> None:
+        """Build a missing index. A small collection needs one step, which is done in this transaction."""
+        if not await self._indexes.build_step(t, index):
+            await self.build_indexes()
+            raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
 
-    async def _select(self, selection: Selection, after: bytes | None, page: int) -> _Selected:
+    def _index_of(self, selection: Selection) -> IndexSchema | None:
         if unknown := selection.keys() - Selection.__optional_keys__:
             raise TypeError(f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}")
-        index = self._index_for(selection["index"]) if "index" in selection else None
+        return self._index_for(selection["index"]) if "index" in selection else None
+
+    async def _select(self, selection: Selection, after: bytes | None, page: int) -> _Selected:
+        index = self._index_of(selection)
         ranges = self._ranges(index, selection)
         reverse = selection.get("reverse", False)
         if index is not None and self._transaction is None:
@@ -302,14 +338,21 @@ class AsyncCollection(Generic[Row]):
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index):
                 await self._indexes.check_forms(t, index.fields)
                 return _Selected(t, index, ranges, entries)
-        t = await self._reading_transaction(index)
-        if index is not None and await self._reader.complete_index(t, index):
-            t = await self._reading_transaction(index)
-        if index is not None or (ranges.has_values and not self._indexes.is_key_checked):
-            await self._indexes.check_forms(t, () if index is None else index.fields)
+        checked = await self._checked_transaction(index, ranges)
+        if checked is None:
+            return _Selected(await self._reader.transaction(), index, ranges, PairScan([]))
         # Otherwise a later page would show the rows again that the caller's loop has moved ahead.
-        view = t if self._transaction is None else t._without_later_writes()
-        return _Selected(t, index, ranges, ranges.scan(view, after, reverse, page))
+        view = checked if self._transaction is None else checked._without_later_writes()
+        return _Selected(checked, index, ranges, ranges.scan(view, after, reverse, page))
+
+    async def _checked_transaction(self, index: IndexSchema | None, ranges: Ranges) -> AsyncTransaction | None:
+        """A transaction in which these ranges have all selected rows. None: the collection is empty."""
+        t = await self._reading_transaction(index)
+        if t is not None and index is not None and await self._reader.complete_index(t, index):
+            t = await self._reading_transaction(index)
+        if t is not None and (index is not None or (ranges.has_values and not self._indexes.is_key_checked)):
+            await self._indexes.check_forms(t, () if index is None else index.fields)
+        return t
 
     def _index_for(self, names: Names) -> IndexSchema | None:
         """The declared index that begins with these fields. None if the key does."""
@@ -321,18 +364,23 @@ class AsyncCollection(Generic[Row]):
             raise ValueError(f"no index of {self.name} begins with {names!r}, in this order: add one to indexes=[…]")
         return None
 
-    async def _reading_transaction(self, index: IndexSchema | None) -> AsyncTransaction:
-        """A transaction in which this index is complete."""
+    async def _reading_transaction(self, index: IndexSchema | None) -> AsyncTransaction | None:
+        """A transaction in which this index is complete. None: it is not, but the collection is empty."""
         if self._transaction is not None:
             await to_loop()
             async with self._transaction._exclusive:
-                await self._require_ready(self._transaction, () if index is None else (index,))
+                if index is not None:
+                    if await self._indexes.is_needless(self._transaction, index):
+                        return None
+                    await self._require_ready(self._transaction, index)
             await self._indexes.schema(self._transaction)  # It needs a snapshot from now on.
             return self._transaction
         while True:
             t = await self._reader.transaction()
             if index is None or await self._indexes.is_ready(t, index):
                 return t
+            if await self._indexes.is_needless(t, index):
+                return None
             await self.build_indexes()
 
     async def _batches(self, selected: _Selected, pairs: Sequence[KeyValue]) -> AsyncIterator[list[Row]]:
@@ -396,6 +444,11 @@ class AsyncRowWatch(Generic[Row]):
             raise
         self._pending = None
         return RowChange(row, previous, event.revision)
+
+
+async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:
+    for row in rows:
+        yield row
 
 
 def _names_of(index: Names | Unique) -> Names:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
@@ -106,6 +106,21 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """See `AsyncCollection.put`."""
         self._thread.wait(self._wrapped.put(row))
 
+    def put_many(self, rows: Iterable[Row]) -> int:
+        """See `AsyncCollection.put_many`. The iterable runs in this thread, so it may block and use the client."""
+        source = iter(rows)
+        bulk = self._wrapped._bulk_write()
+        with bulk.reporting(commits=self._wrapped._transaction is None):
+            try:
+                for row in source:
+                    if bulk.add(row):
+                        self._thread.wait(bulk.flush())
+            except Exception:
+                self._thread.wait(bulk.flush())  # The rows before the one that has failed.
+                raise
+            self._thread.wait(bulk.flush())
+        return bulk.stored
+
     def insert(self, row: Row) -> None:
         """See `AsyncCollection.insert`."""
         self._thread.wait(self._wrapped.insert(row))
@@ -117,6 +132,10 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
     def find(self, /, **values: FieldValue) -> list[Row]:
         """See `AsyncCollection.find`."""
         return _read(self._thread, self._wrapped.find(**values))
+
+    def count(self, **selection: Unpack[Selection]) -> int:
+        """See `AsyncCollection.count`."""
+        return _read(self._thread, self._wrapped.count(**selection))
 
     def scan(self, **selection: Unpack[Selection]) -> Iterator[Row]:
         """See `AsyncCollection.scan`. Iterate with `for`."""

@@ -190,25 +190,42 @@ class Indexes(IndexEntries):
             )
         return stored.state == "ready"
 
+    async def is_needless(self, t: AsyncTransaction, index: IndexSchema) -> bool:
+        """True if an index is not complete, but there are no rows to find.
+
+        A reader must not build it then. After a lost disk, its write would make the empty database refuse a restore.
+        """
+        return not await self.is_ready(t, index) and not (await next_step(t, self.row_prefix, None, 1))[0]
+
     # ---- Writes of rows ----------------------------------------------------------------------------------------------
 
-    async def load_for_write(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
-        """Fetch all that a transaction's first `write_row` probably reads."""
-        if self._forms_key in t._pairs:
+    async def load_for_write(self, t: AsyncTransaction, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Fetch all that `write_row` probably reads for these keys and rows, except for a transaction's later `put`."""
+        if self._forms_key in t._pairs and len(rows) == 1:
             return
-        keys = [self._schema_key, self._forms_key, self.row_prefix + key]
-        with suppress(ValueError):  # `write_row` raises it.
-            keys += [self.entry(index, key, row) for index in self.declared if index.unique and row is not None]
+        keys = [self._schema_key, self._forms_key]
+        for key, row in rows:
+            keys.append(self.row_prefix + key)
+            with suppress(ValueError):  # `write_row` raises it.
+                keys += [self.entry(index, key, row) for index in self.declared if index.unique and row is not None]
         await t._load([each for each in keys if each not in t._pairs and each not in t._writes])
 
     async def load_for_lookup(self, t: AsyncTransaction, entries: Sequence[KeyValue]) -> None:
         """Fetch the schema together with the rows of these entries."""
         await t._load([self._schema_key, *(self.row_prefix + each.value for each in entries)])
 
-    async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
-        """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes."""
+    async def checked_schema(self, t: AsyncTransaction) -> Schema:
+        """The stored schema. Raises Refused unless this class may write rows for it."""
         schema = await self.schema(t)
         await self.check_forms(t, schema.indexed)
+        return schema
+
+    async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None, schema: Schema | None = None) -> None:
+        """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes.
+
+        `schema`: the result of `checked_schema`, if the caller has it.
+        """
+        schema = schema or await self.checked_schema(t)
         writes = {self.row_prefix + key: row}
         if await t._value(self._forms_key) is None:
             writes[self._forms_key] = b"{}"

@@ -56,6 +56,7 @@ class Ranges:
         )
         self.has_values: Final = bool(fixed or starts or ends)
         has_bounds = start is not None or end is not None
+        self._has_bounds: Final = has_bounds
         self._base: Final = base
         self._ranked: Final = {
             position: field.number_of
@@ -107,6 +108,17 @@ class Ranges:
             return PairScan([partial(_page_of_one, self._sorted(t, after, reverse))])
         bounds = reversed(self._bounds) if reverse else self._bounds
         return PairScan([t.scan(*each, after=after, reverse=reverse, page=page)._next_pairs for each in bounds])
+
+    async def count(self, t: AsyncTransaction) -> int:
+        """The number of keys in these ranges. The cluster counts them, unless a bound needs their ranks."""
+        total = 0
+        if not (self._ranked and self._has_bounds):
+            for start, end in [self._to_sort] if self._ranked else self._bounds:
+                total += (await t.range(start, end, count_only=True)).count
+        elif self._to_sort[0] < self._to_sort[1]:
+            async for pair in t.scan(*self._to_sort, keys_only=True, page=SORTED_PAGE_KEYS):
+                total += pair.key in self
+        return total
 
     async def _sorted(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
         async for group in self._groups(t, after, reverse):

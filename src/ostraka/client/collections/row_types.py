@@ -69,7 +69,7 @@ class RowType(Generic[Row]):
         with self._naming("the new row"):
             unchanged = codec.encode_unchanged(row)
             data = unchanged or codec.encode(row)
-            key = self._key_of(msgspec.json.decode(data))
+            key = self.key_of(data)
             if not unchanged:
                 codec.warn_if_changed(row, data)
 
@@ -83,8 +83,9 @@ class RowType(Generic[Row]):
 
         return key, replacing
 
-    def _key_of(self, document: dict[str, Any]) -> bytes:
-        values = values_of(self.key, document)
+    def key_of(self, data: bytes) -> bytes:
+        """The encoded key in a row's JSON. Raises ValueError."""
+        values = values_of(self.key, msgspec.json.decode(data))
         if None in values:
             raise ValueError(f"{self.key[values.index(None)].name} is in the key, so it can't be None")
         return encode_key(self.key, values)

@@ -1,5 +1,6 @@
 """Ostraka: a distributed, transactional key-value database with a choice of consensus protocols.
 
+`connect` and `connect_async` return a client for a directory or a cluster.
 `Node`, `replicate` and `read` run a member in your own process, and `blocking` has the same for threads. `Client` and
 `AsyncClient` connect to a cluster. All are loaded at their first use.
 """
@@ -11,6 +12,7 @@ from ostraka import aliases
 
 if TYPE_CHECKING:
     from ostraka.client import AsyncClient, Client
+    from ostraka.connecting import connect, connect_async
     from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, unchanged, write
 
 __version__ = "0.8.0"
@@ -21,6 +23,8 @@ __all__ = [
     "Replicable",
     "Replicated",
     "blocking",
+    "connect",
+    "connect_async",
     "is_compiled",
     "read",
     "replicate",
@@ -43,6 +47,8 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'ostraka' has no attribute {name!r}")
     if name == "blocking":
         return import_module("ostraka.embed.blocking")
+    if name in ("connect", "connect_async"):
+        return getattr(import_module("ostraka.connecting"), name)
     if name in ("AsyncClient", "Client"):
         return getattr(import_module("ostraka.client"), name)
     return getattr(import_module("ostraka.embed"), name)

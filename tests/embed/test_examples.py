@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from fastapi import HTTPException
 
+from ostraka.embed.directory import clients
 from tests.embed.readme_service import SERVICE
 
 
@@ -23,11 +24,18 @@ def test_the_examples_run_and_survive_a_kill():
 def test_the_service_of_the_readme_keeps_its_bookings_when_its_first_worker_ends(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("ostraka.embed.workers.LOCK_INTERVAL", 1)  # The call comes before the takeover.
-    Path("app.py").write_text(SERVICE.replace("shared=True", "shared=True, timeout=60"))
-    first, second = runpy.run_path("app.py"), runpy.run_path("app.py")
-    with closing(first["node"]), closing(second["node"]):
+    monkeypatch.setattr("ostraka.connecting.directory_for_tests", None)
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "./default.ostraka")
+    Path("app.py").write_text(SERVICE.replace("connect()", "connect(timeout=60)"))
+
+    def start_worker():
+        monkeypatch.setattr(clients, "directories", clients._OpenDirectories())  # As in another process.
+        return runpy.run_path("app.py")
+
+    first, second = start_worker(), start_worker()
+    with closing(first["db"]), closing(second["db"]):
         first["book"](first["Booking"](seat=7, guest="ann"))
-        first["node"].close()
+        first["db"].close()
         with pytest.raises(HTTPException, match="409"):
             second["book"](second["Booking"](seat=7, guest="bob"))
         assert [each.seat for each in second["find"]("ann")] == [7]

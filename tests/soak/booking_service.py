@@ -15,7 +15,7 @@ TIPS = """
 app.add_exception_handler(NotExecuted, lambda _, error: JSONResponse(str(error), 503))
 app.add_exception_handler(OutcomeUnknown, lambda _, error: JSONResponse(str(error), 504))
 
-@node.client().transactional
+@db.transactional
 def add_tip(t, seat, amount):
     booking = bookings.within(t).get(seat)
     booking.tip += min(amount, LIMIT)
@@ -49,7 +49,7 @@ def program(definition, indexes):
     edits = {
         README_CLASS: definition,
         '["guest"]': repr(indexes),
-        "shared=True": 'shared=True, **json.loads(os.environ["NODE"])',
+        "ostraka.connect()": 'ostraka.blocking.Node(shared=True, **json.loads(os.environ["NODE"])).start().client()',
     }
     for old, new in edits.items():
         assert old in text, old

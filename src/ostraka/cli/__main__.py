@@ -10,6 +10,7 @@ from importlib import import_module
 from io import TextIOWrapper
 
 from ostraka.cli.command_table import TOP_LEVEL, Group
+from ostraka.cli.directories import closing_directories
 
 INTERRUPTED = 130  # The exit code after Ctrl-C, as in shells.
 USAGE = TOP_LEVEL.usage("ostraka")
@@ -62,7 +63,8 @@ def _run(path: str, group: Group, words: list[str], load: Callable[[str], Callab
     if isinstance(command, Group):
         return _run(f"{path} {name}", command, arguments, load)
     function = load(command.function)
-    return load(group.runner)(f"{path} {name}", function, arguments) if group.runner else function(arguments)
+    with closing_directories():
+        return load(group.runner)(f"{path} {name}", function, arguments) if group.runner else function(arguments)
 
 
 def _advice(path: str, group: Group, wrong: str) -> str:

@@ -123,7 +123,10 @@ def open_client(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> C
     arguments = client_arguments(options)
     if len(endpoints) == 1 and not options.user_key:  # The command asks one member about itself.
         del arguments["cluster_keys"]
-    return Client(endpoints or options.endpoints, **arguments)
+    client = Client(endpoints or options.endpoints, **arguments)
+    if getattr(options, "directory", None) is not None and client.endpoints == options.endpoints:
+        client._wrapped._expect_restarts()
+    return client
 
 
 def client_arguments(options: argparse.Namespace) -> dict[str, Any]:

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, NoReturn
 
 from ostraka.cli.connection import (
@@ -20,12 +21,13 @@ from ostraka.cli.connection import (
     complete_tls,
     open_client,
 )
+from ostraka.cli.directories import open_directory
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
 from ostraka.cli.serve.settings import duration_argument, quotes_error
 from ostraka.client import Client
+from ostraka.client.address import parse_address
 from ostraka.client.connections.channel import Metadata
-from ostraka.client.connections.endpoints import parse_endpoint
 from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
@@ -145,6 +147,10 @@ class Parser(argparse.ArgumentParser):
         if options.config or os.environ.get(CONFIG_VARIABLE):
             use_config_file(self, options.config)
             options = parse()
+        options.directory = None
+        if isinstance(options.endpoints, Path):
+            options.directory = options.endpoints
+            options.endpoints = []
         complete_tls(self, options)
         complete_login(self, options)
         if hasattr(options, "consistency"):
@@ -152,6 +158,11 @@ class Parser(argparse.ArgumentParser):
                 options.level = Level(options.consistency, options.max_staleness / SECOND)
             except ValueError:
                 self.error("--max-staleness is necessary for --consistency bounded, and can't be used with others")
+        if options.directory is not None:
+            try:
+                options.endpoints = open_directory(options.directory, self.prog.removeprefix("ostraka "))
+            except OstrakaError as error:
+                self.exit(print_error(error))
         return options
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
@@ -196,10 +207,10 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
     escaped = default.replace("%", "%%")  # argparse formats the help text with %.
     parser.add_argument(
         "--endpoints",
-        type=endpoint_list,
+        type=database_address,
         default=default,
-        help=f"comma-separated host:port or unix://path of the members; default: ${ENDPOINTS_VARIABLE}, or "
-        f"{DEFAULT_ENDPOINTS}; now {escaped}. https:// before an endpoint: use TLS",
+        help=f"comma-separated host:port or unix://path of the members, or a data directory as ./PATH or /PATH; "
+        f"default: ${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}; now {escaped}. https:// before an endpoint: use TLS",
     )
     parser.add_argument(
         "--config",
@@ -306,11 +317,16 @@ def positive_seconds(text: str) -> float:
 
 def endpoint_list(text: str) -> list[str]:
     """Parse endpoints with commas between them."""
-    endpoints = [part.strip() for part in text.split(",") if part.strip()]
+    found = database_address(text)
+    if isinstance(found, Path):
+        raise argparse.ArgumentTypeError(f"{text!r} is not an endpoint: give host:port, such as 127.0.0.1:2379")
+    return found
+
+
+def database_address(text: str) -> Path | list[str]:
+    """Parse the path of a directory, or endpoints."""
     try:
-        for endpoint in endpoints:
-            parse_endpoint(endpoint)
-        return [endpoint.rstrip("/") for endpoint in endpoints]
+        return parse_address(text)
     except ValueError as error:
         if text == os.environ.get(ENDPOINTS_VARIABLE):
             error = ValueError(quotes_error(ENDPOINTS_VARIABLE, text) or f"{ENDPOINTS_VARIABLE} is {text}: {error}")

@@ -5,6 +5,7 @@
 - `marks`       the decorators `read` and `write`, and `Replicable`, which give types to calls;
 - `workers`     several processes that share one member;
 - `forks`       the locks and sockets that a forked child gives up;
+- `directory/`  the shared node and the clients of `ostraka.connect`;
 - `classes/`    the methods of a replicated class, and the fingerprint of its code;
 - `state/`      the stored attributes of an object;
 - `calling/`    the way of a call to the log, and of its result back;

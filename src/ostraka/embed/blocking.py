@@ -75,10 +75,12 @@ class Node:
     It has the same arguments and methods.
     """
 
+    _wrapped_class: type[node.Node] = node.Node
+
     def __init__(self, *objects: Replicated[Any] | Replicable, **options: Any) -> None:
         """See `ostraka.Node`."""
         self._objects: Final = node._checked_objects(objects, Replicated, "ostraka.blocking")
-        self._wrapped: Final = node.Node(*(each._wrapped for each in self._objects), **options)
+        self._wrapped: Final = self._wrapped_class(*(each._wrapped for each in self._objects), **options)
         self._thread: ThreadShare | None = None
         self._client: Client | None = None
         self._holder: Final = Holder(self._wrapped)

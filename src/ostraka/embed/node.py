@@ -26,7 +26,6 @@ from ostraka.client import AsyncClient
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.handles import to_the_end
 from ostraka.client.levels import Level
-from ostraka.database.commands import UpdateMember, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.embed import forks
 from ostraka.embed.calling.calls import Call, CallQueue, Queue
@@ -43,11 +42,12 @@ from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
 from ostraka.model.paths import require_local
-from ostraka.model.requests import Request
-from ostraka.server.process import bootstrap
+from ostraka.server.process import logs
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
-from ostraka.server.process.server import Server, hello_of
-from ostraka.server.tasks.member_lifecycle import membership_view
+from ostraka.server.process.growth import NO_ADDRESS
+from ostraka.server.process.main import find_cluster
+from ostraka.server.process.server import Server
+from ostraka.server.process.shared_directory import SOCKET
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
 
 T = TypeVar("T")
@@ -57,6 +57,7 @@ COMPARISON_INTERVAL: Final = 60 * SECOND  # The time between two comparisons of 
 VERSION_INTERVAL: Final = 0.01  # Seconds between two checks of a member that starts or stops.
 MIN_CLIENT_TIMEOUT: Final = 5.0  # Seconds. A shorter `timeout` applies only to the calls of objects.
 LEARNER_INTERVAL: Final = 0.05  # Seconds between two checks that the last added member votes.
+WITNESS_FILE: Final = "calls"
 
 log = logging.getLogger("ostraka.server")
 
@@ -179,6 +180,8 @@ class Node:
     Without arguments, it is a durable store with one member.
     """
 
+    _is_command = False  # See `directory.node`.
+
     def __init__(
         self,
         *objects: Replicated[Any] | type[Replicable],
@@ -225,6 +228,8 @@ class Node:
         self._scheme: Final = "https" if "peer_tls" in options else "http"
         self._address: Final = _checked_url("address", address, self._scheme) if address else ""
         self._config = self._configuration(name, peers, client_address, consensus, join, options)
+        self._log_options: Final = {name: options[name] for name in logs.OPTIONS if name in options}
+        self._logging: Final = contextlib.ExitStack()
         self._socket_directory: Path | None = None  # Set if the data directory can't have the socket.
         self._socket = ""
         self._process = 0  # The process in which the node was started.
@@ -256,6 +261,10 @@ class Node:
         }
         config = _converted(ServerConfig(**(fields | options)))
         check(config)
+        if self._address and self._address not in cluster[name]:
+            log.warning(
+                "Node ignores address, since peers has this member's: to listen elsewhere, give listen_peer_urls"
+            )
         return config
 
     async def __aenter__(self) -> Self:
@@ -295,10 +304,18 @@ class Node:
             self._client._expect_restarts()
         _nodes.add(self)
         try:
+            logs.configure_embedded(self._logging, **self._log_options)
             if self._is_shared:
                 code = self._code or code_of(self._definitions)
                 self._worker = Worker(
-                    self.data_dir, self._socket, self._timeout, code, self._start_member, self._stop_member
+                    self.data_dir,
+                    self._socket,
+                    self._timeout,
+                    code,
+                    self._start_member,
+                    self._stop_member,
+                    self._gives_way,
+                    self._is_command,
                 )
                 await self._worker.start()
             else:
@@ -317,10 +334,11 @@ class Node:
         loop = asyncio.get_running_loop()
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
-        joined = await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
-        self._witness = witness = Witness(self.data_dir / "calls", self._definitions, self._code, self._replay)
+        joined = await find_cluster(config)
+        self._witness = witness = Witness(self.data_dir / WITNESS_FILE, self._definitions, self._code, self._replay)
         is_edited = witness.has_other_code
         server = Server(loop, config, joined, make_application=self._make_application, environment={})
+        self._check_server(server)
         queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
         if self._objects:
             server.member.call_object = ObjectService(server.member, queue, secret).call
@@ -333,7 +351,6 @@ class Node:
         self._running.add_done_callback(lambda _: witness.close())
         if len(server.group.status().everyone) == 1:
             await self._wait_for_member(server, queue)
-            self._update_address(server)
             if self._objects:
                 await self._take_objects(queue)
         elif is_edited and not queue.deploys.is_on:
@@ -342,6 +359,13 @@ class Node:
                 "has another effect, pause its calls, and see docs/use/changing-classes.md#during-an-upgrade"
             )
         return queue
+
+    def _gives_way(self, runs_member: bool) -> bool:
+        """True if another process should run the shared member. A node with its own settings never gives way."""
+        return False
+
+    def _check_server(self, server: Server) -> None:
+        """A subclass may close the server before it runs, and raise the reason."""
 
     def _make_application(self, table: TrackedTable, byzantine: bool) -> ReplicatedObjects:
         return ReplicatedObjects(self._definitions, table, byzantine, code=self._code, witness=self._witness)
@@ -397,6 +421,7 @@ class Node:
         if self._worker is not None:
             await self._worker.close()
         await self._stop_member()
+        self._logging.close()
         _nodes.discard(self)
         self._remove_socket_directory()
 
@@ -480,7 +505,7 @@ class Node:
 
     def _socket_path(self) -> Path:
         """The path of the client's socket: in the data directory, unless its path is too long."""
-        path = self.data_dir / "client.sock"
+        path = self.data_dir / SOCKET
         with contextlib.suppress(OSError):  # `Server` finds and explains what is wrong.
             self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         if len(os.fsencode(path)) <= MAX_SOCKET_PATH and self.data_dir.is_dir():
@@ -489,18 +514,11 @@ class Node:
         if self._is_shared:  # All workers must find the same socket.
             directory /= "data"
             directory.symlink_to(self.data_dir)
-        return directory / "client.sock"
+        return directory / SOCKET
 
     def _remove_socket_directory(self) -> None:
         if self._socket_directory is not None:
             shutil.rmtree(self._socket_directory, ignore_errors=True)
-
-    def _update_address(self, server: Server) -> None:
-        """Record this member's address, if it has got one since its last start."""
-        view, member = membership_view(server.host, server.group), server.member.id
-        urls = (self._address,)
-        if self._address and view is not None and view.addresses[member].peer_urls != urls:
-            server.group.propose(Request(encode(UpdateMember(member, urls))), lambda reply, error: None)
 
     def _on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Stop this member after an uncaught exception in its own turn. Others go to the program's own handler."""
@@ -606,7 +624,7 @@ def _converted(config: ServerConfig) -> ServerConfig:
 def _cluster(name: str, peers: Sequence[str], own_url: str, scheme: str) -> dict[str, tuple[str, ...]]:
     """The URLs of the first members by name. Raises ConfigurationError."""
     if not peers:
-        return {name: (own_url or f"http://{secrets.token_hex(8)}.invalid:2380",)}  # A name that is never resolved.
+        return {name: (own_url or f"http://{secrets.token_hex(8)}{NO_ADDRESS}",)}
     if isinstance(peers, str):
         raise ConfigurationError(f'peers must be a list: ["{peers}"]')
     for each in peers:

@@ -24,6 +24,7 @@ from ostraka.embed.calling.calls import Call, CallQueue, Queue
 from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, Refused
 from ostraka.model.consistency import ReadLevel, SessionToken
+from ostraka.server.process.shared_directory import PROGRAMS_LOCK, WORKERS_LOCK
 
 LOCK_INTERVAL: Final = 0.05  # Seconds between two attempts to get the lock.
 RESTART_PAUSE = 1.0  # Seconds after a failure of the member, in which another worker can take over.
@@ -44,18 +45,24 @@ class Worker:
         code: str,
         start_member: Callable[[bytes], Awaitable[CallQueue]],
         stop_member: Callable[[], Awaitable[None]],
+        gives_way: Callable[[bool], bool] = lambda runs_member: False,
+        is_command: bool = False,
     ) -> None:
-        """Raises ConfigurationError."""
+        """`gives_way`: returns True while another process has precedence. Raises ConfigurationError."""
         self.refusal: OstrakaError | None = None
         try:
             self._secret: Final = _secret(data_dir / "workers.secret")
-            self._lock: Final = open(data_dir / "workers.lock", "a+b", buffering=0)  # noqa: SIM115
+            self._lock: Final = open(data_dir / WORKERS_LOCK, "a+b", buffering=0)  # noqa: SIM115
+            self._presence: Final = open(data_dir / PROGRAMS_LOCK, "ab")  # noqa: SIM115
+            if not is_command:
+                fcntl.flock(self._presence, fcntl.LOCK_SH)
         except OSError as error:
             raise ConfigurationError(f"data_dir: {error}; run all workers as the user who owns it") from error
         self._timeout: Final = timeout
         self._code: Final = code.encode()
         self._start_member: Final = start_member
         self._stop_member: Final = stop_member
+        self._gives_way: Final = gives_way
         self._client: Final = AsyncClient([socket], timeout=timeout)
         self._remote: Final = RemoteQueue(self._client._calls, self._secret)
         self._local: CallQueue | None = None  # Set while this process runs the member.
@@ -94,11 +101,13 @@ class Worker:
         await self._client.close()
         await self._stop_member()
         self._lock.close()
+        self._presence.close()
 
     def forked(self) -> None:
         """Only call the member from now on. This child lacks the member's threads."""
         self._local = None
         self._lock.close()
+        self._presence.close()
 
     # Calls.
 
@@ -140,6 +149,8 @@ class Worker:
             elif self._local.refusal is not None:
                 await self._release()
                 await asyncio.sleep(RESTART_PAUSE)
+            elif self._gives_way(True):
+                await self._release()
             elif not self.has_forks and self._holder().endswith(_YIELD):
                 self._has_yielded = True
                 await self._release()
@@ -148,6 +159,9 @@ class Worker:
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
+            return False
+        if self._gives_way(False):  # Under the lock, since a server starts as soon as it has found it free.
+            fcntl.flock(self._lock, fcntl.LOCK_UN)
             return False
         try:
             self._lock.truncate(0)
@@ -173,7 +187,7 @@ class Worker:
         A reloader, such as Flask's, imports the program once, and then starts a child after each edit.
         """
         process, _, code = self._holder().partition(b"\n")[0].partition(b" ")
-        if process != b"%d" % os.getppid() or code == self._code:
+        if process != b"%d" % os.getppid() or code in (self._code, b""):  # A server has no code.
             return
         self._lock.write(_YIELD)
         clock = asyncio.get_running_loop().time

@@ -1,4 +1,4 @@
-"""A pytest plugin with fixtures that start clusters of real processes.
+"""A pytest plugin with a database for `ostraka.connect()`, and fixtures that start clusters of real processes.
 
     def test_my_service(ostraka_cluster):
         service = MyService(ostraka_cluster.endpoints)
@@ -16,17 +16,65 @@ from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
+from ostraka import connecting
+from ostraka.testing.database import TemporaryDatabase
+
 if TYPE_CHECKING:
+    from ostraka.client import Client
     from ostraka.testing.cluster import Argument, ClusterUnderTest, ProgramUnderTest
 
 MARK = "ostraka_cluster"
+_DATABASE = pytest.StashKey[TemporaryDatabase]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.getgroup("ostraka").addoption(
+        "--ostraka-environment",
+        action="store_true",
+        help="let ostraka.connect() use the database that the environment names; it is never emptied",
+    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    _prepare_database(early_config)  # A conftest.py may import the program, which connects.
+
+
+def _prepare_database(config: pytest.Config) -> None:
+    if _DATABASE in config.stash:
+        return
+    config.stash[_DATABASE] = database = TemporaryDatabase()
+    config.add_cleanup(database.close)
+    if not getattr(config.known_args_namespace, "ostraka_environment", False):
+        patch = pytest.MonkeyPatch()
+        patch.setattr(connecting, "directory_for_tests", database.directory)
+        config.add_cleanup(patch.undo)
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    _prepare_database(config)  # If a conftest.py has loaded this plugin, the earlier hook was not called.
     config.addinivalue_line(
         "markers",
         f"{MARK}(nodes=3, consensus='raft', flags=()): the cluster that the fixture {MARK} starts for this test",
     )
+
+
+@pytest.fixture(autouse=True)
+def _ostraka_empty_database(pytestconfig: pytest.Config) -> None:
+    pytestconfig.stash[_DATABASE].clear()
+
+
+@pytest.fixture
+def ostraka_database(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client of the temporary database of `ostraka.connect()`. Commands and child processes get its address, too."""
+    from ostraka.client.environment import CONFIG_VARIABLE, ENDPOINTS_VARIABLE, VARIABLES
+
+    directory = pytestconfig.stash[_DATABASE].directory()
+    for name in (CONFIG_VARIABLE, *VARIABLES.values()):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv(ENDPOINTS_VARIABLE, str(directory))
+    with connecting.connect(directory) as client:
+        yield client
 
 
 @pytest.fixture

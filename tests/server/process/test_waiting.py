@@ -17,7 +17,7 @@ from ostraka.server.process import founding
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.discovery import EmptyMember
-from ostraka.server.process.main import _find_cluster
+from ostraka.server.process.main import find_cluster
 from ostraka.server.process.server import hello_of
 from ostraka.server.waiting import connection, ports
 from ostraka.server.waiting.ports import WaitingPorts
@@ -70,7 +70,7 @@ async def assert_commands_say(config, text, capsys):
 async def test_a_node_without_data_tells_the_commands_the_browser_and_its_log(
     config, flags, join, text, capsys, caplog
 ):
-    waiting = asyncio.create_task(_find_cluster(replace(config, **flags), join))
+    waiting = asyncio.create_task(find_cluster(replace(config, **flags), join))
     await until(lambda: text in caplog.text)
     await assert_commands_say(config, text, capsys)
     assert text[1:] in await get(config.listen_client_urls, "/ui/")

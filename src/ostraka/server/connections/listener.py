@@ -133,6 +133,12 @@ class Listener:
             self._servers.append(await create(detector, sock=sock, backlog=BACKLOG))
         self._tick()
 
+    async def add_local(self, sock: socket.socket) -> None:
+        """Also accept clients on this Unix socket."""
+        if not self.is_stopping:
+            detector = partial(ProtocolDetector, self, False)
+            self._servers.append(await self.loop.create_unix_server(detector, sock=sock, backlog=BACKLOG))
+
     def serve_forwarded(self, hello: ClientHello) -> asyncio.Protocol | None:
         """The server for a connection that another node has opened for its client; None if there is none now."""
         is_served = self.member.ready and not self.is_stopping and self.admits(hello.address.removeprefix("::ffff:"))

@@ -6,6 +6,7 @@ import json
 import logging
 import sys
 from collections.abc import Sequence
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from ostraka.text import printable
 
 CONSOLE_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 FORMATS: Final = ("console", "json")
+OPTIONS: Final = ("log_level", "log_format", "log_outputs")
 ZAP_LEVELS: Final = {"WARNING": "warn", "CRITICAL": "fatal"}  # The names of levels that differ in etcd's log.
 
 ready_log = logging.getLogger("ostraka.ready")  # Its line appears at every log level, since scripts wait for it.
@@ -46,14 +48,38 @@ class JsonFormatter(logging.Formatter):
 
 def start(level: str, style: str, outputs: Sequence[str]) -> None:
     """Write the log to these outputs: `stderr`, `stdout`, `default` (stderr) or paths. Raises ConfigurationError."""
+    logging.basicConfig(handlers=_handlers(style, outputs), level=level.upper(), force=True)
+    logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # It logs whatever a client sends.
+    logging.getLogger("hpack").setLevel(logging.INFO)  # Its debug messages contain the headers of all requests.
+    ready_log.setLevel(logging.INFO)
+
+
+def configure_embedded(
+    stack: ExitStack, log_level: str = "", log_format: str = "", log_outputs: Sequence[str] = ()
+) -> None:
+    """Apply the given arguments of a `Node` to the logger `ostraka`, until the stack is closed.
+
+    The program's other loggers stay as they are. Raises ConfigurationError.
+    """
+    logger = logging.getLogger("ostraka")
+    if level := logging.getLevelNamesMapping().get(log_level.upper()):
+        stack.callback(logger.setLevel, logger.level)
+        logger.setLevel(level)
+    elif log_level:
+        logger.warning("log_level %r is ignored: give debug, info, warning or error", log_level)
+    if log_format or log_outputs or (level and not logger.hasHandlers()):
+        for handler in _handlers(log_format, log_outputs or ["default"]):
+            stack.callback(handler.close)
+            stack.callback(logger.removeHandler, handler)
+            logger.addHandler(handler)
+
+
+def _handlers(style: str, outputs: Sequence[str]) -> list[logging.Handler]:
     names = dict.fromkeys("stderr" if output == "default" else output for output in outputs)
     handlers = [_handler(name) for name in names]
     for handler in handlers:
         handler.setFormatter(JsonFormatter() if style == "json" else ConsoleFormatter(CONSOLE_FORMAT))
-    logging.basicConfig(handlers=handlers, level=level.upper(), force=True)
-    logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # It logs whatever a client sends.
-    logging.getLogger("hpack").setLevel(logging.INFO)  # Its debug messages contain the headers of all requests.
-    ready_log.setLevel(logging.INFO)
+    return handlers
 
 
 def _handler(output: str) -> logging.Handler:

@@ -31,6 +31,7 @@ from ostraka.server.process.allocator import release_unused_memory
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.rejoining import set_aside_if_wanted_back
 from ostraka.server.process.server import MakeDashboard, Server, full_disk_advice, hello_of
+from ostraka.server.process.shared_directory import SharedDirectory
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.process.version import BUILD_NAME
 from ostraka.server.tasks import disk_space
@@ -82,8 +83,19 @@ def stop_signals() -> list[signal.Signals]:
 
 
 async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None) -> int:
+    with closing(SharedDirectory(config.data_dir)) as directory:
+        return await _serve_in(directory, config, make_dashboard, join)
+
+
+async def _serve_in(
+    directory: SharedDirectory, config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None
+) -> int:
+    async def prepare() -> bootstrap.JoinInfo | None:
+        await directory.take_over()
+        return await find_cluster(config, join)
+
     loop = asyncio.get_running_loop()
-    finding = loop.create_task(_find_cluster(config, join))
+    finding = loop.create_task(prepare())
     for number in stop_signals():  # The first process of a container ignores signals without handlers.
         loop.add_signal_handler(number, _cancel_or_repeat, finding, number)
     try:
@@ -117,6 +129,7 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, joi
             log.info("the dashboard is at %s/ui/", url.rstrip("/"))
     tune_garbage_collector()
     release_unused_memory()  # Imports and the replay of the log leave freed memory in the heap.
+    directory.serve_workers(server.listener.add_local)
     try:
         reason = await server.run()
         if reason:  # Logged before `close`, which may hang on a broken disk.
@@ -135,7 +148,7 @@ def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
         signal.raise_signal(number)
 
 
-async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.JoinInfo | None:
+async def find_cluster(config: ServerConfig, join: Join | None = None) -> bootstrap.JoinInfo | None:
     """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
     set_aside_if_wanted_back(config)
     if not bootstrap.is_new(config):
@@ -146,7 +159,7 @@ async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.Jo
         from ostraka.server.process.discovery import discover  # Only the first start needs it.
 
         return await discover(config, hello_of(config))
-    if config.existing:
+    if bootstrap.must_join(config):
         return await _join_visibly(config, bootstrap.join(config, hello_of(config)), "--initial-cluster")
     return None
 

@@ -34,6 +34,7 @@ from ostraka.server.process.allocator import reuse_large_blocks
 from ostraka.server.process.auto_join import AutoJoin, record_members
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity
+from ostraka.server.process.growth import Growth, warn_beside_default
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.platform import ServerPlatform
@@ -42,11 +43,13 @@ from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.sync_watchdog import Watched
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.rpc.member import Member
+from ostraka.storage.birth_record import Birth
 from ostraka.storage.table.rocks_library import require_rocksdict
 from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
 from ostraka.transport.renewals import Renewals
 from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.tls import Credentials
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -117,6 +120,9 @@ class Server:
             (credentials, config.initial_advertise_peer_urls),
         )
         platform.vitals.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
+        is_embedded = make_application is not None
+        if joined is None and bootstrap.is_new(config):
+            warn_beside_default(config, is_embedded)
         identity, birth = bootstrap.load_or_create_identity(config, platform.disk, platform.secrets, joined, keys)
         if joined is not None:
             platform.record_newcomer()
@@ -132,17 +138,22 @@ class Server:
         self.node = node = ServerNode(config, identity, birth, clock, platform.disk, store, network, platform)
         self._closers.append(node.close)
         self.host, self.group, self.member = node.host, node.group, node.member
+        node.on_ready.append(Growth(node.member, config, birth, is_embedded).on_ready)
         node.on_ready.append(self._announce_ready)
         node.on_failure.append(self.stop)
         if config.is_data_node:
             node.host.links.finish_calls = partial(self._removal.set_result, "")
             (config.data_dir / JOINING_FILE).unlink(missing_ok=True)
+        self._open_listener(credentials, birth, has_processes)
 
+    def _open_listener(self, credentials: Credentials, birth: Birth, has_processes: bool) -> None:
+        """Create the listener for clients, and the parts that need it. `credentials`: those for peers."""
+        config, node, platform, network = self.config, self.node, self.platform, self._network
         make_http1 = partial(self._make_http1, Activity(node.member, config.extensive_metrics))
         most = min(
             config.max_connections, connections_allowed(platform.open_files, platform.memory, config.is_data_node)
         )
-        self.listener = Listener(loop, node.member, node.router, make_http1, node.traffic, most)
+        self.listener = Listener(self.loop, node.member, node.router, make_http1, node.traffic, most)
         platform.vitals.connections = self.listener.connections_by_caller
         platform.vitals.max_connections = most
         platform.vitals.clients = self.listener.client_certificates

@@ -1,0 +1,84 @@
+"""`connect`: a client for an address, which names a directory or a cluster.
+
+All imports are late: pytest loads this module in each run, and the client of a cluster needs no code of the server.
+
+Design: docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ostraka.client import AsyncClient, Client
+
+DatabaseAddress = str | os.PathLike[str] | Sequence[str] | None
+
+directory_for_tests: Callable[[], Path] | None = None
+"""Set by the pytest plugin. Its result replaces the environment's address, certificates and login."""
+
+
+def connect(address: DatabaseAddress = None, **options: Any) -> Client:
+    """A client of the database at this address, for threads.
+
+        db = ostraka.connect("./shop.ostraka")
+        db = ostraka.connect("192.0.2.1:2379,192.0.2.2:2379,192.0.2.3:2379")
+
+    `address`: a `Path`, or a text that begins with `./`, `../`, `/` or `~/`, names a directory. It is created if it is
+    missing. One of the connected processes runs its member, unless `ostraka serve` does. Other texts are endpoints.
+    Without an address, it reads `OSTRAKA_ENDPOINTS`, and the command line's variables for TLS and login. Under pytest,
+    it then uses a temporary database instead.
+    `options`: the other arguments of `Client`.
+
+    Raises ValueError, ConfigurationError, StorageError, and Unavailable if a directory's member needs other nodes.
+    """
+    from ostraka.client import Client
+
+    found = _resolve(address, options)
+    if isinstance(found, Path):
+        from ostraka.embed.directory.clients import DirectoryClient
+
+        return DirectoryClient(found, options)
+    return Client(found, **options)
+
+
+def connect_async(address: DatabaseAddress = None, **options: Any) -> AsyncClient:
+    """`connect` for asyncio.
+
+        async with ostraka.connect_async() as db:
+            await db.put("hello", "world")
+
+    A directory's member runs in a background thread. This call blocks while it starts, so make it once, at start-up.
+    """
+    from ostraka.client import AsyncClient
+
+    found = _resolve(address, options)
+    if isinstance(found, Path):
+        from ostraka.embed.directory.clients import AsyncDirectoryClient
+
+        return AsyncDirectoryClient(found, options)
+    return AsyncClient(found, **options)
+
+
+def _resolve(address: DatabaseAddress, options: dict[str, Any]) -> Path | Sequence[str] | None:
+    """The directory or the endpoints. None: the client reads the environment. Adds a directory's login to `options`."""
+    from ostraka.client import environment
+    from ostraka.client.address import parse_address
+
+    if address is not None:
+        return parse_address(address) if isinstance(address, str | os.PathLike) else address
+    if directory_for_tests is not None and not options.get("config"):
+        return directory_for_tests()
+    given = environment.defaults(options.get("config"))
+    found = parse_address(str(given["endpoints"]))
+    if not isinstance(found, Path):
+        return None
+    for name in ("cluster_keys", "user_key"):
+        options[name] = options.get(name) or given[name]
+    if not options.get("token") and not options["cluster_keys"]:
+        login = environment.complete_login(given, options.get("user", ""), options.get("password", ""))
+        options["user"], options["password"] = login
+    return found

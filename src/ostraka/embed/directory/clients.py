@@ -1,0 +1,96 @@
+"""The clients of a directory. Those of one process share a node, which stops when the last one is closed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ostraka.client import AsyncClient, Client
+from ostraka.client.connections import forks
+from ostraka.client.handles import to_the_end
+from ostraka.embed.directory.node import BlockingDirectoryNode
+
+
+@dataclass
+class _OpenDirectory:
+    node: BlockingDirectoryNode
+    clients: int = 0
+
+
+class _OpenDirectories:
+    """The directories that this process has connected to."""
+
+    def __init__(self) -> None:
+        self._after_fork()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._lock = threading.RLock()
+        self._open: dict[Path, _OpenDirectory] = {}
+
+    def use(self, directory: Path, stack: ExitStack) -> list[str]:
+        """Keep the directory's node running until the stack is closed. Returns its endpoints."""
+        forks.reset_if_forked()
+        path = Path(os.path.realpath(directory))
+        with self._lock:
+            if path not in self._open:
+                self._open[path] = _OpenDirectory(BlockingDirectoryNode(directory=directory).start())
+            opened = self._open[path]
+            opened.clients += 1
+            stack.callback(self._release, path, opened)
+            return opened.node.endpoints
+
+    def _release(self, path: Path, opened: _OpenDirectory) -> None:
+        with self._lock:
+            opened.clients -= 1
+            if not opened.clients and self._open.get(path) is opened:
+                del self._open[path]
+                opened.node.close()
+
+    def close(self, directory: Path) -> None:
+        """Stop the directory's node, even if it has clients."""
+        with self._lock:
+            if opened := self._open.pop(Path(os.path.realpath(directory)), None):
+                opened.node.close()
+
+
+directories: Final = _OpenDirectories()
+
+
+class DirectoryClient(Client):
+    """The result of `ostraka.connect` for a directory."""
+
+    def __init__(self, directory: Path, options: Mapping[str, Any]) -> None:
+        with ExitStack() as stack:
+            super().__init__(directories.use(directory, stack), **options)
+            self._wrapped._expect_restarts()
+            self._node_use: Final = stack.pop_all()
+
+    def _close(self) -> None:
+        super()._close()
+        if not self._thread.leave.alive:  # Otherwise a saga's step has called it, and another thread will finish.
+            self._node_use.close()
+
+
+class AsyncDirectoryClient(AsyncClient):
+    """The result of `ostraka.connect_async` for a directory."""
+
+    def __init__(self, directory: Path, options: Mapping[str, Any]) -> None:
+        with ExitStack() as stack:
+            super().__init__(directories.use(directory, stack), **options)
+            self._expect_restarts()
+            self._node_use: Final = stack.pop_all()
+
+    async def close(self) -> None:
+        """See `AsyncClient.close`."""
+        try:
+            await super().close()
+        finally:
+            if self._calls.endpoints.closed:
+                await to_the_end(asyncio.to_thread(self._node_use.close))

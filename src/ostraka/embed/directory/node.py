@@ -1,0 +1,138 @@
+"""The shared node of a process that knows only the path of the directory.
+
+It reads the member's identity from the directory. It lacks the member's ports, keys and classes, so it runs only a
+member that needs none, and only while no better informed process wants to: see `server.process.shared_directory`.
+
+Evidence: tests/embed/test_connect.py, tests/cli/test_directories.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from msgspec.structs import replace
+
+from ostraka.database.commands import ListNodes, NodeState
+from ostraka.embed import blocking
+from ostraka.embed.calling.calls import CallQueue
+from ostraka.embed.node import WITNESS_FILE, Node
+from ostraka.embed.workers import LOCK_INTERVAL
+from ostraka.errors import ConfigurationError, Unavailable
+from ostraka.server.process.adoption import has_etcd_data
+from ostraka.server.process.bootstrap import is_new
+from ostraka.server.process.config import DAY, Retention, ServerConfig
+from ostraka.server.process.server import Server
+from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, is_locked
+from ostraka.storage.birth_record import read_birth
+from ostraka.storage.disk import LOCK
+from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
+from ostraka.transport.urls import UNIX
+
+
+class DirectoryNode(Node):
+    """The node of `ostraka.connect`, or of a command."""
+
+    def __init__(self, directory: Path, is_command: bool = False, creates: bool = True) -> None:
+        """Raises ConfigurationError, Unavailable."""
+        # A command leaves the history alone: the directory's program may keep more than a day.
+        super().__init__(data_dir=directory, shared=True, retention=Retention.up_to(0 if is_command else DAY))
+        self._is_command = is_command
+        self._missing = ""  # The part of the member that only its own server or program has.
+        self._check_directory(creates)
+
+    def _check_directory(self, creates: bool) -> None:
+        path = self.data_dir
+        if os.path.lexists(path) and not os.path.isdir(path):
+            raise ConfigurationError(f"{path} is not a directory: give a data directory, or unix://PATH for a socket")
+        if has_etcd_data(path):
+            raise ConfigurationError(f"{path} holds the data of an etcd: give the endpoints of its server")
+        try:
+            is_missing = is_new(self._config)
+        except OSError as error:
+            raise ConfigurationError(f"{path} can't be read: {error.strerror}; run this as its owner") from None
+        if is_missing and not creates:
+            raise Unavailable(f"there is no database in {path}, and this command creates none: check the address")
+
+    async def start(self) -> Self:
+        """Start the member, or wait for the socket of the process that runs it."""
+        await super().start()
+        try:
+            with suppress(TimeoutError):  # That process may be replaying a long log. Calls report it.
+                async with asyncio.timeout(self._timeout):
+                    await self._wait_for_socket()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def _wait_for_socket(self) -> None:
+        connect = asyncio.get_running_loop().create_unix_connection
+        while not self._missing:
+            with suppress(OSError):
+                transport, _ = await connect(asyncio.Protocol, self._socket.removeprefix(UNIX))
+                transport.close()
+                return
+            await asyncio.sleep(LOCK_INTERVAL)
+        raise self._lacks(self._missing)
+
+    def _gives_way(self, runs_member: bool) -> bool:
+        if is_locked(self.data_dir / SERVER_LOCK) or (not runs_member and is_locked(self.data_dir / LOCK)):
+            self._missing = ""  # That process may change the members.
+            return True
+        # A waiting program may be unable to start the member. Then a command must find the reason by itself.
+        return self._is_command and self._server is not None and is_locked(self.data_dir / PROGRAMS_LOCK, fcntl.LOCK_EX)
+
+    async def _start_member(self, secret: bytes = b"") -> CallQueue:
+        if self._missing:  # Opening the directory again would disturb an operator who repairs it.
+            raise self._lacks(self._missing)
+        if not is_new(self._config):
+            self._config = self._stored_configuration()
+        return await super()._start_member(secret)
+
+    def _stored_configuration(self) -> ServerConfig:
+        config, birth = self._config, read_birth(DirectoryFiles(self.data_dir))
+        if birth.machine:
+            raise self._lacks("the other nodes of its cluster")
+        if birth.keys:
+            raise self._lacks("its private key and the other members")
+        if (self.data_dir / WITNESS_FILE).exists():
+            raise self._lacks("the classes of its replicated objects")
+        engine, _, quorum = birth.consensus.partition(":")
+        return replace(
+            config,
+            name=birth.name,
+            initial_cluster={birth.name: config.initial_advertise_peer_urls},
+            token=birth.token,
+            consensus=engine,
+            settings=replace(config.settings, phase2_quorum=int(quorum or 0)),
+            wal_dir=log_directory(self.data_dir),
+            holds_version=self._is_command,  # The program may have an earlier release, which must still open its data.
+        )
+
+    def _check_server(self, server: Server) -> None:
+        data_nodes = [each for each in server.group.query(ListNodes()) if not each.is_member]
+        if len(server.group.status().everyone) > 1 or any(each.state is not NodeState.REMOVED for each in data_nodes):
+            server.close()
+            raise self._lacks("the other nodes of its cluster")
+
+    def _lacks(self, missing: str) -> Unavailable:
+        self._missing = missing
+        return Unavailable(
+            f"the member in {self.data_dir} is not running, and needs {missing}: start its own server or program, or "
+            "give the endpoints of running members"
+        )
+
+
+class BlockingDirectoryNode(blocking.Node):
+    """A `DirectoryNode` in the background thread."""
+
+    _wrapped_class = DirectoryNode
+
+    @property
+    def endpoints(self) -> list[str]:
+        return self._wrapped.client().endpoints

@@ -1,0 +1,109 @@
+"""A data directory that programs and commands use as their address: its locks, and a server's part in it.
+
+All of them call the member at `SOCKET`. The process that knows most about its settings runs it:
+
+- a server holds `SERVER_LOCK`. Workers of `ostraka.connect` then stop the member, and don't start it;
+- among workers, the holder of `WORKERS_LOCK` runs it: see `embed.workers`;
+- programs share `PROGRAMS_LOCK`. A command then hands the member to them.
+
+These locks only choose a process. The lock of `storage.disk` protects the data.
+
+Design: docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import os
+import socket
+import tempfile
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from ostraka.server.connections.sockets import bind
+from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
+
+SOCKET: Final = "client.sock"
+SERVER_LOCK: Final = "server.lock"
+WORKERS_LOCK: Final = "workers.lock"
+PROGRAMS_LOCK: Final = "programs.lock"
+
+HANDOVER_TIMEOUT = 15.0  # Seconds in which a worker must finish its calls, and stop the member.
+HANDOVER_INTERVAL: Final = 0.02  # Seconds between two attempts to get a lock.
+FIRST_WORKER_INTERVAL: Final = 1.0  # Seconds between two checks for a directory's first worker.
+
+log = logging.getLogger("ostraka.server")
+
+
+def is_locked(path: Path, probe: int = fcntl.LOCK_SH) -> bool:
+    """True if a process holds a lock of this file that conflicts with `probe`."""
+    try:
+        with open(path, "rb", buffering=0) as file:
+            fcntl.flock(file, probe | fcntl.LOCK_NB)
+            fcntl.flock(file, fcntl.LOCK_UN)  # Closing would not release it after a fork in another thread.
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+class SharedDirectory:
+    """A server's side. A directory that no worker has used gets no socket, since some tools can't copy one."""
+
+    def __init__(self, path: Path) -> None:
+        self._path: Final = path.absolute()
+        self._stack: Final = ExitStack()
+        self._is_taken = False
+
+    async def take_over(self) -> None:
+        """Wait until the workers have stopped the member. If they don't, opening the directory reports its holder."""
+        if self._is_taken or not self._has_workers() or is_locked(self._path / SERVER_LOCK):
+            return
+        self._is_taken = True
+        with suppress(OSError):  # It includes TimeoutError.
+            async with asyncio.timeout(HANDOVER_TIMEOUT):
+                await _lock(self._stack.enter_context(open(self._path / SERVER_LOCK, "ab")))  # noqa: SIM115
+                with open(self._path / WORKERS_LOCK, "ab") as workers:
+                    await _lock(workers)
+                    workers.truncate(0)
+                    workers.write(b"%d \n" % os.getpid())
+
+    def serve_workers(self, accept: Callable[[socket.socket], Awaitable[None]]) -> None:
+        """Open the socket as soon as a worker uses the directory."""
+        self._stack.callback(asyncio.create_task(self._serve_workers(accept)).cancel)
+
+    async def _serve_workers(self, accept: Callable[[socket.socket], Awaitable[None]]) -> None:
+        while not self._has_workers():
+            await asyncio.sleep(FIRST_WORKER_INTERVAL)
+        await self.take_over()
+        try:
+            await accept(self._bind())
+        except OSError as error:
+            log.warning("can't listen on %s: %s; programs must use a client URL", self._path / SOCKET, error)
+
+    def _has_workers(self) -> bool:
+        return os.path.exists(self._path / WORKERS_LOCK)
+
+    def _bind(self) -> socket.socket:
+        directory = self._path
+        if len(os.fsencode(directory / SOCKET)) > MAX_SOCKET_PATH:
+            directory = Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="ostraka-")), "data")
+            directory.symlink_to(self._path)
+        mask = os.umask(0o077)  # It has no TLS, so it is only for the user who can read the data anyway.
+        try:
+            return self._stack.enter_context(bind(f"{UNIX}{directory / SOCKET}", 0))
+        finally:
+            os.umask(mask)
+
+    def close(self) -> None:
+        self._stack.close()
+
+
+async def _lock(file: BinaryIO) -> None:
+    while True:
+        with suppress(BlockingIOError):
+            return fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        await asyncio.sleep(HANDOVER_INTERVAL)

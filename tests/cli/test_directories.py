@@ -1,0 +1,100 @@
+"""The commands take a directory as their address, with or without a running program."""
+
+import os
+import shutil
+import time
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+import ostraka
+from ostraka.cli.__main__ import main
+from ostraka.database.commands import COMMAND_VERSION, ReadStatus
+from ostraka.embed.directory.node import BlockingDirectoryNode
+from ostraka.errors import Unavailable
+from tests.embed.addresses import free_addresses
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "./db")
+
+    def run(command, code=0):
+        try:
+            found = main(command.split())
+        except SystemExit as stop:
+            found = stop.code
+        output = capsys.readouterr()
+        assert found == code, output
+        return output.err if code else output.out
+
+    return run
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("program", [nullcontext, ostraka.connect])
+def test_the_commands_for_chores(run, program):
+    with program("./db"):
+        run("put key value")
+        run("del key")
+        run("undo key --rev 2 --yes")
+        assert "value" in run("export")
+        run("backup save saved")
+    shutil.rmtree("db")
+    with program("./db"):
+        run("backup restore saved")
+        assert run("get key") == "key\nvalue\n"
+
+
+@pytest.mark.parametrize("command", ["get key", "export", "ls", "status", "del key", "backup save saved"])
+def test_a_command_that_needs_data_creates_no_database(run, command):
+    assert "there is no database" in run(command, code=1)
+    assert "there is no database" in run(f"{command} --endpoints ./", code=1)
+    assert not os.listdir()
+
+
+def test_a_member_of_a_cluster_is_not_started_without_its_settings(run):
+    peers = [f"{name}={address}" for name, address in zip("abc", free_addresses(3), strict=True)]
+    ostraka.blocking.Node(name="a", data_dir="db", peers=peers).start().close()
+    assert "needs the other nodes of its cluster" in run("get key", code=1)
+    with pytest.raises(Unavailable, match="needs the other nodes"):
+        ostraka.connect("./db")
+
+
+class Counter:
+    def __init__(self):
+        self.value = 0
+
+    def add(self):
+        self.value += 1
+        return self.value
+
+
+def test_a_directory_with_objects_needs_its_program(run):
+    for expected in (1, 2):
+        counter = ostraka.blocking.replicate(Counter)
+        with ostraka.blocking.Node(counter, data_dir="db"):
+            assert counter.add() == expected
+            run("put key value")
+        assert "needs the classes" in run("get key", code=1)
+
+
+def test_a_command_hands_the_member_to_a_program(run):
+    with BlockingDirectoryNode(directory=Path("db"), is_command=True) as command:
+        command.client().put("key", "value")
+        with ostraka.blocking.Node(data_dir="db", shared=True) as program:
+            while not program.is_leader:
+                time.sleep(0.01)
+        assert command.client().get("key").value == b"value"
+
+
+def test_a_command_neither_upgrades_a_directory_nor_shortens_its_history(run):
+    ostraka.blocking.Node(data_dir="db", holds_version=True).start().close()
+    with BlockingDirectoryNode(directory=Path("db"), is_command=True) as command:
+        for _ in range(10):
+            command.client().put("key", "value")
+        server = command._wrapped._server
+        assert server.group.query(ReadStatus()).cluster_version < COMMAND_VERSION
+        assert not server.config.retention.max_age

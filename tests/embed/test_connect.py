@@ -1,0 +1,152 @@
+"""`ostraka.connect`: the spelling of addresses, directories that processes share, and the database of tests."""
+
+import asyncio
+import os
+import stat
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import ostraka
+from ostraka.client.access import arguments_of
+from ostraka.client.address import parse_address
+from ostraka.embed.directory.clients import directories
+from ostraka.errors import ConfigurationError
+from ostraka.server.process.config import DAY
+from ostraka.server.process.shared_directory import is_locked
+from ostraka.storage.disk import LOCK
+from tests.embed.addresses import free_addresses
+from tests.embed.readme_service import SERVICE, SERVICE_TESTS
+from tests.timeouts import WHILE_STARTING
+
+
+@pytest.fixture(autouse=True)
+def outside_of_tests(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("ostraka.connecting.directory_for_tests", None)
+
+
+@pytest.mark.parametrize("address", ["./a", "./a/", " ./a\r\n", "~/a", Path("a")])
+def test_a_path_names_a_directory(address, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert parse_address(address) == tmp_path / "a"
+
+
+@pytest.mark.parametrize("address", ["a:1", "file:1", "https://a:1", "unix:///a", "unix://./a", "[::1]:1", "a:1,b:1"])
+def test_endpoints_stay_endpoints_beside_a_directory_of_that_name(address):
+    os.makedirs(address)
+    assert parse_address(address) == address.split(",")
+
+
+@pytest.mark.parametrize(
+    "address", ["", "a", "a/b", ".", "a.ostraka", "./a,./b", "a:1,./b", "//a:1", "file:///a", "./\0"]
+)
+def test_an_unclear_address_is_refused(address):
+    with pytest.raises(ValueError, match="endpoint"):
+        ostraka.connect(address)
+    assert not os.listdir()
+
+
+def test_a_file_is_no_database():
+    Path("a").write_text("text")
+    with pytest.raises(ConfigurationError, match="not a directory"):
+        ostraka.connect("./a")
+
+
+def test_only_the_address_of_the_environment_gets_its_login(monkeypatch):
+    monkeypatch.setenv("OSTRAKA_USER", "ann:secret")
+    for address in ("./a", "https://127.0.0.1:1"):
+        monkeypatch.setenv("OSTRAKA_ENDPOINTS", address)
+        with ostraka.connect() as implicit, ostraka.connect(address) as explicit:
+            assert implicit.endpoints == explicit.endpoints
+            assert [arguments_of(each)["password"] for each in (implicit, explicit)] == ["secret", ""]
+
+
+def test_the_last_client_stops_the_member_which_keeps_a_day_of_history(tmp_path):
+    async def read_after(first):
+        async with ostraka.connect_async(tmp_path / "a") as second:
+            await asyncio.to_thread(first.close)
+            return (await second.get("key")).value
+
+    with ostraka.connect("./a") as first:
+        first.put("key", "1")
+        with pytest.raises(TypeError):
+            ostraka.connect("./a", unknown=1)
+        assert directories._open[tmp_path / "a"].node._wrapped._server.config.retention.max_age == DAY
+        assert asyncio.run(read_after(first)) == b"1"
+    assert not is_locked(tmp_path / "a" / LOCK)
+
+
+def test_a_directory_tells_its_name_token_engine_and_log(tmp_path):
+    with ostraka.blocking.Node(name="n", token="t", consensus="multipaxos", wal_dir=tmp_path / "log") as node:
+        node.client().put("key", "1")
+    with ostraka.connect("./n.ostraka") as db:
+        assert db.get("key").value == b"1"
+
+
+@contextmanager
+def served(directory):
+    clients, peers = [f"http://{each}" for each in free_addresses(2)]
+    flags = ["--listen-client-urls", clients, "--advertise-client-urls", clients, "--listen-peer-urls", peers]
+    command = [sys.executable, "-m", "ostraka", "serve", "--data-dir", directory, *flags]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as server:
+        try:
+            assert any("ready to serve" in line for line in server.stderr)
+            yield server
+        finally:
+            server.kill()
+
+
+@pytest.mark.process
+def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
+    directory = tmp_path / ("too long for a socket" * 6)
+
+    def write_at(process):
+        db.put("key", "")
+        assert int((directory / LOCK).read_text()) == process
+
+    with served(directory) as server:
+        assert not (directory / "client.sock").exists()
+        db = ostraka.connect(directory, timeout=WHILE_STARTING)
+        write_at(server.pid)
+        assert stat.S_IMODE((directory / "client.sock").stat().st_mode) == 0o700
+    with db:
+        write_at(os.getpid())
+        with served(directory) as server:
+            write_at(server.pid)
+            assert db.get("key").version == 3
+
+
+OTHER_TESTS = """
+import pytest, ostraka
+from ostraka.cli.__main__ import main
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_keyspaces_and_buckets(ostraka_database, is_first):
+    if is_first:
+        assert main(["bucket", "create", "b", "--type", "counter"]) == 0
+        assert main(["keyspace", "create", "k", "--sharded"]) == 0
+    assert ostraka_database.bucket("b").counter("visits").add(1) == 1
+    with ostraka.connect(keyspace="k") as sharded:
+        assert sharded.get("key") is None
+        sharded.put("key", "")
+"""
+
+
+@pytest.mark.process
+def test_each_test_of_the_readmes_service_gets_an_empty_database(monkeypatch):
+    Path("app.py").write_text(SERVICE)
+    Path("conftest.py").write_text("import app")
+    Path("test_app.py").write_text(SERVICE_TESTS + OTHER_TESTS)
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "./real")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
+    command = [sys.executable, "-m", "pytest", "-p", "ostraka"]
+    subprocess.run(command, check=True)
+    assert not Path("real").exists()
+    subprocess.run([*command, "--ostraka-environment", "-k", "ann"], check=True)
+    with ostraka.connect() as real:
+        assert real.get_prefix("bookings/@row/").count == 1

@@ -316,15 +316,17 @@ class ServerNode:
         spawn(self.host, member.awaited_copies.follow(platform.record_readiness))
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
         start_sweeper(self.host, self.group)
-        compaction = AutoCompaction(member, config.retention, config.inherits_retention)
+        compaction = AutoCompaction(member, config.retention, config.inherits_retention, platform.wall_clock)
         compaction.start()
+        self.on_ready.append(compaction.follow_changes)
         if self.group.byzantine:
             spawn(self.host, report_faulty_members(self.host, self.group, self._culprits))
             AgreedChanges(self.host, self.group).start()
         self.corruption_check.start()
         self.host.table_free = platform.free_table_bytes
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
-        disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)
+        early = EarlyCompaction(member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room)
+        disk.on_checked.append(early.check)
         disk.start()
         self._tick()
         if self.lifecycle is None:

@@ -174,6 +174,9 @@ class DefaultKeyspace(ServedKeyspace):
         status = self.member.query(ReadStatus())
         return status is not None and Feature.CONSENT.is_on(status.cluster_version, self.member.group.byzantine)
 
+    def time_map_replica(self) -> Group | None:
+        return next(iter(self.replicas()), None)
+
     def auto_compact(self, revision: int, done: Done) -> None:
         wrap = ForServer if self._needs_consent() else self.member.access.for_server
         self.member.group.propose(Request(encode(wrap(Compact(revision)))), done)

@@ -148,6 +148,10 @@ class ServedKeyspace(ABC):
         """The keyspace's local history. None if this node has no replica, or must leave the history alone."""
 
     @abstractmethod
+    def time_map_replica(self) -> Group | None:
+        """This node's replica of the group with the keyspace's `time_map`, if it has one."""
+
+    @abstractmethod
     def auto_compact(self, revision: int, done: Done) -> None:
         """Compact on behalf of the server, without a user."""
 

@@ -13,11 +13,11 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
-from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.snapshot_room import largest_snapshot, snapshot_room
 
 MIN_FREE_SHARE: Final = 0.2  # The part of the data's possible size that should be free.
 MIN_FREE_BYTES: Final = 2 << 30  # Free bytes below which a warning comes; at most a twentieth of the volume.
@@ -67,7 +67,7 @@ class Checks:
         needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
         if self._is_low("space disk", member.disk_headroom, needed):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
-        elif (size := self._largest_snapshot()) and self._is_low("space snapshot", self._snapshot_room(), size):
+        elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_room(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
             yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")
 
@@ -91,16 +91,6 @@ class Checks:
             what = "its quota is nearly full, mostly with buckets"
             advice = "raise --quota-backend-bytes; or delete values or buckets, and run `ostraka defrag`"
         yield "space quota", Problem(what, advice)
-
-    def _snapshot_room(self) -> int:
-        """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
-        host = self._member.host
-        return max(host.table_free() - host.disk_margin, self._member.disk_headroom)
-
-    def _largest_snapshot(self) -> int:
-        """The size of the largest group that can go on without this node."""
-        groups = [(each, each.status()) for each in self._member.host.groups.values()]
-        return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
 
     def _is_low(self, key: str, room: int, needed: float) -> bool:
         return room <= needed * (SPACE_RECOVERY if key in self._found else 1)

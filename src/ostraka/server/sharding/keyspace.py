@@ -175,6 +175,9 @@ class ShardedKeyspace(ServedKeyspace):
         led = opened.groups[self._ledger] if opened.is_leader else None
         return LocalHistory(revision, min([each.compacted for each in held]), led)
 
+    def time_map_replica(self) -> Group | None:
+        return self._opened.groups.get(self._ledger)
+
     def auto_compact(self, revision: int, done: Done) -> None:
         self._opened.run(self._opened.coordinator.compact(revision), done)
 

@@ -2,25 +2,30 @@
 
 Each sharded keyspace has a history of its own, which the leader of its ledger compacts by the same rules.
 
-The modes are those of etcd's `--auto-compaction-mode`. Without that flag, history older than a day is compacted once
-the data fills most of its space; `early_compaction` goes further. Each node notes the age of revisions in memory, and a
-new leader adds what the keyspace's `time_map` has from before its start.
+There are etcd's two modes of `--auto-compaction-mode`, and `--keep-history`. Without them, history older than a day is
+compacted once the data fills most of its space. Except in etcd's modes, `early_compaction` goes further.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from ostraka.database.commands import ReadStatus
-from ostraka.database.time_map import ReadTimeMarks
-from ostraka.model.ids import SECOND, Duration, Instant
+from ostraka.database.commands import MarkTime, ReadStatus, encode
+from ostraka.database.features import Feature
+from ostraka.database.time_map import ReadTimeMarks, TimeMark
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import SECOND, Duration
+from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.tasks.runner import Task
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.keyspaces.interface import LocalHistory, ServedKeyspace
 from ostraka.server.monitoring.records import trusted_details
 from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.history_advice import HistoryAdvice
+from ostraka.server.tasks.revision_ages import RevisionAges
 
 REVISION_MODE_INTERVAL: Final[Duration] = 300 * SECOND
 """The time between compactions by number of revisions, as in etcd."""
@@ -28,57 +33,53 @@ MAX_AGE_INTERVAL: Final[Duration] = 360 * SECOND
 """The longest time between compactions by age. A tenth of the retention time if that is shorter."""
 MIN_AGE_INTERVAL: Final[Duration] = SECOND
 """The shortest time between them, so that a tiny retention time does not keep the server busy."""
+MAX_SKEW_SHARE: Final = 0.1
+"""The part of the retention time by which the members' wall clocks may differ, and still count for ages."""
 FULL_RATIO: Final = 0.5
 """The part of its space from which on data counts as filling it."""
-
-
-class Revisions:
-    """The revisions of one history, with the times when this member has first seen them."""
-
-    def __init__(self, retention: Retention) -> None:
-        self._retention: Final = retention
-        self._seen: deque[tuple[Instant, int]] = deque()
-        self._has_recalled = False
-
-    def recall(self, member: Member, group: Group, now: Instant) -> None:
-        """Add the marks in this group once. The last entry's time is in the past, so no age is overestimated."""
-        if not self._has_recalled and not group.read_waiters.is_behind:
-            self._has_recalled = True
-            ages = [(group.meta.stamp - each.stamp, each.revision) for each in group.query(ReadTimeMarks(member.id))]
-            self._seen = deque(sorted([*self._seen, *[(now - age, revision) for age, revision in ages if age >= 0]]))
-
-    def compactable(self, revision: int, now: Instant) -> int:
-        """The revision up to which history may be compacted. `revision`: the present one."""
-        if self._retention.revisions:
-            return revision - self._retention.revisions
-        seen, age = self._seen, self._retention.max_age or self._retention.age
-        if not seen or revision > seen[-1][1]:
-            seen.append((now, revision))
-        while len(seen) > 1 and now - seen[1][0] >= age:
-            seen.popleft()
-        since, oldest = seen[0]
-        return oldest if now - since >= age else 0
 
 
 class AutoCompaction:
     """Compacts the histories that this member leads."""
 
-    def __init__(self, member: Member, retention: Retention, inherits: bool = False) -> None:
+    def __init__(
+        self, member: Member, retention: Retention, inherits: bool = False, wall_clock: Callable[[], int] | None = None
+    ) -> None:
         """`inherits`: take the retention of the members, whenever they agree on one."""
         self._member: Final = member
         self._inherits: Final = inherits
         self._retention = retention
         self._task: Final = Task(member.host, self._check)
-        self._revisions: dict[ServedKeyspace, Revisions] = {}
+        self._wall_clock: Final = wall_clock or member.host.clock.now
+        self._advice: Final = HistoryAdvice(member)
+        self._ages: dict[ServedKeyspace, RevisionAges] = {}
+        self._requested = 0  # With PBFT, the last revision that this member has asked the others to agree to.
+        self._situation: object = None  # See `follow_changes`.
 
     def start(self) -> None:
         """Start the regular checks. They end with the host."""
         self._task.start()
-        if self._inherits:
-            Task(self._member.host, self._follow_members, every=MIN_AGE_INTERVAL).start()
+        if self._retention.only_when_full:
+            Task(self._member.host, self.follow_changes, every=MIN_AGE_INTERVAL).start()
 
-    def is_default(self) -> bool:
-        """True unless this node or a member has an explicit retention."""
+    def follow_changes(self) -> None:
+        """Check at once if more has become known. The process may not live until the next regular check."""
+        if self._inherits:
+            self._follow_members()
+        if not self._retention.only_when_full:
+            return
+        groups = [each.time_map_replica() for each in self._member.served.all()]
+        leaders = [(each.id, each.leader) for each in groups if each is not None and not each.read_waiters.is_behind]
+        situation = leaders, self._clocks_agree()
+        if situation != self._situation:
+            self._situation = situation
+            self._task.start()
+
+    def keeps_snapshot_room(self) -> bool:
+        return self._retention.max_age > 0
+
+    def yields_to_space(self) -> bool:
+        """True unless this node or a member has a time or a number in --auto-compaction-retention."""
         others = self._retentions_of_members()
         return bool(others or not self._inherits) and all(each.only_when_full for each in (self._retention, *others))
 
@@ -90,24 +91,76 @@ class AutoCompaction:
         retentions = self._retentions_of_members()
         if len(retentions) == 1 and self._retention not in retentions:
             [self._retention] = retentions
-            self._revisions.clear()
+            self._ages.clear()
             self._task.start()
 
+    @property
+    def _period(self) -> Duration:
+        return self._retention.max_age or self._retention.age
+
     def _check(self) -> None:
-        member, age, now = self._member, self._retention.max_age or self._retention.age, self._member.host.clock.now()
-        if not (age or self._retention.revisions):
+        age, retention = self._period, self._retention
+        if not (age or retention.revisions):
+            self._advice.update({})
             return
         self._task.every = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
-        known, self._revisions = self._revisions, {}
-        for keyspace in member.served.all():
-            if (history := keyspace.history()) is None:
+        histories = {each: history for each in self._member.served.all() if (history := each.history())}
+        self._ages = {each: self._ages.get(each) or RevisionAges(age) for each in histories}
+        old = {}
+        for keyspace, history in histories.items():
+            if retention.revisions:
+                self._compact(keyspace, history, history.revision - retention.revisions)
                 continue
-            revisions = self._revisions[keyspace] = known.get(keyspace) or Revisions(self._retention)
-            if history.led is not None:
-                revisions.recall(member, history.led, now)
-            revision = self._spare_unsaved(keyspace, revisions.compactable(history.revision, now))
-            if history.led is not None and revision > history.compacted and self._needed():
-                keyspace.auto_compact(revision, lambda reply, error: None)  # After an error, the next check repeats it.
+            measured, estimated = self._old_revisions(keyspace, history)
+            if self._needed():
+                self._compact(keyspace, history, estimated if retention.max_age else measured)
+            elif estimated > history.compacted:
+                old[keyspace] = range(history.compacted, estimated)
+        self._advice.update(old)
+
+    def _old_revisions(self, keyspace: ServedKeyspace, history: LocalHistory) -> tuple[int, int]:
+        """The newest revision that is older than the period: for certain, and with the help of wall clocks."""
+        ages, group, now = self._ages[keyspace], keyspace.time_map_replica(), self._member.host.clock.now()
+        if group is not None and not ages.has_recalled and not group.read_waiters.is_behind:
+            self._recall(ages, group, history)
+        measured = ages.measured(history.revision, now)
+        return measured, max(measured, ages.estimated(now, self._wall_clock()) if self._clocks_agree() else 0)
+
+    def _recall(self, ages: RevisionAges, group: Group, history: LocalHistory) -> None:
+        member = self._member
+        present = TimeMark(history.revision, group.meta.stamp, self._wall_clock())
+        ages.recall(group.query(ReadTimeMarks(member.id)), present, member.host.clock.now())
+        must_expire = self._retention.max_age and history.revision > max(history.compacted, 1)
+        if must_expire and history.led is not None and member.group.supports(Feature.TIME_MARKS):
+            # A short program ends before the first regular mark, so its revisions would never get an age.
+            group.propose(Request(encode(MarkTime(present.revision, present.time))), lambda reply, error: None)
+
+    def _clocks_agree(self) -> bool:
+        """True if the wall clocks of most voters are known, and all of those are close to this node's."""
+        member, voters = self._member, self._member.group.meta.members.voters
+        readings = [[0.0] if each == member.id else list(member.records.of[each].clock_offsets) for each in voters]
+        skews = [abs(each[-1]) * SECOND for each in readings if each]
+        return 2 * len(skews) > len(voters) and max(skews) <= MAX_SKEW_SHARE * self._period
+
+    def _compact(self, keyspace: ServedKeyspace, history: LocalHistory, revision: int) -> None:
+        revision = self._spare_unsaved(keyspace, revision)
+        first = 1 if self._retention.max_age else 0  # An empty keyspace has revision 1, and no history.
+        is_responsible = history.led is not None or self._stands_in_for_leader(keyspace)
+        if is_responsible and revision > max(history.compacted, self._requested, first):
+            keyspace.auto_compact(revision, partial(self._answered, revision))
+
+    def _answered(self, revision: int, reply: object, error: OstrakaError | None) -> None:
+        """After an error, the next check repeats it. With PBFT, a request stays valid until enough members agree."""
+        if error is None and self._member.group.byzantine:
+            self._requested = revision
+
+    def _stands_in_for_leader(self, keyspace: ServedKeyspace) -> bool:
+        """True if this node has --keep-history, and the leader has no setting, as one of an earlier release."""
+        group = keyspace.time_map_replica()
+        if group is None or not group.leader or not self._retention.max_age or not self.yields_to_space():
+            return False
+        details = trusted_details(self._member.records.of, self._member.group).get(group.leader)
+        return details is not None and details.retention == Retention.up_to(0)
 
     def _spare_unsaved(self, keyspace: ServedKeyspace, revision: int) -> int:
         """Lower a compaction's revision to that of the last incremental backup, unless it fails or space is short."""

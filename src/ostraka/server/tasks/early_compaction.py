@@ -1,4 +1,4 @@
-"""The default retention's second rule: a node compacts recent history, too, before that history fills its space.
+"""Early compaction: a node compacts recent history, too, before that history fills its space.
 
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
@@ -22,6 +22,7 @@ from ostraka.node.tasks.backlog import MAX_WRITE_GAP, MIN_WRITE_GAP, Pressure
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.server.tasks.snapshot_room import SnapshotRoom
 
 KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
@@ -37,10 +38,18 @@ REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two even
 class EarlyCompaction:
     """Watches the space of one node. It need not lead: its disk may be smaller than the leader's."""
 
-    def __init__(self, member: Member, disk: DiskSpaceMonitor, is_allowed: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        member: Member,
+        disk: DiskSpaceMonitor,
+        is_allowed: Callable[[], bool],
+        keeps_snapshot_room: Callable[[], bool] = lambda: False,
+    ) -> None:
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
+        self._keeps_snapshot_room: Final = keeps_snapshot_room
+        self._snapshot_room: Final = SnapshotRoom(member, disk, self._report)
         self._lowest = member.capacity_in_use()  # The lowest size since the last compaction.
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
@@ -51,10 +60,11 @@ class EarlyCompaction:
         self._has_two_states_until: Instant | None = None
         self._revisions = self._changes = self._replacing = self._bytes = 0  # Counts of the recent writes.
         self._is_tight = False  # True while the data takes over half of the space, and the node is not full.
+        self._room: int | None = None  # The bytes that writers may add until space returns. None: any number.
         member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
 
     def _count(self, entry: Entry, outcome: Outcome) -> None:
-        if not (self._is_tight or self._member.quota):
+        if self._room is None and not self._member.quota:
             return
         if self._bytes > (self._member.quota or self._member.disk_headroom) // 4:  # Older writes count less and less.
             counts = self._revisions, self._changes, self._replacing, self._bytes
@@ -68,10 +78,10 @@ class EarlyCompaction:
             revision = change.revision
         self._changes += len(outcome.changes)
 
-    def _slow_writers(self, room: int) -> None:
+    def _slow_writers(self) -> None:
         """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
-        member, gap = self._member, 0
-        if self._is_tight and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
+        member, room, gap = self._member, self._room or 0, 0
+        if self._room is not None and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             # With a fixed time, the room would be gone after two minutes, and a rewrite may wait for a long backup.
             room_time = max(ROOM_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
@@ -114,7 +124,11 @@ class EarlyCompaction:
         has_two_states = not member.quota and self._has_two_states(now)
         self._is_tight = used > capacity // 2 and not (is_full or is_too_small or has_two_states)
         self._follow_compactions(used, capacity, now)
-        self._slow_writers(capacity - used)
+        if self._keeps_snapshot_room() and not self._has_two_states(now) and self._is_allowed():
+            self._snapshot_room.check()
+        rooms = capacity - used if self._is_tight else None, None if is_full else self._snapshot_room.room_for_writes()
+        self._room = min([each for each in rooms if each is not None], default=None)
+        self._slow_writers()
         if has_two_states:
             self._lowest = used
         self._lowest = min(self._lowest, used)
@@ -134,20 +148,17 @@ class EarlyCompaction:
             history = keyspace.history()
             if history is not None and kept.get(keyspace, 0) > max(history.compacted, 1):
                 keyspace.auto_compact(kept[keyspace], self._compacted)
-                self._report(used, now)
+                seconds = (now - self._kept_since) // SECOND
+                self._report(f"only the last {seconds} s of history stay for watches and undo")
         self._disk.return_space()  # Another node may have compacted first.
 
     def _compacted(self, reply: object, error: OstrakaError | None) -> None:
         self._disk.return_space()
 
-    def _report(self, used: int, now: Instant) -> None:
+    def _report(self, consequence: str) -> None:
+        member, timeline, now = self._member, self._member.host.timeline, self._member.host.clock.now()
         if now >= self._next_report:
             self._next_report = now + REPORT_INTERVAL
-            member, timeline = self._member, self._member.host.timeline
-            timeline.record(
-                "compaction",
-                f"{timeline.name(member.id)} uses {used / max(member.capacity(), 1):.0%} of its space, and compacts "
-                f"early: only the last {(now - self._kept_since) // SECOND} s of history stay for watches and undo. "
-                "To keep more, add space, or set --auto-compaction-retention",
-                warning=True,
-            )
+            share = member.capacity_in_use() / max(member.capacity(), 1)
+            what = f"{timeline.name(member.id)} uses {share:.0%} of its space, and compacts early: {consequence}"
+            timeline.record("compaction", f"{what}. To keep more, add space", warning=True)

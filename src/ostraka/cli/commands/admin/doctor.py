@@ -13,7 +13,7 @@ from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client.diagnosis import Access, diagnose
 from ostraka.text import printable
 
-ADVISORY: Final = "backup_disk"  # It follows from the defaults of `ostraka init`, and nothing has failed.
+ADVISORY: Final = ("backup_disk", "old_history")  # They follow from defaults, and nothing has failed.
 
 
 def doctor(arguments: Sequence[str]) -> int:
@@ -32,7 +32,7 @@ def doctor(arguments: Sequence[str]) -> int:
     lines = ["{endpoint}: node {id}, etcd API {version}, {state}".format(**each) for each in endpoints]
     for _, _, where, what, advice in rows:
         lines += [f"{where}: {what}", f"    {advice}"]
-    is_healthy = all(each.kind == ADVISORY for each in findings)
+    is_healthy = all(each.kind in ADVISORY for each in findings)
     if is_healthy:
         lines.append("apart from that, nothing is wrong" if findings else "nothing is wrong")
     document = {"healthy": is_healthy, "endpoints": endpoints, "findings": msgspec.to_builtins(findings)}

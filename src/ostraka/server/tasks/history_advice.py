@@ -1,0 +1,91 @@
+"""The finding `old_history`: it advises --keep-history where old history outweighs the present values by far."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from ostraka.database.digest import scan_in_slices
+from ostraka.database.mvcc import full_size, without_values
+from ostraka.model.ids import SECOND, Duration, Instant
+from ostraka.node.group import Group
+from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import rest, spawn
+from ostraka.node.tasks.steps import Waits
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.obsolete_history import obsolete_rows
+
+OUTWEIGHS: Final = 10  # The factor by which old history must exceed the present values.
+MIN_OLD_BYTES: Final = 8 << 20  # Less old history costs too little to mention.
+MEASURE_INTERVAL: Final[Duration] = 6 * 3600 * SECOND
+
+_PROBLEM: Final = Problem(
+    f"history older than a day takes over {OUTWEIGHS} times the space of a keyspace's present values",
+    "it slows scans, backups and snapshots; unless undo or watches need it, restart the members one by one with "
+    "--keep-history 24h",
+)
+
+
+class HistoryAdvice:
+    """Judges the replicas of one node."""
+
+    def __init__(self, member: Member) -> None:
+        self._member: Final = member
+        self._measured: Mapping[ServedKeyspace, range] = {}
+        self._next_measurement: Instant = 0
+
+    def update(self, old: Mapping[ServedKeyspace, range]) -> None:
+        """`old`: for each keyspace, the revisions from its last compaction to a day ago, if there are any."""
+        host = self._member.host
+        # An earlier release lacks the flag. It would also pass this finding on as `other`, which fails `doctor`.
+        versions = {each.health.version for each in self._member.records.of.values() if each.health}
+        if not old or len(versions) > 1:
+            self._measured = {}
+            host.report("old_history", None)
+        elif self._is_due(old):
+            spawn(host, self._measure(old), key="old history")
+
+    def _is_due(self, old: Mapping[ServedKeyspace, range]) -> bool:
+        host, before = self._member.host, self._measured
+        if old.keys() != before.keys():
+            return True
+        if "old_history" in host.problems and any(old[each].start != before[each].start for each in old):
+            return True  # A compaction may have ended the problem.
+        return old != before and host.clock.now() >= self._next_measurement
+
+    def _measure(self, old: Mapping[ServedKeyspace, range]) -> Waits[None]:
+        host = self._member.host
+        self._measured = old
+        self._next_measurement = host.clock.now() + MEASURE_INTERVAL
+        is_heavy = False
+        for keyspace, revisions in old.items():
+            is_heavy = is_heavy or (yield from self._is_heavy(keyspace.replicas(), revisions))
+        if self._measured is old:
+            host.report("old_history", _PROBLEM if is_heavy else None)
+
+    def _is_heavy(self, groups: list[Group], revisions: range) -> Waits[bool]:
+        """Both scans end once the answer is known, so neither much data nor much history is read to its end."""
+        store = self._member.host.store
+        total = store.unflushed_size() + sum([store.uncompressed_size(each.live_size) for each in groups])
+        present = yield from self._sum_up_to(total // OUTWEIGHS, _present_sizes(groups))
+        needed = max(OUTWEIGHS * present, MIN_OLD_BYTES)
+        if needed > total:
+            return False
+        sizes = (each.size for group in groups for each in obsolete_rows(group, revisions.start, revisions.stop))
+        return (yield from self._sum_up_to(needed, sizes)) > needed
+
+    def _sum_up_to(self, limit: int, sizes: Iterator[int]) -> Waits[int]:
+        total = 0
+        for size in sizes:
+            total += size
+            if total > limit:
+                break
+            yield from rest(self._member.host)
+        return total
+
+
+def _present_sizes(groups: list[Group]) -> Iterator[int]:
+    for group in groups:
+        for rows in scan_in_slices(without_values(group.table), b"c", b"d"):
+            yield sum([len(name) + full_size(row) for name, row in rows])

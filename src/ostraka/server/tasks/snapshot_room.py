@@ -1,0 +1,150 @@
+"""With --keep-history, a node compacts early so that a snapshot fits beside its data.
+
+A lagging member keeps its old state until the new one is complete, and both include their history. It can't compact
+while it lags, so the room must be there beforehand. The *limit* is the size of the data up to which it is.
+
+Near the limit, a node measures its history, and drops the oldest part. If the present values alone exceed the limit,
+that would gain nothing, so the history stays: `early_compaction` still guards the disk, and `doctor` reports the room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import SECOND, Duration, Instant
+from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.node.tasks.runner import Task, rest
+from ostraka.node.tasks.steps import Pause, Wait, Waits, within
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.server.tasks.obsolete_history import Obsolete, obsolete_rows
+
+SHRINK_AT: Final = 0.75  # The part of the limit at which a node acts. The rest is for writes until space returns.
+SHRINK_TO: Final = 0.6  # The part of the limit that it aims at.
+MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow between two attempts.
+RETRY_INTERVAL: Final[Duration] = 600 * SECOND  # Without growth, since a deletion frees much and adds little.
+RETRY_FACTOR: Final = 100  # That pause is also this many times as long as the last attempt.
+SETTLING_TIME: Final[Duration] = SECOND  # The time between two checks whether space has returned.
+
+
+def snapshot_room(member: Member) -> int:
+    """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
+    return max(member.host.table_free() - member.host.disk_margin, member.disk_headroom)
+
+
+def largest_snapshot(member: Member) -> int:
+    """The size of the largest group that can go on without this node."""
+    groups = [(each, each.status()) for each in member.host.groups.values()]
+    return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
+
+
+class SnapshotRoom:
+    """Keeps that room on one node."""
+
+    def __init__(self, member: Member, disk: DiskSpaceMonitor, report: Callable[[str], None]) -> None:
+        self._member: Final = member
+        self._disk: Final = disk
+        self._report: Final = report
+        self._task: Final = Task(member.host, self._shrink)
+        self._limit = 0
+        self._lowest = 0  # The lowest size since the last attempt.
+        self._retry_at: Instant = 0
+        self._tried_revisions = 0  # The sum of all keyspaces' revisions at the last attempt.
+        self._is_futile = False  # True if the last attempt has found the present values above the limit.
+
+    def room_for_writes(self) -> int | None:
+        """The bytes that writers may add until space returns. None: they need not wait for that."""
+        if not self._task.is_running or self._is_futile:
+            return None
+        return max(self._limit - self._member.state_size(), int(MIN_GROWTH * self._limit))
+
+    def check(self) -> None:
+        member = self._member
+        used = member.state_size()
+        self._lowest = min(self._lowest, used)
+        if self._task.is_running or used <= max(SHRINK_AT * (used + member.disk_headroom) / 2, self._disk.min_free):
+            return
+        if not (snapshot := largest_snapshot(member)):
+            return
+        self._limit = int((used + snapshot_room(member)) / (1 + snapshot / max(member.live_size(), snapshot)))
+        has_grown = used > self._lowest + MIN_GROWTH * self._limit
+        may_retry = member.host.clock.now() >= self._retry_at and self._revisions() != self._tried_revisions
+        if used > SHRINK_AT * self._limit and (has_grown or may_retry):
+            self._task.start()
+
+    def _revisions(self) -> int:
+        return sum([history.revision for each in self._member.served.all() if (history := each.history())])
+
+    def _shrink(self) -> Waits[None]:
+        member, clock = self._member, self._member.host.clock
+        began = clock.now()
+        self._tried_revisions = self._revisions()
+        yield from self._return_space()  # History that is compacted already may be enough.
+        try:
+            if member.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
+                yield from self._compact()
+                yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
+                yield from self._return_space()
+        except OstrakaError:  # For example, the leader has changed. The next check tries again.
+            yield Pause(member.request_timeout)
+            self._retry_at = self._tried_revisions = 0
+        else:
+            self._retry_at = clock.now() + max(RETRY_INTERVAL, RETRY_FACTOR * (clock.now() - began))
+        self._lowest = member.state_size()
+
+    def _return_space(self) -> Waits[None]:
+        """Wait until compacted history has left the files. That includes the history which a backup still holds."""
+        self._disk.return_space()
+        while self._disk.is_returning_space():
+            yield Pause(SETTLING_TIME)
+
+    def _compact(self) -> Waits[None]:
+        """Drop the same part of each keyspace's history."""
+        member = self._member
+        yield Wait(member.host.flusher.flush)  # Only files have a known size.
+        size = member.live_size()
+        compression = size / max(member.host.store.uncompressed_size(member.live_size), 1)
+        found = yield from self._measure()
+        freeable = compression * sum([each.size for pieces in found.values() for each in pieces])
+        self._is_futile = size - freeable >= self._limit
+        is_worthwhile = freeable > MIN_GROWTH * self._limit or size > self._limit
+        if self._is_futile or not is_worthwhile or size <= SHRINK_TO * self._limit:
+            return
+        share = min((size - SHRINK_TO * self._limit) / freeable, 1)
+        self._report(f"it drops the oldest {share:.0%} of its history, so that a lagging node has room for a snapshot")
+        failure = None
+        for keyspace, pieces in found.items():
+            revision = _revision_that_frees(share, pieces)
+            history = keyspace.history() if keyspace in member.served.all() else None
+            if history is not None and revision > history.compacted:
+                compaction = Wait(partial(keyspace.auto_compact, revision))
+                try:
+                    yield within(member.host.clock, member.request_timeout, compaction)
+                except OstrakaError as error:  # A keyspace without a quorum must not hold up the others.
+                    failure = error
+        if failure is not None:
+            raise failure
+
+    def _measure(self) -> Waits[dict[ServedKeyspace, list[Obsolete]]]:
+        histories = {each: history for each in self._member.served.all() if (history := each.history())}
+        found: dict[ServedKeyspace, list[Obsolete]] = {each: [] for each in histories}
+        for keyspace, history in histories.items():
+            for group in keyspace.replicas():
+                for piece in obsolete_rows(group, history.compacted, history.revision):
+                    found[keyspace].append(piece)
+                    yield from rest(self._member.host)
+        return found
+
+
+def _revision_that_frees(share: float, pieces: Sequence[Obsolete]) -> int:
+    missing = share * sum([each.size for each in pieces])
+    revision = 0
+    for piece in sorted(pieces):
+        if missing > 0:
+            revision = piece.revision
+            missing -= piece.size
+    return revision

@@ -1,0 +1,245 @@
+"""--keep-history in whole clusters: history stays for its time, and less if space is short."""
+
+import asyncio
+import json
+import os
+import time
+from random import Random
+
+import pytest
+
+from ostraka.embed import Node
+from ostraka.errors import Compacted
+from ostraka.files import directory_size
+from ostraka.server.process.config import DAY, Retention
+from ostraka.server.tasks.snapshot_room import largest_snapshot, snapshot_room
+from ostraka.transport.keys import make_keys
+from tests.virtual.cluster import until, virtual_cluster
+from tests.virtual.system.world import World
+
+PERIOD = 20  # Seconds.
+KEEP = f"--keep-history={PERIOD}s"
+YEAR = 365 * 86_400
+MIB = 1 << 20
+
+in_soak = pytest.mark.skipif(not os.environ.get("OSTRAKA_EVERY"), reason="`make soak PARTS=history` runs it")
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        yield cluster
+
+
+def client_of(cluster, keyspace, *options):
+    if keyspace:
+        cluster.run("keyspace", "create", keyspace, "--sharded", *options)
+    return cluster.client(keyspace=keyspace)
+
+
+def overwrite(client):
+    """Returns a revision that is history from now on."""
+    old = client.put("key", "old").revision
+    client.put("key", "new")
+    return old
+
+
+def has(client, revision):
+    try:
+        client.get("key", revision=revision)
+    except Compacted:
+        return False
+    return True
+
+
+def assert_stays_idle(cluster):
+    def applied():
+        return [group.applied for node in cluster.nodes for group in node.server.host.groups.values()]
+
+    before = applied()
+    time.sleep(PERIOD + 4)
+    assert applied() == before
+
+
+def restart(cluster, clocks_advance=0):
+    for node in cluster.nodes:
+        node.kill()
+        node.machine.clock_error += clocks_advance
+    cluster.start()
+
+
+def found(cluster, size, *flags):
+    """Four members run PBFT."""
+    if size < 4:
+        return cluster.found(size, *flags)
+    keys = cluster.directory / "keys"
+    members = [cluster.add(*flags, "--consensus=pbft", f"--cluster-keys={keys}/cluster.pub") for _ in range(size)]
+    make_keys(keys, [each.name for each in members])
+    peers = ",".join(f"{each}={each.peer_url}" for each in members)
+    for each in members:
+        each.flags += [f"--node-key={keys}/{each}.key", f"--initial-cluster={peers}"]
+    cluster.start()
+    return members
+
+
+@pytest.mark.parametrize(("size", "keyspace"), [(3, ""), (1, "orders"), (4, "")])
+def test_an_idle_cluster_keeps_a_day_although_it_restarts_more_often(cluster, size, keyspace):
+    found(cluster, size, "--keep-history=24h")
+    client = client_of(cluster, keyspace)
+    old = overwrite(client)
+    time.sleep(11 if size == 4 else 2)
+    for hours in 11, 22, 33:
+        restart(cluster, 11 * 3600)
+        time.sleep(5)
+        assert has(client, old) == (hours < 24)
+    assert client.get("key").value == b"new"
+
+
+def test_history_ages_although_leaders_fail_more_often_than_the_period(cluster):
+    cluster.found(3, KEEP)
+    old = overwrite(client := cluster.client())
+    began = time.monotonic()
+    time.sleep(2)
+    while has(client, old):
+        assert time.monotonic() - began < 1.5 * PERIOD
+        cluster.leader().kill()
+        time.sleep(1)
+        cluster.start()
+        time.sleep(3)
+    assert time.monotonic() - began >= PERIOD
+
+
+def test_a_data_node_follows_the_members_and_then_writes_nothing(cluster):
+    [member] = cluster.found(1, KEEP)
+    node = cluster.join()
+    client = client_of(cluster, "orders", "--replicas=1", "--groups=1")
+    until(lambda: len(node.server.host.groups) > len(member.server.host.groups))
+    old = overwrite(client)
+    time.sleep(PERIOD - 1)
+    assert has(client, old)
+    time.sleep(7)
+    assert not has(client, old)
+    time.sleep(40)
+    assert_stays_idle(cluster)
+
+
+@pytest.mark.parametrize("jump", [YEAR, -YEAR])
+def test_a_running_node_ignores_a_jump_of_its_clock(cluster, jump):
+    [member] = cluster.found(1, KEEP)
+    old = overwrite(client := cluster.client())
+    time.sleep(2)
+    member.machine.clock_error = jump
+    time.sleep(PERIOD - 3)
+    assert has(client, old)
+    time.sleep(7)
+    assert not has(client, old)
+    assert_stays_idle(cluster)
+
+
+def test_no_wall_clock_counts_while_the_members_disagree(cluster):
+    members = cluster.found(2, "--keep-history=24h")
+    old = overwrite(client := cluster.client())
+    time.sleep(2)
+    members[0].machine.clock_error = 3 * 3600
+    for _ in range(3):
+        restart(cluster, YEAR)
+        time.sleep(4)
+    assert has(client, old)
+
+
+@pytest.mark.parametrize(
+    ("size", "flags", "stays"), [(3, [], False), (3, ["--auto-compaction-retention=0"], True), (4, [], True)]
+)
+def test_one_follower_has_the_setting(cluster, size, flags, stays):
+    members = found(cluster, size, *flags)
+    leader = cluster.leader()
+    follower = next(each for each in members if each is not leader)
+    follower.stop()
+    follower.start(KEEP, "--auto-compaction-retention=auto")
+    until(follower.is_ready)
+    old = overwrite(client := cluster.client())
+    time.sleep(PERIOD + 6)
+    assert has(client, old) == stays
+    if size == 4:  # Its request lacks consent, and is not repeated.
+        assert_stays_idle(cluster)
+    assert "--keep-history differs" in cluster.run("doctor", code=1)
+
+
+def test_history_stays_for_the_next_incremental_backup(cluster, tmp_path):
+    cluster.found(1, "--keep-history=2s", f"--backup-dir={tmp_path}/backups", "--backup-incremental")
+    overwrite(client := cluster.client())
+    until(lambda: cluster.nodes[0].server.member.records.backups.revisions)
+    old = overwrite(client)
+    time.sleep(20)
+    assert has(client, old)
+    until(lambda: not has(client, old))
+
+
+def test_a_program_that_runs_for_a_moment_each_day_loses_old_history(tmp_path):
+    async def run(revision):
+        async with Node(data_dir=tmp_path, retention=Retention.up_to(DAY)) as node:
+            await node.client().put("key", "value")
+            await node.client().get("key", revision=revision)
+
+    with World() as world:
+        for _ in range(4):
+            asyncio.run(run(2))
+            world.process.machine.clock_error += 86_400
+        with pytest.raises(Compacted):
+            asyncio.run(run(2))
+
+
+def write_on_a_small_disk(cluster, client, keys, megabytes):
+    """The first member has 100 MiB for its table, and gets 1 MiB a second. Yields each put's revision."""
+    dice, node = Random(0), cluster.nodes[0]
+    for number in range(2 * megabytes):
+        node.machine.free_bytes = 100 * MIB - directory_size(node.data / "table")
+        yield client.put(f"{number % keys}", dice.randbytes(MIB // 2)).revision
+        time.sleep(0.5)
+
+
+def found_on_a_small_disk(cluster):
+    cluster.platform.world.machine(cluster.platform.place(1)[0]).disk_bytes = 128 * MIB
+    return cluster.found(3, "--keep-history=24h")[0]
+
+
+@pytest.mark.parametrize("keyspace", ["", pytest.param("orders", marks=in_soak)])
+def test_overwrites_leave_room_for_a_snapshot(cluster, keyspace):
+    node = found_on_a_small_disk(cluster)
+    client, member = client_of(cluster, keyspace, "--groups=1"), node.server.member
+    revisions = []
+    for revision in write_on_a_small_disk(cluster, client, keys=40, megabytes=52):
+        revisions.append(revision)
+        assert node.call(snapshot_room, member) > node.call(largest_snapshot, member)
+    assert has(client, revisions[-5]) and not has(client, revisions[0])
+    assert "so that a lagging node has room" in cluster.run("events")
+
+
+@in_soak
+def test_history_stays_if_its_compaction_would_free_nothing(cluster):
+    found_on_a_small_disk(cluster)
+    client = cluster.client()
+    first, *_ = write_on_a_small_disk(cluster, client, keys=1000, megabytes=36)
+    time.sleep(3)
+    assert has(client, first)
+
+
+@pytest.mark.parametrize(("keyspace", "keys", "is_advised"), [("", 1, True), ("orders", 1, True), ("", 3, False)])
+def test_doctor_advises_it_where_old_history_outweighs_the_values(cluster, keyspace, keys, is_advised):
+    def findings():
+        time.sleep(5)
+        return [each["kind"] for each in json.loads(cluster.run("doctor", "-o", "json"))["findings"]]
+
+    [member] = cluster.found(1)
+    client = client_of(cluster, keyspace)
+    for number in range(15):
+        client.put(f"{number % keys}", Random(number).randbytes(MIB))
+    time.sleep(2)
+    restart(cluster, 13 * 3600)
+    assert not findings()
+    restart(cluster, 13 * 3600)
+    assert findings() == ["old_history"] * is_advised
+    assert has(client, 2)
+    member.flags.append("--keep-history=24h")
+    restart(cluster)
+    assert not findings() and not has(client, 2)

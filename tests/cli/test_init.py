@@ -241,6 +241,10 @@ def test_a_wrong_file_is_refused_without_showing_its_values(text):
     assert "secret" not in str(error.value)
 
 
+def test_a_member_of_an_earlier_set_up_keeps_its_retention():
+    assert added_member("auto-compaction-retention: auto").retention == configure([], {})[0].retention
+
+
 def added_member(shared, encoding="utf-8"):
     """The configuration of a new member, with this text in members.yaml."""
     Path("cluster/admin/members.yaml").write_text(shared, encoding)

@@ -13,11 +13,11 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
+from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.snapshot_room import largest_snapshot, snapshot_room
 
 MIN_FREE_SHARE: Final = 0.2  # The part of the data's possible size that should be free.
 MIN_FREE_BYTES: Final = 2 << 30  # Free bytes below which a warning comes; at most a twentieth of the volume.
@@ -38,6 +38,17 @@ def closed_mirrors(member: Member) -> dict[str, MirrorState]:
     """The keyspaces that only a copier may write, by name."""
     found = {"": member.query(ReadMirror())} | {each.keyspace.name: each.mirror for each in member.keyspaces.open()}
     return {name: mirror for name, mirror in found.items() if mirror is not None and mirror.phase in CLOSED}
+
+
+def snapshot_room(member: Member) -> int:
+    """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
+    return max(member.host.table_free() - member.host.disk_margin, member.disk_headroom)
+
+
+def largest_snapshot(member: Member) -> int:
+    """The size of the largest group that can go on without this node."""
+    groups = [(each, each.status()) for each in member.host.groups.values()]
+    return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
 
 
 class Checks:

@@ -15,10 +15,10 @@ from typing import Final
 
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
-from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.tasks.runner import Task, rest
 from ostraka.node.tasks.steps import Pause, Wait, Waits, within
 from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.monitoring.checks import largest_snapshot, snapshot_room
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.obsolete_history import Obsolete, obsolete_rows
@@ -29,17 +29,6 @@ MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow be
 RETRY_INTERVAL: Final[Duration] = 600 * SECOND  # Without growth, since a deletion frees much and adds little.
 RETRY_FACTOR: Final = 100  # That pause is also this many times as long as the last attempt.
 SETTLING_TIME: Final[Duration] = SECOND  # The time between two checks whether space has returned.
-
-
-def snapshot_room(member: Member) -> int:
-    """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
-    return max(member.host.table_free() - member.host.disk_margin, member.disk_headroom)
-
-
-def largest_snapshot(member: Member) -> int:
-    """The size of the largest group that can go on without this node."""
-    groups = [(each, each.status()) for each in member.host.groups.values()]
-    return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
 
 
 class SnapshotRoom:

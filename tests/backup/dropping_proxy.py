@@ -10,7 +10,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         proxy = self.server
         with closing(HTTPConnection("127.0.0.1", proxy.store_port)) as store:
-            store.request("GET", self.path, headers=dict(self.headers))
+            store.request(self.command, self.path, headers=dict(self.headers))
             response = store.getresponse()
             body = response.read()
         if "list-type" not in self.path and response.status < 300:
@@ -23,6 +23,9 @@ class _Handler(BaseHTTPRequestHandler):
         with suppress(ConnectionError):
             self.end_headers()
             self.wfile.write(body)
+
+    def do_HEAD(self):
+        self.do_GET()
 
 
 @contextmanager

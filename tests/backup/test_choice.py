@@ -60,12 +60,25 @@ def test_a_time_shows_the_age_even_of_a_single_backup(saver, capsys):
     assert not shown.out and "subfolders are not searched" in shown.err
 
 
-def test_a_whole_backup_comes_before_a_newer_incomplete_one(saver):
+def test_a_whole_backup_comes_before_a_newer_incomplete_one(saver, capsys):
     saver.save(1)
     saver.failure = NotExecuted("no leader")
     with pytest.raises(NotExecuted):
         saver.save(2)
-    assert chosen(saver) == 1
+    assert chosen(saver, 1.5, reporter=TERMINAL) == 1 and "warning" not in capsys.readouterr().err
+    assert chosen(saver, reporter=TERMINAL) == 1 and "lacks the keyspace orders" in capsys.readouterr().err
+
+
+def test_a_begun_backup_is_continued_beside_a_new_branch_unless_an_option_excludes_it(saver):
+    def continued(**options):
+        return Catalog(saver.place)._continue_or_choose(source, TERMINAL, **options).began.hour
+
+    saver.save(1, 2)
+    source = Catalog(saver.place).choose()._source
+    saver.origin = Origin("b2")
+    saver.save(3, disk="rehearsal")
+    assert (continued(), continued(cluster="b2")) == (2, 3)
+    assert continued(cluster="a1", before=MIDNIGHT + timedelta(hours=1.5)) == 1
 
 
 @pytest.mark.parametrize("member", ["a", "b"])

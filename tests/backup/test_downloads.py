@@ -58,6 +58,20 @@ def test_a_file_arrives_although_no_connection_lasts_for_it(proxy):
     assert 1_800_000 < sum(size for _, size in proxy.sent) < 2_000_000
 
 
+def test_the_file_of_a_full_backup_arrives_over_such_connections_too(proxy):
+    proxy.cut = lambda path, body: body[:140_000]
+    with location_of(proxy.url).reading(proxy.link, lambda size: None) as path:
+        assert path.read_bytes() == proxy.store.read(proxy.link)
+
+
+def test_a_store_may_ignore_ranges(proxy):
+    location = location_of(proxy.url)
+    location._store.meta.events.register("before-parameter-build", lambda params, **_: params.pop("Range", None))
+    ends = iter([500_000, 100_000, None])
+    proxy.cut = lambda path, body: body[: next(ends)]
+    assert location.read(proxy.link) == proxy.store.read(proxy.link)
+
+
 def test_a_download_without_progress_ends_and_advises_no_older_backup(proxy):
     proxy.cut = lambda path, body: b"" if path.endswith(proxy.link) else body
     with pytest.raises(OSError, match=f"{proxy.link} can't be read.*try again") as failed:

@@ -10,13 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.admin import Catalog
+from ostraka.admin import Catalog, restore_backup
+from ostraka.admin.backup import restoring
 from ostraka.admin.backup.founding import let_found
 from ostraka.admin.reporter import LOG
 from ostraka.api.waiting import Consent
 from ostraka.backup.whole.locations import Directory
 from ostraka.database.mirror.actions import Choose, Restored
 from ostraka.mirror.clusters import Target
+from tests.seeds import with_long_searches
 from tests.virtual.cluster import until, virtual_cluster
 
 FLAGS = "--backup-incremental", "--backup-interval=5s", "--await-restore"
@@ -59,7 +61,7 @@ def outage(cluster, is_shared):
     return whole
 
 
-@pytest.mark.parametrize("is_shared", [True, False])
+@pytest.mark.parametrize("is_shared", with_long_searches([True, False], True))
 def test_a_script_gets_the_whole_backup_after_a_warning(tmp_path, is_shared):
     with virtual_cluster(tmp_path) as cluster:
         outage(cluster, is_shared)
@@ -110,7 +112,7 @@ def lost(tmp_path):
         yield cluster
 
 
-@pytest.mark.parametrize("way", ["--to=1s", "--newest", "--auto-restore"])
+@pytest.mark.parametrize("way", with_long_searches(["--to=1s", "--newest", "--auto-restore"], "--auto-restore"))
 def test_a_restore_is_killed_at_each_step_while_newer_backups_appear(lost, way, tmp_path, monkeypatch):
     world = lost.platform.world
     steps, killed = Counter(), set()
@@ -141,6 +143,25 @@ def test_a_restore_is_killed_at_each_step_while_newer_backups_appear(lost, way, 
     assert lost.client(keyspace="orders").get("order").value == b"paid"
     assert lost.run("bucket", "get", "views", "page").split()[-1] == "7"
     assert not any(world.scratch.glob("**/default.db")), "the copies of killed restores are deleted"
+
+
+def test_a_member_does_not_take_over_the_restore_of_an_older_backup(lost, monkeypatch):
+    async def send(target, action, original=Target.send):
+        if isinstance(action, Restored):
+            raise OSError("interrupted")
+        await original(target, action)
+
+    *_, older, newest = backups(lost)
+    lose_all(lost)
+    until(lambda: "--newest" in lost.run("doctor", code=1))
+    with monkeypatch.context() as patch:
+        patch.setattr(Target, "send", send)
+        lost.run("backup", "restore", older.path, code=3)
+    assert "repeat its command" in lost.run("backup", "restore", "--newest", code=3)
+    assert "repeat its command" in lost.run("backup", "restore", newest.path, code=1)
+    monkeypatch.setattr(restoring, "begun_source", lambda *_: 0)  # As if the cluster did not answer at first.
+    restore_backup(lost.client(), lost.directory / "saved")
+    assert value_in(lost) == b"first"
 
 
 def test_each_process_of_a_restore_fetches_each_file_once(lost, monkeypatch):

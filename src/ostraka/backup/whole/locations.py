@@ -298,10 +298,18 @@ class S3Prefix:
 
     @contextmanager
     def reading(self, name: str, on_bytes: OnBytes) -> Iterator[Path]:
+        from boto3.exceptions import RetriesExceededError
+
         with scratch_directory() as directory:
+            path = directory / name
             with self._as_os_errors():
-                self._store.download_file(self._bucket, self._prefix + name, f"{directory}/{name}", Callback=on_bytes)
-            yield Path(directory, name)
+                try:
+                    self._store.download_file(self._bucket, self._prefix + name, str(path), Callback=on_bytes)
+                except RetriesExceededError:  # boto3 uses several connections, but begins each broken part again.
+                    with path.open("wb") as file:
+                        for piece in self.download(name):
+                            on_bytes(file.write(piece))
+            yield path
 
     @contextmanager
     def staging(self) -> Iterator[Path]:

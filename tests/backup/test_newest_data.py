@@ -4,6 +4,7 @@ import re
 import shlex
 import shutil
 import signal
+import threading
 import time
 from collections import Counter
 from pathlib import Path
@@ -64,10 +65,14 @@ def outage(cluster, is_shared):
 @pytest.mark.parametrize("is_shared", with_long_searches([True, False], True))
 def test_a_script_gets_the_whole_backup_after_a_warning(tmp_path, is_shared):
     with virtual_cluster(tmp_path) as cluster:
-        outage(cluster, is_shared)
+        whole = outage(cluster, is_shared)
         newest = backups(cluster)[-1]
         lose_all(cluster)
+        late = next(each for each in cluster.nodes if each.name not in (whole._name[:2], newest._name[:2]))
+        late.pause()
+        threading.Timer(15, late.resume).start()
         shown = cluster.run("backup", "restore", "--newest")
+        assert "--without" not in shown and "lacks the bucket cart" in cluster.run("events")
         assert re.search(f"warning: .*lacks the bucket cart.*{newest.path} --incomplete`.*\n(.*\n)*the lost", shown)
         assert value_in(cluster) == b"before"
 

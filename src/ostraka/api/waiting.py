@@ -22,6 +22,7 @@ START_EMPTY_COMMAND: Final = "ostraka backup start-empty"
 FINISHED_RESTORE: Final = "the lost cluster is restored"  # The start of the event that names the backup.
 FAILED_RESTORE: Final = "the ordered restore fails"  # The start of a finding.
 NEWER_INCOMPLETE: Final = "newer backups are incomplete"  # The start of `incomplete_warning`, which ends an advice.
+INSTEAD: Final = "; to take that one instead,"  # In that warning, the command follows.
 MAX_NAMED_PARTS: Final = 5
 CONSENT_LIFETIME: Final = 5.0  # Seconds. A command repeats its consent, so that it ends with the command.
 
@@ -43,7 +44,7 @@ def incomplete_warning(
     where = f" on {member}," if member else ""
     return (
         f"{NEWER_INCOMPLETE}, so all keyspaces go back to {whole:%Y-%m-%d %H:%M:%S} UTC; the newest backup, of "
-        f"{newest:%Y-%m-%d %H:%M:%S} UTC, lacks the {lacks}; to take that one instead,{where} run "
+        f"{newest:%Y-%m-%d %H:%M:%S} UTC, lacks the {lacks}{INSTEAD}{where} run "
         f"`ostraka backup restore {shlex.quote(path)} --incomplete{options}`"
     )
 

@@ -98,6 +98,10 @@ class Backup:
                 shutil.copyfileobj(file, new.file)
                 new.finish(replaces=False)
 
+    def _warn(self, reporter: Reporter) -> None:
+        if self._warning:
+            reporter.warn(self._warning)
+
     def _shown_end(self) -> str:
         """The backup's end for users. It is rounded up, so that this text chooses this backup."""
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
@@ -218,13 +222,16 @@ class Catalog:
         `cluster`: only those of the cluster with this hexadecimal id. `series`: only those of this series, and their
         ancestors. `before`: only those that ended by this time.
         """
-        own = self._branch(cluster, series)
+        chosen = self._newest(self._branch(cluster, series), before, reporter)
+        chosen._warn(reporter)
+        return chosen
+
+    def _newest(self, own: list[Backup], before: datetime | None, reporter: Reporter) -> Backup:
         chosen = self._choose(own, before, None, reporter)
         newest = _ended_by(before, own)[-1]
         chosen._warning = ""
         if newest.missing and not chosen.missing and chosen._name != MANIFEST:
             chosen._warning = incomplete_warning(chosen.began, newest.began, list(newest.missing), newest.path)
-            reporter.warn(chosen._warning)
         return chosen
 
     def _continue_or_choose(
@@ -234,6 +241,7 @@ class Catalog:
 
         `source`: the number that the cluster remembers. A new choice would differ as soon as the location has a newer
         backup or another branch, or if `before` was given as an age. The cluster would refuse that backup.
+        The caller reports `Backup._warning`.
         """
         fitting = self._fitting(cluster, series)
         begun = next((each for each in _ended_by(before, fitting) if each._source == source), None)
@@ -241,7 +249,7 @@ class Catalog:
             for error in self.unreadable.values():
                 if source and _may_pass(error):  # It may be the begun one.
                     raise error
-            return self.choose(cluster=cluster, series=series, before=before, reporter=reporter)
+            return self._newest(self._branch(cluster, series), before, reporter)
         by_file = {each._file: each for each in fitting}
         branches = branches_of({each._file: each._manifest for each in fitting})
         names = next((each.manifests for each in branches if begun._file in each.manifests), [begun._file])

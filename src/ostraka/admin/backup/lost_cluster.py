@@ -17,6 +17,7 @@ from ostraka.admin.backup.restoring import Restore
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
+from ostraka.api.waiting import INSTEAD
 from ostraka.backup.whole.lost import own_backups
 from ostraka.backup.whole.manifest import MANIFEST
 from ostraka.backup.whole.schedule import CALL_TIMEOUT, BackupJob, BackupRecord
@@ -58,10 +59,9 @@ def _own_catalog(job: BackupJob) -> Catalog:
 
 def _restore(client: Client, chosen: Backup, job: BackupJob, reporter: Reporter) -> str:
     description = f"{chosen.path}{chosen._shown_series()}, so {chosen._shown_loss()}"
-    if chosen._last is not chosen:
-        description += f"; the newer {chosen._last.path} lacks the {' and the '.join(chosen._last.missing)}"
     if not job.is_ordered:
-        note_automatic_restore(client, chosen._source, description)
+        note = "; ".join(filter(None, [description, chosen._warning.partition(INSTEAD)[0]]))
+        note_automatic_restore(client, chosen._source, note)
     record = Path(job.record)
     if not Feature.BACKUP_SERIES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
         # Later backups must descend from this one, or the next loss would find two branches.

@@ -62,7 +62,11 @@ def restore_backup(
     """
 
     def choose(source: int) -> Backup:
-        return backup if isinstance(backup, Backup) else Catalog(backup)._continue_or_choose(source, reporter)
+        if isinstance(backup, Backup):
+            return backup
+        chosen = Catalog(backup)._continue_or_choose(source, reporter)
+        chosen._warn(reporter)
+        return chosen
 
     choose_and_restore(client, choose, lambda own: let_found(own, Consent(), reporter), incomplete, reporter)
 

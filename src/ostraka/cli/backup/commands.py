@@ -176,7 +176,9 @@ def _offline_parser(name: str, description: str, location: str) -> argparse.Argu
 
 def _chosen(options: argparse.Namespace, source: int = 0) -> Backup:
     catalog = Catalog(options.location)
-    return catalog._continue_or_choose(source, TERMINAL, options.from_cluster, options.series, options.to)
+    backup = catalog._continue_or_choose(source, TERMINAL, options.from_cluster, options.series, options.to)
+    backup._warn(TERMINAL)
+    return backup
 
 
 def _state(backup: Backup, catalog: Catalog) -> str:

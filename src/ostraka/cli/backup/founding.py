@@ -41,6 +41,8 @@ def restore_newest(options: argparse.Namespace) -> int:
     def review(findings: Sequence[Finding]) -> None:
         nonlocal is_warned
         for each in findings:
+            if each.kind == "waiting" and not each.outage and not options.without:
+                continue  # A member is still silent. It may have the data, so `--without` must not be advised here.
             _, start, rest = each.advice.partition(NEWER_INCOMPLETE)
             if start and not is_warned:
                 is_warned = True

@@ -13,7 +13,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from ostraka.api.waiting import FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, START_EMPTY_COMMAND
+from ostraka.api.waiting import (
+    FAILED_RESTORE,
+    FINISHED_RESTORE,
+    INSTEAD,
+    RESTORE_COMMAND,
+    START_EMPTY_COMMAND,
+)
 from ostraka.database.commands import ReadStatus
 from ostraka.database.mirror.actions import Choice, Phase, ReadChoice, ReadMirror
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
@@ -68,6 +74,7 @@ class AutoRestore:
         self._member: Final = member
         self._found: Final[dict[NodeId, float]] = {member.id: founding.saved_at}
         self._is_automatic: Final = founding.is_automatic
+        self._warning: Final = founding.warning
         self._failure: Problem | None = None
         self._next_attempt: Instant | None = 0  # None during an attempt.
         member.records.lost_backup = founding.saved_at
@@ -132,4 +139,6 @@ class AutoRestore:
             what = FAILED_RESTORE if is_ordered else "the automatic restore fails"
             self._failure = Problem(f"{what}: {failure}", advice, outage=True)
         else:
+            if self._warning:  # Without its command, for which it is too late.
+                host.timeline.record("backup", self._warning.partition(INSTEAD)[0], True)
             host.timeline.record("backup", f"{FINISHED_RESTORE} from {description}", True)

@@ -48,6 +48,15 @@ def test_the_commands_for_chores(run, program):
         assert run("get key") == "key\nvalue\n"
 
 
+def test_undo_by_time_keeps_the_last_write_of_a_short_script(run, virtual_processes):
+    for value in ("first", "second", "mistake"):
+        time.sleep(3600)
+        with ostraka.connect("./db") as db:
+            db.put("key", value)
+    run("undo key --to 10m --yes")
+    assert run("get key") == "key\nsecond\n"
+
+
 @pytest.mark.parametrize("command", ["get key", "export", "ls", "status", "del key", "backup save saved"])
 def test_a_command_that_needs_data_creates_no_database(run, command):
     assert "there is no database" in run(command, code=1)

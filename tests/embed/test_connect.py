@@ -115,6 +115,8 @@ def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
         assert stat.S_IMODE((directory / "client.sock").stat().st_mode) == 0o700
     with db:
         write_at(os.getpid())
+        deputy = directories._open[directory].node._wrapped._server.config
+        assert deputy.holds_version and not deputy.retention.max_age
         with served(directory) as server:
             write_at(server.pid)
             assert db.get("key").version == 3

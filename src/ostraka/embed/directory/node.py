@@ -12,17 +12,20 @@ import asyncio
 import fcntl
 import os
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import ListNodes, NodeState
+from ostraka.database.commands import COMMAND_VERSION, ListNodes, MarkTime, NodeState, ReadStatus, encode
+from ostraka.database.features import Feature
 from ostraka.embed import blocking
 from ostraka.embed.calling.calls import CallQueue
-from ostraka.embed.node import WITNESS_FILE, Node
+from ostraka.embed.node import VERSION_INTERVAL, WITNESS_FILE, Node
 from ostraka.embed.workers import LOCK_INTERVAL
-from ostraka.errors import ConfigurationError, Unavailable
+from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
+from ostraka.model.requests import Request
 from ostraka.server.process.adoption import has_etcd_data
 from ostraka.server.process.bootstrap import is_new
 from ostraka.server.process.config import DAY, Retention, ServerConfig
@@ -39,9 +42,12 @@ class DirectoryNode(Node):
 
     def __init__(self, directory: Path, is_command: bool = False, creates: bool = True) -> None:
         """Raises ConfigurationError, Unavailable."""
-        # A command leaves the history alone: the directory's program may keep more than a day.
-        super().__init__(data_dir=directory, shared=True, retention=Retention.up_to(0 if is_command else DAY))
+        quiet: dict[str, Any] = (
+            {"log_level": "error"} if is_command else {}
+        )  # Its findings would be about this process.
+        super().__init__(data_dir=directory, shared=True, retention=Retention.up_to(DAY), **quiet)
         self._is_command = is_command
+        self._is_deputy = is_command  # True if the member's settings are those of another process.
         self._missing = ""  # The part of the member that only its own server or program has.
         self._check_directory(creates)
 
@@ -81,7 +87,9 @@ class DirectoryNode(Node):
         raise self._lacks(self._missing)
 
     def _gives_way(self, runs_member: bool) -> bool:
-        if is_locked(self.data_dir / SERVER_LOCK) or (not runs_member and is_locked(self.data_dir / LOCK)):
+        has_server = is_locked(self.data_dir / SERVER_LOCK)
+        self._is_deputy |= has_server
+        if has_server or (not runs_member and is_locked(self.data_dir / LOCK)):
             self._missing = ""  # That process may change the members.
             return True
         # A waiting program may be unable to start the member. Then a command must find the reason by itself.
@@ -92,7 +100,22 @@ class DirectoryNode(Node):
             raise self._lacks(self._missing)
         if not is_new(self._config):
             self._config = self._stored_configuration()
-        return await super()._start_member(secret)
+        queue = await super()._start_member(secret)
+        assert self._server is not None, "it runs"
+        # Later commands hold the version, so a short first run must not leave it low.
+        group = self._server.group
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0 if self._config.holds_version else self._timeout):
+                while queue.refusal is None and group.query(ReadStatus()).cluster_version < COMMAND_VERSION:
+                    await asyncio.sleep(VERSION_INTERVAL)
+        return queue
+
+    async def _stop_member(self) -> None:
+        try:
+            if self._server is not None and not self._server.outcome.done():
+                await _mark_times(self._server, self._timeout)
+        finally:
+            await super()._stop_member()
 
     def _stored_configuration(self) -> ServerConfig:
         config, birth = self._config, read_birth(DirectoryFiles(self.data_dir))
@@ -111,7 +134,9 @@ class DirectoryNode(Node):
             consensus=engine,
             settings=replace(config.settings, phase2_quorum=int(quorum or 0)),
             wal_dir=log_directory(self.data_dir),
-            holds_version=self._is_command,  # The program may have an earlier release, which must still open its data.
+            # The other process may keep more history, or have an earlier release, which must still open its data.
+            retention=Retention.up_to(0 if self._is_deputy else DAY),
+            holds_version=self._is_deputy,
         )
 
     def _check_server(self, server: Server) -> None:
@@ -126,6 +151,25 @@ class DirectoryNode(Node):
             f"the member in {self.data_dir} is not running, and needs {missing}: start its own server or program, or "
             "give the endpoints of running members"
         )
+
+
+async def _mark_times(server: Server, timeout: float) -> None:
+    """Record the time of the last revisions. A script ends before the next regular mark of `tasks.time_marks`.
+
+    Its writes would get the time of the next run, and `undo --to 1h` would also undo those of yesterday.
+    """
+
+    def answered(done: asyncio.Event, reply: bytes | None, error: OstrakaError | None) -> None:
+        done.set()
+
+    with suppress(TimeoutError, OstrakaError):
+        async with asyncio.timeout(timeout):
+            for keyspace in list(server.member.served.all()) if server.group.supports(Feature.TIME_MARKS) else ():
+                history, done = keyspace.history(), asyncio.Event()
+                if history is not None and history.led is not None and history.revision > 1:
+                    mark = MarkTime(history.revision, server.platform.wall_clock())
+                    history.led.propose(Request(encode(mark)), partial(answered, done))
+                    await done.wait()
 
 
 class BlockingDirectoryNode(blocking.Node):

@@ -15,3 +15,11 @@ def test_a_booking(guest):
     book(Booking(seat=7, guest=guest))
     assert find(guest) == [Booking(seat=7, guest=guest)]
 """
+MACHINES = {"default": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
+DIRECTORY, CLUSTER = re.findall(r"OSTRAKA_ENDPOINTS=([^\s`]+)", README)
+
+
+def member_command(name):
+    """The README's command for one of the three machines."""
+    [command] = re.findall(r"ostraka serve --name .*", README.replace("\\\n", ""))
+    return command.replace("$NAME", name).replace("$IP", MACHINES[name])

@@ -1,0 +1,35 @@
+"""The README's way from a directory to three machines, word for word, in virtual time."""
+
+import time
+
+import pytest
+
+import ostraka
+from tests.embed.readme_service import CLUSTER, DIRECTORY, MACHINES, member_command
+from tests.timeouts import DURING_FAULTS
+from tests.virtual.cluster import OSTRAKA
+from tests.virtual.system.world import World
+
+
+@pytest.mark.parametrize(("order", "had_server"), [("default b c", True), ("c b default", False)])
+def test_the_bookings_outlast_their_first_machine(order, had_server, tmp_path, monkeypatch):
+    def start(name, command):
+        process = world.new_process(world.machine(MACHINES[name]))
+        process.start([*OSTRAKA, *command.split()[1:]], {}, tmp_path / f"{name}.log")
+        time.sleep(5)
+        return process
+
+    monkeypatch.chdir(tmp_path)
+    with World() as world:
+        with ostraka.connect(DIRECTORY) as db:
+            db.put("seat", "ann")
+        if had_server:  # It records localhost as the member's address.
+            start("default", "ostraka serve").kill()
+        servers = {name: start(name, member_command(name)) for name in order.split()}
+        time.sleep(15)
+        with ostraka.connect(CLUSTER, timeout=DURING_FAULTS) as db:
+            voters = {each.name: list(each.peer_urls) for each in db.members() if not each.learner}
+            assert voters == {name: [f"http://{address}:2380"] for name, address in MACHINES.items()}
+            servers["default"].kill()
+            assert db.get("seat").value == b"ann"
+            db.put("other seat", "bob")

@@ -14,7 +14,7 @@ from ostraka.backup.chains.stream import decode_header, decode_page, read_frames
 from ostraka.backup.etcd_file.contents import open_backup
 from ostraka.backup.saving.export import changes_since, state_at
 from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory, keyspace_changes
-from ostraka.backup.whole.locations import Directory
+from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import Manifest, Origin, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
 from ostraka.backup.whole.schedule import BackupJob, SaverCache, read_record
@@ -39,6 +39,8 @@ class ChainSaver:
         self.bucket = []  # Its lines.
         self.meanwhile = lambda: None  # Called between the moment and the save of the sharded keyspace.
         self.keep, self.time, self.series = 100, MIDNIGHT, Series()
+        self.period, self.interval = 0, 60  # Seconds.
+        self.location = str(self.place)
         self._life, self._found = 0, None
         self.restart()
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
@@ -57,17 +59,19 @@ class ChainSaver:
     def save(self, member="a", minutes=1):
         """Returns the new backup."""
         self.time += timedelta(minutes=minutes)
-        self._found = survey(Directory(self.place), self._found)
-        writer = Writer(f"{member}{self._life}", ord(member), 1, self.keep, 60)
+        self._found = survey(location_of(self.location), self._found)
+        writer = Writer(f"{member}{self._life}", ord(member), 1, self.keep, self.interval)
         self.series = next_save(self.series, writer, self._found, {})
         path = self.place.with_name(member)
-        job = BackupJob(str(self.place), self.keep, member, str(path), self.time.timestamp(), [], "", "")
+        job = BackupJob(self.location, self.keep, member, str(path), self.time.timestamp(), [], "", "")
         cache = self._caches.setdefault(member, SaverCache())
         cache.manifests = self._found.manifests
-        self.text = regular.save_regular(replace(job, series=self.series, is_incremental=True), cache)
-        self.record = read_record(path, str(self.place))
+        self.text = regular.save_regular(
+            replace(job, series=self.series, is_incremental=True, period=self.period), cache
+        )
+        self.record = read_record(path, self.location)
         self.series = self.record.series
-        return Catalog(self.place / f"{self.series.newest}.manifest.json").choose()
+        return Catalog(f"{self.location}/{self.series.newest}.manifest.json").choose()
 
     def _run(self, save):
         save._save_default(Part("default", "default", ""))

@@ -139,7 +139,8 @@ def test_a_damaged_manifest_is_not_passed_over(saver, old, new):
 def test_the_digest_of_a_manifest_is_right_for_releases_that_ignore_its_origin(saver):
     saver.save(1)
     fields = json.loads(next(saver.place.glob("*.manifest.json")).read_text())
-    assert fields.pop("origin") and fields["sha256"] == sha256(msgspec.json.encode(fields | {"sha256": ""})).hexdigest()
+    assert fields.pop("origin") and fields.pop("upkeep")
+    assert fields["sha256"] == sha256(msgspec.json.encode(fields | {"sha256": ""})).hexdigest()
 
 
 def test_an_automatic_restore_during_an_upgrade_continues_the_branch(saver, tmp_path, monkeypatch):

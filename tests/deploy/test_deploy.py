@@ -504,14 +504,19 @@ def test_only_a_release_that_chose_so_opens_empty_beside_backups(tmp_path, monke
 @pytest.mark.parametrize(
     ("installed", "setting", "schedule"),
     [
-        ({"args": ["serve"]}, "", (True, 60, 1440)),
-        ({"args": ["serve"]}, "settings.backup-incremental=false", (False, 3600, 24)),
-        ({"args": ["serve"]}, "settings.backup-keep=48", (False, 3600, 48)),
-        ({"args": ["--backup-dir=/mnt"]}, "", (False, 3600, 24)),
+        ({"args": ["serve"]}, "", (True, 60, 1440, 7)),
+        ({"args": ["serve"]}, "settings.backup-incremental=false", (False, 3600, 24, 7)),
+        ({"args": ["serve"]}, "settings.backup-keep=48", (False, 3600, 48, 0)),
+        ({"args": ["--backup-dir=/mnt"]}, "", (False, 3600, 24, 0)),
         (
             {"args": ["--backup-dir=/mnt"], "env": [{"name": "OSTRAKA_DEFAULT_BACKUP_INCREMENTAL", "value": "true"}]},
             "settings.backup-interval=5m",
-            (True, 300, 288),
+            (True, 300, 288, 0),
+        ),
+        (
+            {"args": ["--backup-dir=/mnt"], "env": [{"name": "OSTRAKA_DEFAULT_BACKUP_RETENTION", "value": "7d"}]},
+            "",
+            (False, 3600, 24, 7),
         ),
     ],
 )
@@ -520,7 +525,7 @@ def test_only_new_backups_become_incremental(tmp_path, monkeypatch, installed, s
     member = pods("--set", f"backups.claim=shared,{setting}")[0]
     variables = {name: value for name, value in member.variables.items() if "BACKUP" in name}
     backups = configure(member.arguments[1:], variables)[0].backups
-    assert (backups.is_incremental, backups.interval / 1e9, backups.keep) == schedule
+    assert (backups.is_incremental, backups.interval / 1e9, backups.keep, backups.period / 86400e9) == schedule
 
 
 def answer_lookups(tmp_path, monkeypatch, installed):

@@ -1,12 +1,20 @@
 """A release's incremental backups are restored, and its cluster continues them. `stored/make_chains.py` made them."""
 
+import os
 import shutil
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from ostraka.admin import Catalog
+from ostraka.backup.etcd_file.contents import newest_pairs
+from ostraka.backup.whole.links import Chains
+from ostraka.backup.whole.series_time import DAY
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
+from ostraka.database.commands import Put
+from tests.backup.chain_saver import ChainSaver, file_of
 from tests.process.conftest import FAST
 from tests.process.formats import STORED
 from tests.process.stored.make import ask
@@ -54,6 +62,24 @@ def test_the_last_backup_of_a_chain_is_restored(start):
         assert ask(node, "lease/timetolive", keyspace, ID=LEASE, keys=True)["keys"] == ["bGVhc2Vk"]  # "leased"
         with Client(cluster.endpoints, keyspace=keyspace) as client:
             assert [client.get(key).version for key in ("changed", "recreated")] == [3, 1]
+
+
+def test_the_chains_are_continued_and_thinned_under_a_period(tmp_path, monkeypatch):
+    """A copied data directory begins a series of its own. So this takes the release's record, and makes its saves."""
+    last = Catalog(BACKUPS).choose()
+    part = last._manifest.parts[0]
+    saver = ChainSaver(tmp_path / "chains", monkeypatch)
+    saver.series = replace(last._manifest.series, newest=last._name)
+    saver.time, saver.period = last.ended, 7 * DAY
+    for _ in range(part.chain.revision):
+        saver.database.do(Put(b"later", b"yes"))
+    new = saver.save()
+    assert Chains(os.listdir(BACKUPS)).bases[new._manifest.parts[0].file] == part.file
+    assert {each.key: each.value for each in newest_pairs(file_of(new))} == {**LAST, b"later": b"yes"}
+    saver.save(minutes=90)
+    first, _ = Catalog(BACKUPS).backups
+    first.verify()
+    assert {each.key: each.value for each in newest_pairs(file_of(first))} == FIRST
 
 
 def test_an_upgraded_cluster_saves_beside_its_chains(stored, start):

@@ -41,9 +41,9 @@ storage:
   size: 8Gi
   storageClassName: ""  # Default: the cluster's default class.
 
-# Regular backups, to a volume or to S3. A new release saves the changes of each minute, and keeps a day.
+# Regular backups, to a volume or to S3. A new release saves the changes of each minute, and keeps a week.
 # With `helm template` or Argo CD, or with backup-interval or backup-keep in `settings`, that needs the values of
-# `ostraka init`, or backup-incremental: true in `settings`.
+# `ostraka init`, or backup-incremental: true and backup-retention: 7d in `settings`.
 backups:
   claim: ""  # An existing PersistentVolumeClaim that all members can mount: ReadWriteMany.
   url: ""  # s3://BUCKET/PREFIX

@@ -35,6 +35,7 @@ KINDS: Final = {
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",
     "backup_damaged": "a file of the incremental backups is damaged or missing",
+    "backup_retention": "deleting old backups fails, or fewer are kept than the settings ask for",
     "backup_disk": "regular backups are on the disk of a member's data",
     "backup_writer": "another cluster saves backups to the same location",
     "backup_branches": "the location of backups has another branch, so a restore needs a choice",

@@ -14,7 +14,13 @@ from tests.virtual.cluster import TIMEOUT, VirtualPlatform, until
 
 from .applications import BUCKET_TTLS, PREFIX, Applications, key_of
 
-FLAGS_OF_INIT = ("--auto-join", "--await-restore", "--backup-incremental", "--auto-compaction-retention=auto")
+FLAGS_OF_INIT = (
+    "--auto-join",
+    "--await-restore",
+    "--backup-incremental",
+    "--backup-retention=7d",
+    "--auto-compaction-retention=auto",
+)
 DEFAULT_BACKUP_INTERVAL = 60  # Seconds.
 MAX_WATCH_DELAY = 7  # Seconds from a write's reply to its event, while one member is faulty.
 

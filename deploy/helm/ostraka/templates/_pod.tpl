@@ -143,11 +143,16 @@ spec:
         {{- range .env }}{{ $_ := set $installed .name .value }}{{ end }}
         {{- $hadBackups = or $hadBackups (regexMatch "--(backup-dir|config-file)=" (join " " .args)) }}
         {{- end }}
-        {{- /* Only backups that are certainly new, and have no settings of their own, become incremental by themselves. */}}
+        {{- /* Only backups that are certainly new, and have no settings of their own, become incremental and keep a week. */}}
         {{- $settings := .Values.settings | default dict }}
         {{- $hasSchedule := or (get $settings "backup-keep") (get $settings "backup-interval") (include "ostraka.initSecret" .) }}
         {{- $isNew := and (not $hadBackups) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
-        {{- if or $installed.OSTRAKA_DEFAULT_BACKUP_INCREMENTAL (and $isNew (not $hasSchedule) (include "ostraka.hasBackups" .)) }}
+        {{- $takesDefaults := and $isNew (not $hasSchedule) (include "ostraka.hasBackups" .) }}
+        {{- if or $installed.OSTRAKA_DEFAULT_BACKUP_RETENTION $takesDefaults }}
+        - name: OSTRAKA_DEFAULT_BACKUP_RETENTION
+          value: "7d"
+        {{- end }}
+        {{- if or $installed.OSTRAKA_DEFAULT_BACKUP_INCREMENTAL $takesDefaults }}
         - name: OSTRAKA_DEFAULT_BACKUP_INCREMENTAL
           value: "true"
         {{- end }}

@@ -21,8 +21,9 @@ class HistoryHolds:
         self._id: Final = secrets.randbits(62)
         self._renewals: Final[dict[str, asyncio.Task[None]]] = {}
 
-    async def begin(self, *keyspaces: str) -> None:
-        await asyncio.gather(*map(self._begin, keyspaces))
+    async def begin(self, *keyspaces: str) -> dict[str, int]:
+        """Returns the present revision of each keyspace; 0 if it has not answered."""
+        return dict(zip(keyspaces, await asyncio.gather(*map(self._begin, keyspaces)), strict=True))
 
     async def end(self, *keyspaces: str) -> None:
         """End the holds of these keyspaces, or else all."""
@@ -31,8 +32,10 @@ class HistoryHolds:
             self._renewals.pop(each).cancel()
         await asyncio.gather(*[self._call(each, ends=True) for each in names])
 
-    async def _begin(self, keyspace: str) -> None:
-        self._renewals[keyspace] = asyncio.create_task(self._renew(keyspace, await self._call(keyspace)))
+    async def _begin(self, keyspace: str) -> int:
+        revision = await self._call(keyspace)
+        self._renewals[keyspace] = asyncio.create_task(self._renew(keyspace, revision))
+        return revision
 
     async def _renew(self, keyspace: str, revision: int) -> None:
         while True:

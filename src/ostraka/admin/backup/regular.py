@@ -24,14 +24,16 @@ from ostraka.admin.backup.lost_cluster import restore_lost
 from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
+from ostraka.backup.chains.spool import Spool
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.keeping.retention import Retention
+from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
 from ostraka.backup.whole.links import Chains, chain_of
 from ostraka.backup.whole.locations import Directory, Location, location_of
 from ostraka.backup.whole.lost import own_backups
-from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers
+from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, Upkeep
 from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
 from ostraka.backup.whole.schedule import (
     CALL_TIMEOUT,
@@ -42,6 +44,7 @@ from ostraka.backup.whole.schedule import (
     SaverOutput,
     read_record,
 )
+from ostraka.backup.whole.series_time import next_upkeep
 from ostraka.backup.whole.survey import Survey, survey_of
 from ostraka.client import Client
 from ostraka.database.commands import Series
@@ -100,8 +103,9 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
         record.series = series
         record.write(path)
     name = _reserve_name(location, found, job, msgspec.json.encode(series) if job.series else disk)
-    retention = Retention(location, series, name, found)
-    writer = _chain_writer(location, name, job, found, stamps, cache)
+    retention = Retention(location, series, name, found, Rule(job.keep, job.period))
+    upkeep = next_upkeep(list(retention.own().values()), int(job.time), job.period)
+    writer = _chain_writer(location, name, job, upkeep, found, stamps, cache)
     try:
         if any(each.endswith(UNFINISHED) for each in found.names):
             with suppress(OSError):  # The store may forbid deletions.
@@ -114,6 +118,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
             save = IncrementalSave(*arguments, writer) if writer else RegularSave(*arguments)
             manifest = save.run()
         manifest.is_empty = save.is_empty
+        manifest.upkeep = replace(upkeep, rows=writer.rows_of(manifest.parts) if writer else "")
         stamps = location.stamps()
         _require_files(location, name, manifest, set(stamps))
         _store_manifest(location, name, manifest, series, job)
@@ -124,11 +129,12 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     notes = [f"{name} in {job.location}, {manifest.added} bytes", *report.warnings]
     if series.id:
         notes.append(f"its series is {series.id}")
-    notes += _delete_old(retention, save, job, record.shares_disk)
+    notes += _delete_old(retention, save, job, record, upkeep.time)
     record.damage = ""
     if writer:
         notes += writer.notes
         memory = writer.memory()
+        writer.spool.keep_only(memory.spooled)
         cache.memory = msgspec.msgpack.encode(memory)
         record.damage = _damage(ChainChecks(location, stamps, memory.files), retention, stamps)
     _remember(record, name, manifest, job)
@@ -138,13 +144,20 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
 
 
 def _chain_writer(
-    location: Location, name: str, job: BackupJob, found: Survey, stamps: dict[str, str], cache: SaverCache
+    location: Location,
+    name: str,
+    job: BackupJob,
+    upkeep: Upkeep,
+    found: Survey,
+    stamps: dict[str, str],
+    cache: SaverCache,
 ) -> ChainWriter | None:
     if not job.is_incremental or job.series is None:
         return None
     memory = msgspec.msgpack.decode(cache.memory, type=WriterMemory) if cache.memory else WriterMemory()
     bases = bases_of(job.series, found.manifests)
-    return ChainWriter(location, stamps, name, datetime.fromtimestamp(job.time, UTC), bases, memory)
+    spool = Spool(Path(job.record).with_name("spool"), memory.spooled)
+    return ChainWriter(location, stamps, name, upkeep, bases, memory, spool)
 
 
 def _damage(checks: ChainChecks, retention: Retention, stamps: dict[str, str]) -> str:
@@ -207,20 +220,25 @@ def _remember(record: BackupRecord, name: str, manifest: Manifest, job: BackupJo
     record.write(Path(job.record))
 
 
-def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, shares_disk: bool) -> list[str]:
-    """Delete old backups after a save. Returns notes for its event."""
+def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record: BackupRecord, time: int) -> list[str]:
+    """Delete old backups after a save, and put the findings into the record. Returns notes for its event."""
     notes = []
+    record.undeleted = ""
     try:
-        retention.delete_old(job.keep, job.is_settled)
-        if shares_disk:
+        retention.delete_old(job.is_settled)
+        if record.shares_disk:
             save.yield_to_data(job.location)
     except OSError as error:
+        record.undeleted = str(error)
         notes.append(f"old backups stay: {error}")
+    evicted_at = time if save.deleted else record.evicted_at
+    record.shortfall = retention.shortfall(evicted_at)
+    record.evicted_at = evicted_at if record.shortfall else 0
     found = retention.found
     if found.unreadable:
         notes.append(f"{len(found.unreadable)} backups stay, since their manifests can't be read")
     if save.deleted:
-        notes.append(f"for lack of space, it has deleted {save.deleted} backups that --backup-keep would keep")
+        notes.append(f"for lack of space, it has deleted {save.deleted} backups that its settings would keep")
     own = {backup_of(name): each for name, each in found.manifests.items() if retention.is_own(name, each)}
     chains = {chain_of(part.file) for each in own.values() for part in each.parts if part.chain}
     others = [name for each, files in files_by_backup(found.names).items() if each not in own for name in files]

@@ -6,7 +6,7 @@ import os
 import shutil
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -14,8 +14,9 @@ from typing import Any, Final
 
 from ostraka.admin.backup.buckets import bucket_lines, hint_warning
 from ostraka.admin.backup.saving import ClusterSave
-from ostraka.admin.reporter import Reporter
+from ostraka.admin.reporter import Reporter, repeated
 from ostraka.api.services import AT_REVISION, CHANGES_SINCE, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
+from ostraka.backup.chains.spool import spool_key
 from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, decode_page, pages_of, read_frames
 from ostraka.backup.chains.writer import ChainWriter
 from ostraka.backup.etcd_file.contents import lease_row
@@ -27,9 +28,10 @@ from ostraka.backup.whole.names import file_name
 from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup
-from ostraka.errors import NotExecuted
+from ostraka.errors import NotExecuted, OstrakaError
 
 MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since the member's data may be there, too.
+SPOOL_INTERVAL: Final = 30.0  # Seconds between two readings of the changes that arrive during a save.
 
 
 class RegularSave(ClusterSave):
@@ -81,6 +83,26 @@ class IncrementalSave(RegularSave):
     ) -> None:
         super().__init__(client, location, name, retention, reporter)
         self._writer: Final = writer
+        self._spooled: dict[tuple[str, int], int] = {}  # The last revision of each keyspace, by its name and id.
+
+    def run(self) -> Manifest:
+        with repeated(SPOOL_INTERVAL, lambda _seconds: self._spool_changes()):
+            return super().run()
+
+    def _began_at(self, revisions: dict[str, int]) -> None:
+        sharded = {(name, self._listed[name]): revision for name, revision in revisions.items() if revision}
+        self._spooled = {("default", 0): self._client.status().revision, **sharded}
+
+    def _spool_changes(self) -> None:
+        """Read the new changes for the next save: see `chains.spool`. If this fails, that save may be a full one."""
+        for (name, number), since in list(self._spooled.items()):
+            with suppress(OstrakaError, OSError), another_client(self._client, keyspace=name) as client:
+                if client.range(b"\0").revision == since:
+                    continue
+                with self._changes(client, None, since) as (header, pages):
+                    if header.has_changes_since(since):
+                        self._writer.spool.add(spool_key(name, number), since, header, pages)
+                    self._spooled[name, number] = max(since, header.revision)
 
     def _is_whole(self, manifest: Manifest) -> bool:
         return manifest.name == self._writer.backup or self._writer.checks.is_whole(manifest)
@@ -140,9 +162,11 @@ class IncrementalSave(RegularSave):
             yield header, chain(pages, unversioned())
 
     @contextmanager
-    def _changes(self, client: Client, option: tuple[str, str], since: int) -> Iterator[tuple[Header, Iterable[Page]]]:
+    def _changes(
+        self, client: Client, option: tuple[str, str] | None, since: int
+    ) -> Iterator[tuple[Header, Iterable[Page]]]:
         """Download a stream through a pipe, so that a slow location slows the member. The client is busy meanwhile."""
-        metadata = (*self._metadata, option, (CHANGES_SINCE, str(since)))
+        metadata = (*self._metadata, *filter(None, [option]), (CHANGES_SINCE, str(since)))
         reading_end, writing_end = os.pipe()
 
         def download() -> None:

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from ostraka.backup.chains.checks import ChainChecks
-from ostraka.backup.keeping.retention import delete_backups
+from ostraka.backup.keeping.files import delete_backups
 from ostraka.backup.whole.branches import of_series, tips_of
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.names import RETIRED, backup_of

@@ -157,7 +157,7 @@ class ClusterSave:
             return Manifest(FORMAT, began, datetime.now(UTC), self._parts, origin=origin)
         self._listed, holds = _keyspace_ids(client), HistoryHolds(client._wrapped)
         try:
-            wait_for(client, holds.begin(*self._listed))
+            self._began_at(wait_for(client, holds.begin(*self._listed)))
             self._save_default(Part("default", "default", ""))
             for name in sorted(self._states):
                 self._try(part := Part("keyspace", name, ""), self._save_keyspace)
@@ -184,6 +184,9 @@ class ClusterSave:
             settings=SavedSettings(self._settings) if self._settings else UNSET,
             data_nodes=saved_data_nodes(client) if self._parts[1:] else UNSET,
         )
+
+    def _began_at(self, revisions: dict[str, int]) -> None:
+        """Gets the result of `HistoryHolds.begin`, before any key is read."""
 
     def _try(self, part: Part, save: Callable[[Part], None]) -> None:
         self.is_empty = False

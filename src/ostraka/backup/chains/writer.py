@@ -7,25 +7,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from ostraka.backup.chains.checks import ChainChecks, CheckedFile
 from ostraka.backup.chains.compression import compressed
+from ostraka.backup.chains.spool import Spool, SpoolFile, spool_key
 from ostraka.backup.chains.stream import KEYS, Header, Page, frame
 from ostraka.backup.whole.links import chain_digest, chain_of, next_name, position_of
 from ostraka.backup.whole.locations import Directory, Location, OnBytes
-from ostraka.backup.whole.manifest import ChainState, Manifest, Part
+from ostraka.backup.whole.manifest import ChainState, Manifest, Part, Upkeep
 from ostraka.backup.whole.names import backup_of, stem_of
+from ostraka.backup.whole.series_time import DAY, HOUR
 from ostraka.database.commands import Series
 
 MAX_LINKS = 1440  # A restore needs a request for each.
 MAX_CHAIN_AGE: Final = timedelta(days=1)  # It limits the life of deleted values, and of damage that no listing shows.
+REQUEST_BYTES: Final = 64 << 10  # A request costs about as much as the transfer of these bytes.
+FEW_LINKS: Final = 30  # Their requests are not worth a full link, however small it is.
 BUCKET_BYTES_PER_SECOND: Final = 2000  # The average rate at which a bucket is read again: about 1,000 keys a minute.
 MAX_BUCKET_AGE: Final = timedelta(hours=1)
 SCRUB_BYTES = 16 << 20  # The average size of the links that a save reads again.
@@ -44,13 +48,22 @@ class WriterMemory(msgspec.Struct):
     rows: dict[str, RowDigests] = {}  # At the last link of each keyspace, by its file.
     scrubbed: str = ""  # The last link that was read again.
     scrub_debt: int = 0  # The bytes by which that has exceeded the average.
+    spooled: list[SpoolFile] = []
+
+
+class ChainEnd(NamedTuple):
+    """The last link of a chain, with the facts from its backup's `Upkeep`."""
+
+    part: Part
+    time: int = 0  # 0: an earlier release has saved it.
+    rows: str = ""
 
 
 class _UnchangedError(Exception):
     """Aborts the upload of a file that equals the last one."""
 
 
-def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[str, int], Part]:
+def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[str, int], ChainEnd]:
     """The newest link of each part whose content is certainly in this cluster's past, by the part's kind and id.
 
     `Series.includes` is not enough: a save is recorded before it reads the keys. A copy of the volumes from between
@@ -62,7 +75,13 @@ def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[st
         if each.past.id == series.id and (each.past.writer == series.writer or backup_of(name) == series.newest)
     ]
     past.sort(key=lambda each: each.past.number)
-    return {(part.kind, part.id): part for each in past for part in each.parts if part.chain}
+    return {(end.part.kind, end.part.id): end for each in past for end in _ends_of(each) if end.part.chain}
+
+
+def _ends_of(backup: Manifest) -> list[ChainEnd]:
+    upkeep = backup.upkeep or Upkeep(time=0)
+    digests = dict(enumerate(upkeep.rows.split(",")))
+    return [ChainEnd(part, upkeep.time, digests.get(place, "")) for place, part in enumerate(backup.parts)]
 
 
 class ChainWriter:
@@ -73,28 +92,36 @@ class ChainWriter:
         location: Location,
         stamps: Mapping[str, str],
         backup: str,
-        time: datetime,
-        bases: dict[tuple[str, int], Part],
+        upkeep: Upkeep,
+        bases: dict[tuple[str, int], ChainEnd],
         memory: WriterMemory,
+        spool: Spool,
     ) -> None:
         self._location: Final = location
         self.backup: Final = backup
-        self._time: Final = time
+        self.spool: Final = spool
+        self._upkeep: Final = upkeep
+        self._time: Final = datetime.fromtimestamp(upkeep.clock, UTC)
         self._bases: Final = bases
         self.checks: Final = ChainChecks(location, stamps, memory.files)
-        self._rows: Final = {each.file: memory.rows[each.file] for each in bases.values() if each.file in memory.rows}
+        files = [each.part.file for each in bases.values()]
+        self._rows: Final = {file: memory.rows[file] for file in files if file in memory.rows}
         self.notes: Final[list[str]] = []  # For the backup's event.
-        self._memory: Final = replace(memory, files=self.checks.files, rows=self._rows)
+        self._memory: Final = replace(memory, files=self.checks.files, rows=self._rows, spooled=spool.added)
         if isinstance(location, Directory):  # S3 checks its own data, and each download costs money.
             self._scrub()
 
     def memory(self) -> WriterMemory:
         return self._memory
 
+    def rows_of(self, parts: list[Part]) -> str:
+        """The value of `Upkeep.rows` for these saved parts."""
+        return ",".join([_digest_of(self._rows[each.file]) if each.file in self._rows else "" for each in parts])
+
     def _scrub(self) -> None:
         """Read the next links of the present chains again, since bit rot changes no listing."""
         memory = self._memory
-        present = {chain_of(each.file) for each in self._bases.values()}
+        present = {chain_of(each.part.file) for each in self._bases.values()}
         names = [name for each in present for name in self.checks.chains.files.get(each, ())]
         memory.scrub_debt = max(memory.scrub_debt, 0) - SCRUB_BYTES
         for name in sorted(names, key=lambda name: (name <= memory.scrubbed, name)):
@@ -106,9 +133,10 @@ class ChainWriter:
     def save_keyspace(self, part: Part, read: ReadChanges, on_bytes: OnBytes) -> Header:
         base = self._base(part)
         if base is not None and base.chain is not None:
-            with read(base.chain.revision) as (header, pages):
-                if header.has_changes_since(base.chain.revision):
-                    self._add_link(part, base, pages, on_bytes)
+            since, spooled = self.spool.changes(spool_key(part.name, part.id), base.chain.revision)
+            with read(since) as (header, pages):
+                if header.has_changes_since(since):
+                    self._add_link(part, base, chain(spooled, pages), on_bytes)
                     part.chain = replace(base.chain, revision=header.revision, added=part.size - base.size)
                     return header
             self.notes.append(f"the {part.title} is saved in full, since a compaction has removed unsaved changes")
@@ -135,7 +163,7 @@ class ChainWriter:
             part.chain = replace(last, added=0)
             return
         try:
-            self._upload(part, None, counted(), on_bytes, unless=base.sha256 if base else "")
+            self._upload(part, None, counted(), on_bytes, lambda digest: bool(base and digest == base.sha256))
             part.chain = ChainState(
                 self._time, full_size=part.size, added=part.size, read_at=self._time, read_size=size, settings=settings
             )
@@ -150,37 +178,64 @@ class ChainWriter:
 
     def _base(self, part: Part) -> Part | None:
         """The part's last link, unless a new chain is due."""
-        base = self._bases.get((part.kind, part.id))
-        if base is None or base.chain is None:
-            return None
-        is_costly = base.size > 2 * base.chain.full_size or position_of(base.file) + 1 >= MAX_LINKS
-        is_old = abs(self._time - base.chain.began) >= MAX_CHAIN_AGE
-        return None if is_costly or is_old or not self.checks.is_intact(base) else base
+        end = self._bases.get((part.kind, part.id))
+        return None if end is None or self._is_finished(end) or not self.checks.is_intact(end.part) else end.part
+
+    def _is_finished(self, end: ChainEnd) -> bool:
+        """True if a new chain should begin.
+
+        With a period, the first backup of a day or an hour stays long. If it begins a chain, it keeps one file alive,
+        and not all the minutes before it. That pays each day, and each hour if the changes are costly.
+        """
+        state, now = end.part.chain, self._upkeep.time
+        assert state is not None, "it is a link"
+        links, changes = position_of(end.part.file), end.part.size - state.full_size
+        if changes > state.full_size or links + 1 >= MAX_LINKS:
+            return True
+        if not (self._upkeep.period and end.time):
+            return abs(self._time - state.began) >= MAX_CHAIN_AGE
+        if end.time // DAY != now // DAY:
+            return links > 0
+        is_costly = 2 * changes > state.full_size or links > max(FEW_LINKS, state.full_size // REQUEST_BYTES)
+        return is_costly and end.time // HOUR != now // HOUR
 
     def _add_link(self, part: Part, base: Part | None, pages: Iterable[Page], on_bytes: OnBytes) -> None:
         rows: RowDigests = {}
-        changes = _changed(pages, self._rows.pop(base.file, None) if base else None, rows)
-        first = next(changes, None)
-        if first is None:
-            assert base is not None, "a full link begins with a reset"
+        has_keys = False
+
+        def content() -> Iterator[bytes]:
+            nonlocal has_keys
+            for page in _changed(pages, self._rows.pop(base.file, None) if base else None, rows):
+                has_keys = has_keys or page.bucket == KEYS
+                yield frame(page)
+
+        def is_unchanged(_digest: str) -> bool:
+            # A member without a memory of the rows writes all of them, and learns only at the end that they are equal.
+            return base is not None and not has_keys and _digest_of(rows) == self._bases[part.kind, part.id].rows
+
+        try:
+            self._upload(part, base, content(), on_bytes, is_unchanged)
+        except _UnchangedError:
+            assert base is not None, "only a base can be equal"
             _take_files(part, base)
-        else:
-            self._upload(part, base, map(frame, chain([first], changes)), on_bytes)
         self._rows[part.file] = rows
 
     def _upload(
-        self, part: Part, base: Part | None, content: Iterable[bytes], on_bytes: OnBytes, unless: str = ""
+        self, part: Part, base: Part | None, content: Iterator[bytes], on_bytes: OnBytes, unless: Callable[[str], bool]
     ) -> None:
-        """Store a link. Raises _UnchangedError if its SHA-256 is `unless`."""
+        """Store a link. Raises _UnchangedError if it has no content, or `unless` is true for its SHA-256."""
+        first = next(content, None)
+        if first is None:
+            raise _UnchangedError
         digest = sha256()
 
         def pieces() -> Iterator[bytes]:
-            for piece in compressed(content):
+            for piece in compressed(chain([first], content)):
                 digest.update(piece)
                 part.size += len(piece)
                 on_bytes(len(piece))
                 yield piece
-            if digest.hexdigest() == unless:
+            if unless(digest.hexdigest()):
                 raise _UnchangedError
 
         part.file = next_name(stem_of(self.backup, part), base.file if base else "")
@@ -189,6 +244,10 @@ class ChainWriter:
         stamp = self._location.stamps(part.file).get(part.file, "")
         self.checks.files[part.file] = CheckedFile(stamp, digest.hexdigest())
         part.sha256 = chain_digest(base.sha256 if base else "", digest.hexdigest())
+
+
+def _digest_of(rows: RowDigests) -> str:
+    return sha256(msgspec.msgpack.encode(rows)).hexdigest()[:16]
 
 
 def _take_files(part: Part, base: Part) -> None:

@@ -1,21 +1,34 @@
 """The deletion of regular backups. A cluster deletes only in its own series, and nothing that a copy of it may need.
 
-Evidence: tests/backup/test_series.py, tests/backup/test_series_model.py.
+This module finds the backups that a save may delete. `rules` chooses among them, and `files` deletes.
+
+Evidence: tests/backup/test_series.py, tests/backup/test_series_model.py, tests/backup/test_retention_model.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import pairwise
 from typing import Final
 
 import msgspec
 
+from ostraka.backup.keeping.files import ChainUses, beside_unreadable, delete_backups
+from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
 from ostraka.backup.whole.branches import is_in_past
-from ostraka.backup.whole.links import Chains, chain_of
-from ostraka.backup.whole.locations import Location, in_parallel
+from ostraka.backup.whole.locations import Location
 from ostraka.backup.whole.manifest import Manifest, Part
-from ostraka.backup.whole.names import INCOMPLETE, RETIRED, UNFINISHED, WHOLE, backup_of, files_by_backup, time_of
+from ostraka.backup.whole.names import (
+    EVICTED,
+    INCOMPLETE,
+    UNFINISHED,
+    WHOLE,
+    backup_of,
+    files_by_backup,
+    time_of,
+)
+from ostraka.backup.whole.series_time import DAY, HOUR, times_of
 from ostraka.backup.whole.survey import Survey, survey
 from ostraka.database.commands import Series
 
@@ -23,12 +36,13 @@ from ostraka.database.commands import Series
 class Retention:
     """The deletions of one save. Each method raises OSError."""
 
-    def __init__(self, location: Location, series: Series, backup: str, found: Survey) -> None:
+    def __init__(self, location: Location, series: Series, backup: str, found: Survey, rule: Rule) -> None:
         """`series`: the record of the save with the name `backup`. Before the upgrade, it has only `earlier`."""
         self.found = found
         self._location: Final = location
         self._series: Final = series
         self._backup: Final = backup
+        self._rule: Final = rule
         self._markers: dict[str, bytes] = {}  # The content of each file `UNFINISHED`, by its backup.
         self._is_current = False  # True if the last `look` has succeeded, and `found` has all deletions.
 
@@ -52,12 +66,17 @@ class Retention:
         # A cluster's first series takes over its backups from before the upgrade.
         return series.parent is None and backup_of(name) in (*series.earlier, self._backup)
 
-    def _deletable(self) -> dict[str, Manifest]:
-        """The readable backups that this save may delete, the oldest first."""
-        if not self._is_current:
-            self.look()
+    def own(self) -> dict[str, Manifest]:
+        """The readable backups of this series, the oldest first."""
         own = [(name, each) for name, each in self.found.manifests.items() if self.is_own(name, each)]
         own.sort(key=lambda pair: (pair[1].past.number, time_of(pair[0])))
+        return dict(own)
+
+    def _deletable(self) -> dict[str, Manifest]:
+        """Those of them that this save may delete."""
+        if not self._is_current:
+            self.look()
+        own = self.own().items()
         if not self._series.id:
             # Only dates give an order. A later one shows that a clock is wrong, and it may be the present clock.
             return {name: each for name, each in own if time_of(name) <= time_of(self._backup)}
@@ -89,7 +108,7 @@ class Retention:
 
     def _needed_links(self) -> set[str]:
         """The files that manifests need. A link may outlast its own manifest."""
-        bases = Chains(self.found.names).bases
+        bases = self.found.chains.bases
         return {*bases.values(), *[part.file for each in self.found.manifests.values() for part in each.parts]}
 
     def _has_ended(self, marker: bytes, disk: bytes) -> bool:
@@ -98,104 +117,126 @@ class Retention:
             return marker == disk and series.parent is None
         if other.id != series.id or not series.includes(other):
             return False
-        # Another member may still be saving. Its files stay until its backup would be too old to keep.
-        whole = [each for name, each in self.found.manifests.items() if self.is_own(name, each) and not each.missing]
-        return other.member == series.member or sum(each.past.number > other.number for each in whole) >= series.keep
+        if other.member == series.member:
+            return True
+        # Another member may still be saving. Its files stay for a day, or until its backup would be too old to keep.
+        later = [each for each in self.own().values() if not each.missing and each.past.number > other.number]
+        if self._rule.period:
+            times = times_of(later)
+            return bool(times) and times[-1] - times[0] >= min(self._rule.period, DAY)
+        return len(later) >= series.keep
 
-    def delete_old(self, keep: int, is_settled: bool) -> None:
-        """Keep this many whole backups. Incomplete ones never replace those.
+    def _points(self, backups: dict[str, Manifest]) -> list[Point]:
+        """With a period, a backup that lacks a file counts as incomplete, so that another one stands for its day."""
+
+        def is_whole(backup: Manifest) -> bool:
+            return not backup.missing and (not self._rule.period or self.found.has_files(backup))
+
+        times = times_of(list(backups.values()))
+        return [Point(name, time, is_whole(backups[name])) for name, time in zip(backups, times, strict=True)]
+
+    def delete_old(self, is_settled: bool) -> None:
+        """Delete the backups that no rule keeps.
 
         `is_settled`: false while this writer is so new that a twin may not have noticed it. Then its backups replace
         only each other, and the older ones stay as their own writer would have kept them.
         """
         own = self._deletable()
-        spared = _unexpired_of_other_kind(own)
-        if not is_settled:
-            older = {name: each for name, each in own.items() if each.past.writer != self._series.writer}
-            own = {name: each for name, each in own.items() if name not in older}
-            if older and (last := [*older.values()][-1].series):
-                self._keep(older, max(keep, last.keep), spared)
-        self._keep(own, keep, spared)
-
-    def _keep(self, backups: dict[str, Manifest], keep: int, spared: set[str]) -> None:
-        names = list(backups)
-        whole, incomplete = _by_kind(backups)
-        too_old = names[: names.index(whole[-keep])] if len(whole) >= keep else []
-        chosen = [name for name in dict.fromkeys(too_old + incomplete[:-keep]) if backup_of(name) != self._backup]
-        chosen = [name for name in chosen if name not in spared]
-        self._delete({name: _replaced_parts(backups[name], backups[names[-1]]) for name in chosen})
+        points = [each for each in self._points(own) if backup_of(each.name) + EVICTED not in self.found.names]
+        staying = kept(points, self._rule)
+        if not self._rule.period:
+            staying |= _kept_by_own_settings(points, own)
+        if not is_settled and (older := [each for each in points if own[each.name].past.writer != self._series.writer]):
+            last = own[older[-1].name]
+            staying |= kept(older, self._rule) | kept(older, Rule(last.past.keep or len(older), last.period))
+        spared = {each.name for each in staying} | beside_unreadable(self.found)
+        names = [name for name in own if name not in spared and backup_of(name) != self._backup]
+        self._delete({name: _replaced_parts(own[name], own[points[-1].name]) for name in names})
+        for backup in [name.removesuffix(EVICTED) for name in self.found.names if name.endswith(EVICTED)]:
+            if self.found.names.isdisjoint([backup + WHOLE, backup + INCOMPLETE]):
+                self._location.delete(backup + EVICTED)
 
     def _delete(self, backups: dict[str, list[Part]]) -> None:
+        self._is_current = False
         self.found = delete_backups(self._location, backups, self.found)
+        self._is_current = True
+
+    def _evict(self, backups: dict[str, list[Part]]) -> None:
+        """Delete backups that the rule would keep. Without markers, a crash would leave them broken for days."""
+        markers = [backup_of(name) + EVICTED for name in backups]
+        for each in markers:
+            with suppress(OSError):  # It exists, or the disk is completely full.
+                self._location.create(each, b"")
+        self._delete(backups)
+        for each in markers:
+            self._location.delete(each)
 
     def size(self) -> int:
         """The bytes of the backups that this save may delete."""
-        parts = _last_uses({name: each.parts for name, each in self._deletable().items()}, self.found)
-        return sum(part.size for each in parts.values() for part in each)
+        own = self._deletable()
+        uses = ChainUses(self.found)
+        return sum(uses.release(part) for each in own.values() for part in each.parts)
 
     def make_room(self, size: float, only_if_enough: bool, is_whole: Callable[[Manifest], bool] = bool) -> int:
-        """Delete the oldest backups until `size` bytes are freed, but never the newest whole one. Returns the count."""
+        """Delete backups until `size` bytes are freed, but never the newest whole one. Returns their number."""
         own = self._deletable()
         whole, incomplete = _by_kind(own)
+        if size <= 0 or not whole:
+            return 0
         intact = next(([name] for name in reversed(whole) if is_whole(own[name])), [])
-        names = [name for name in own if whole and name not in whole[-1:] + incomplete[-1:] + intact]
-        parts = _last_uses({name: _replaced_parts(own[name], own[whole[-1]]) for name in names}, self.found)
-        count = 0
-        for number, name in enumerate(names, 1):
-            if size > 0 and parts[name]:  # Only the last backup of a chain frees its space.
-                size -= sum(part.size for part in parts[name])
-                count = number
+        spared = {*whole[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
+        uses = ChainUses(self.found)
+        chosen: dict[str, list[Part]] = {}
+        for name, _, _ in eviction_order(self._points(own), self._rule):
+            if size > 0 and name not in spared:
+                chosen[name] = _replaced_parts(own[name], own[whole[-1]])
+                size -= sum(map(uses.release, chosen[name]))
         if size > 0 and only_if_enough:
             return 0
-        self._delete({name: parts[name] for name in names[:count]})
-        return count
+        # A backup whose links all stay for later ones costs nothing.
+        chosen = {name: parts for name, parts in chosen.items() if not all(uses.is_needed(each.file) for each in parts)}
+        self._evict(chosen)
+        return len(chosen)
+
+    def shortfall(self, evicted_at: int) -> str:
+        """A text for users if the backups are fewer than the settings ask for.
+
+        `evicted_at`: the series time when some were last deleted for lack of space; 0: never.
+        """
+        own = self.own()
+        if not self._rule.period:
+            count, keep = len(_by_kind(own)[0]), self._rule.keep
+            return f"for lack of space, only {count} of {keep} backups are kept" if evicted_at and count < keep else ""
+        times = times_of(list(own.values()))
+        upkeep = [*own.values()][-1].upkeep if own else None
+        if not upkeep:
+            return ""
+        if times[0] > upkeep.owed_since:
+            return f"the backups reach back only {_shown(upkeep.time - times[0])} of {_shown(upkeep.period)}"
+        if evicted_at and upkeep.time - evicted_at <= HOUR:
+            gap = max([after - before for before, after in pairwise(times)], default=0)
+            return f"for lack of space, the backups are thinned to {len(times)}, which are up to {_shown(gap)} apart"
+        return ""
 
 
-def delete_backups(location: Location, backups: dict[str, list[Part]], found: Survey) -> Survey:
-    """Delete manifests in this order, with these of their parts. Returns what is left. Raises OSError."""
-    if not backups:
-        return found
-    chains = Chains(found.names).files
-    left = set(found.names)
-    for manifest, parts in _last_uses(backups, found).items():
-        files = [name for part in parts for name in chains.get(chain_of(part.file), [part.file])]
-        in_parallel(location.delete, files)
-        location.delete(manifest)  # After the parts, so that the next round continues after a crash.
-        if backup_of(manifest) + RETIRED in found.names:
-            location.delete(backup_of(manifest) + RETIRED)
-        left.difference_update(files, [manifest, backup_of(manifest) + RETIRED])
-    return Survey(left, {name: each for name, each in found.manifests.items() if name in left}, found.unreadable)
+def _kept_by_own_settings(points: list[Point], backups: dict[str, Manifest]) -> set[Point]:
+    """The backups from before a switch of `--backup-incremental`, or to a count, that their own settings still keep.
 
-
-def _last_uses(backups: dict[str, list[Part]], found: Survey) -> dict[str, list[Part]]:
-    """The parts whose files go with each of these backups. A chain goes as a whole, with its last manifest."""
-    needed = {
-        chain_of(part.file) for name, each in found.manifests.items() if name not in backups for part in each.parts
-    }
-    if found.unreadable:
-        files = files_by_backup(found.names)
-        needed.update(chain_of(file) for name in found.unreadable for file in files.get(backup_of(name), ()))
-    freed = {}
-    for name, parts in reversed(backups.items()):
-        freed[name] = [part for part in parts if not part.chain or chain_of(part.file) not in needed]
-        needed.update(chain_of(part.file) for part in parts)
-    return dict(reversed(freed.items()))
-
-
-def _unexpired_of_other_kind(backups: dict[str, Manifest]) -> set[str]:
-    """The backups from before a switch of `--backup-incremental` that their own settings would still keep.
-
-    Otherwise one member without the flag would cut a day to 24 minutes. Ages are sums of intervals, and need no clock.
+    Otherwise one member without the flags would cut a week to 24 minutes.
     """
-    newest_first = list(backups.items())[::-1]
-    spared = set()
-    age = 0
-    for name, each in newest_first:
-        if each.is_incremental != newest_first[0][1].is_incremental and age < each.past.keep * each.past.interval:
-            spared.add(name)
-        if not each.missing:
-            age += each.past.interval
-    return spared
+    staying: set[Point] = set()
+    for point in points:
+        each, newest = backups[point.name], points[-1]
+        is_other_kind = each.is_incremental != backups[newest.name].is_incremental
+        if newest.time - point.time < (each.period or is_other_kind * each.past.keep * each.past.interval):
+            staying.add(point)
+    return staying
+
+
+def _shown(seconds: int) -> str:
+    if seconds >= 2 * DAY:
+        return f"{seconds // DAY} days"
+    return f"{seconds // HOUR} hours" if seconds >= 2 * HOUR else f"{seconds // 60} min"
 
 
 def _record_in(marker: bytes) -> Series | None:

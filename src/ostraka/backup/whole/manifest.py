@@ -25,6 +25,8 @@ MANIFEST: Final = "manifest.json"
 PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.new)?(\.[0-9a-f]{12}\.part)?")
 """The names of the other files, also while they are written. The digits are random, and differ for each save."""
 
+_WITH_OWN_DIGEST: Final = ("origin", "settings", "members", "data_nodes", "upkeep")
+
 Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
@@ -96,6 +98,22 @@ class SavedDataNodes(msgspec.Struct):
     sha256: str = ""
 
 
+class Upkeep(msgspec.Struct, omit_defaults=True):
+    """The facts that a regular backup leaves for the next one. As `Origin`, they have their own digest."""
+
+    time: int  # See `series_time`.
+    skipped: int = 0  # The seconds of outages and jumps that it has not counted.
+    period: int = 0  # The seconds of `--backup-retention`; 0: backups are counted.
+    owed_since: int = 0  # The time to which backups should reach back. A young series owes less than its period.
+    rows: str = ""  # For each part, a digest of its unversioned rows. Commas separate them.
+    sha256: str = ""
+
+    @property
+    def clock(self) -> int:
+        """The saving member's time of day, in seconds since 1970."""
+        return self.time + self.skipped
+
+
 class _Format(msgspec.Struct):
     ostraka_backup: int
 
@@ -114,6 +132,7 @@ class Manifest(_Format):
     settings: SavedSettings | UnsetType = UNSET
     members: SavedMembers | UnsetType = UNSET
     data_nodes: SavedDataNodes | UnsetType = UNSET
+    upkeep: Upkeep | UnsetType = UNSET
     series: Series | UnsetType = UNSET
     name: str | UnsetType = UNSET  # Of an incremental backup, whose files may have the names of earlier ones.
 
@@ -141,6 +160,10 @@ class Manifest(_Format):
         return self.parts[0].chain is not None
 
     @property
+    def period(self) -> int:
+        return self.upkeep.period if self.upkeep else 0
+
+    @property
     def added(self) -> int:
         """The bytes of the files that it has added to its location."""
         return sum(part.chain.added if part.chain else part.size for part in self.parts)
@@ -158,16 +181,11 @@ class Manifest(_Format):
 
     def sealed(self) -> Manifest:
         """A copy with the right digests. They don't depend on the layout of the text."""
-        digest = _digest(replace(self, sha256="", origin=UNSET, settings=UNSET, members=UNSET, data_nodes=UNSET))
+        digest = _digest(replace(self, sha256="", **dict.fromkeys(_WITH_OWN_DIGEST, UNSET)))
         sealed = replace(self, sha256=digest)
-        if self.origin:
-            sealed.origin = replace(self.origin, sha256=_digest(replace(self.origin, sha256=digest)))
-        if self.settings:
-            sealed.settings = replace(self.settings, sha256=_digest(replace(self.settings, sha256=digest)))
-        if self.members:
-            sealed.members = replace(self.members, sha256=_digest(replace(self.members, sha256=digest)))
-        if self.data_nodes:
-            sealed.data_nodes = replace(self.data_nodes, sha256=_digest(replace(self.data_nodes, sha256=digest)))
+        for name in _WITH_OWN_DIGEST:
+            if fields := getattr(self, name):
+                setattr(sealed, name, replace(fields, sha256=_digest(replace(fields, sha256=digest))))
         return sealed
 
     def encode(self) -> bytes:

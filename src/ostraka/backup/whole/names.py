@@ -6,6 +6,7 @@ MEMBER@KEYSPACE-TIME-REVISION.db
 MEMBER@BUCKET-TIME.jsonl
 MEMBER[@NAME]-TIME.*.zst           in place of these three, if it is incremental: see `whole.links`
 MEMBER-TIME.unfinished             during the save; it has the `Series`, or else the id of the member's data directory
+MEMBER-TIME.evicted                while it is being deleted for lack of space
 MEMBER-TIME.retired                if an operator has retired the series that ends with this backup
 """
 
@@ -22,6 +23,7 @@ from ostraka.backup.whole.manifest import Part
 WHOLE: Final = ".manifest.json"
 INCOMPLETE: Final = ".incomplete.json"
 UNFINISHED: Final = ".unfinished"
+EVICTED: Final = ".evicted"
 RETIRED: Final = ".retired"
 
 _FILE: Final = re.compile(r"([^@]+)(?:@.+)?(-\d{8}T\d{6}Z)[-.].+")

@@ -41,6 +41,7 @@ class BackupJob(msgspec.Struct, frozen=True):
     is_settled: bool = True  # See `Retention.delete_old`.
     is_ordered: bool = False  # True if an operator has asked for that restore.
     is_incremental: bool = False  # It needs a series.
+    period: int = 0  # Seconds. Unless it is 0, it replaces `keep`.
 
 
 class SaverCache(msgspec.Struct):
@@ -70,6 +71,9 @@ class BackupRecord(msgspec.Struct):
     series: Series = Series()  # After its last save. With PBFT, this is the only copy.
     revisions: dict[str, int] = {}  # Of each keyspace in its last backup, if that was incremental.
     damage: str = ""  # The broken chains that this backup has found, as a text for users.
+    undeleted: str = ""  # The error that has kept it from deleting old backups.
+    shortfall: str = ""  # See `Retention.shortfall`, also for the next field.
+    evicted_at: int = 0
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:

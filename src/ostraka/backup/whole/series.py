@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from ostraka.backup.whole.branches import is_in_past
 from ostraka.backup.whole.manifest import Manifest
+from ostraka.backup.whole.series_time import IDLE_INTERVAL
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series, SeriesParent
 
@@ -96,7 +97,8 @@ def after_restore(backup: str, manifest: Manifest, continued: tuple[str, Manifes
 
 def live_seconds(manifest: Manifest) -> int:
     """The time after a backup for which its writer counts as live."""
-    return 2 * (manifest.series.interval if manifest.series else USUAL_INTERVAL) + WRITER_GRACE
+    interval = manifest.series.interval if manifest.series else USUAL_INTERVAL
+    return 2 * max(interval, IDLE_INTERVAL if manifest.period else 0) + WRITER_GRACE
 
 
 class Rivals(NamedTuple):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 from ostraka.backup.whole.branches import Branch, branches_of, retired_series
+from ostraka.backup.whole.links import Chains
 from ostraka.backup.whole.locations import Archived, Location
 from ostraka.backup.whole.manifest import Manifest, read_manifests
 from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of
@@ -26,6 +28,15 @@ class Survey:
     def branches(self) -> list[Branch]:
         """The histories with data among which a restore must choose."""
         return self._branches
+
+    @cached_property
+    def chains(self) -> Chains:
+        return Chains(self.names)
+
+    def has_files(self, backup: Manifest) -> bool:
+        return not any(
+            self.chains.gap(each.file) if each.chain else each.file not in self.names for each in backup.parts
+        )
 
     def without_series(self, recorded: Iterable[str], heard: Iterable[str]) -> list[str]:
         """A cluster's backups from before its series, with their ancestors. Raises OSError.

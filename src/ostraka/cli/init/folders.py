@@ -72,6 +72,7 @@ class Issuer(NamedTuple):
             "keep-history": "24h",
             **({"backup-dir": backups} if backups else {}),
             "backup-incremental": True,
+            "backup-retention": "7d",
             "auto-join": True,
             "await-restore": True,
         }

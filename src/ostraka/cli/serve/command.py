@@ -265,6 +265,8 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
             f"--max-request-bytes is {config.max_request_bytes}: requests above {LARGE_REQUEST_BYTES} bytes delay "
             "heartbeats; if leaders change while such requests are written, raise --election-timeout"
         )
+    if text.get("backup-retention", "0") != "0" and "backup-keep" in text:
+        warnings.append("--backup-retention has no effect, because --backup-keep is given")
     if config.backups.is_incremental and "backup-keep" in text and "backup-interval" not in text:
         warnings.append("--backup-keep alone counts hourly backups: to save each minute, add --backup-interval 1m")
 
@@ -366,11 +368,13 @@ def _backup_settings(settings: Mapping[str, Setting], default: BackupSettings) -
     if is_incremental:
         day = default.keep * default.interval
         keep = max(keep, day // max(interval, INCREMENTAL_BACKUP_INTERVAL))
+    period = _duration(settings, ("backup-retention",), default.period)
     return BackupSettings(
         (settings["backup-dir"].text or None) if "backup-dir" in settings else None,
         interval,
         _number(settings, "backup-keep", keep),
         is_incremental,
+        0 if "backup-keep" in settings else period,  # A count still counts beside the settings of `ostraka init`.
     )
 
 

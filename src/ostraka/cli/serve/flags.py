@@ -124,6 +124,13 @@ _STORAGE = (
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
     Flag(
+        "backup-retention",
+        D,
+        "0",
+        "Keep regular backups for this period, such as 7d: all for an hour, then one of each hour for a day,\n"
+        "      then one of each day. 0: count them instead. If you give --backup-keep, that applies.",
+    ),
+    Flag(
         "await-restore",
         B,
         "false",

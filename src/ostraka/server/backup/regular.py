@@ -81,7 +81,7 @@ class RegularBackups:
     ) -> None:
         settings = self._config.backups.in_effect(series is not None)
         job = replace(self._job(time, heard), series=series, is_settled=is_settled)
-        job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental)
+        job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental, period=settings.period // SECOND)
         self._task = self._listener.loop.create_task(self._run(job, done))
 
     def restore(self, is_ordered: bool, done: Callable[[str, str], None]) -> None:

@@ -4,6 +4,8 @@ The members with `--backup-dir` tell each other their `BackupState` in their rep
 and after a failure it goes to the end of the line. This needs no agreement: at worst, two members save a backup each.
 With PBFT each member saves its own, since a faulty one could claim backups that don't exist.
 
+With a period, the member skips the backups of an unchanged cluster, and reports its last one as current instead.
+
 Evidence: tests/server/tasks/test_regular_backups.py. Design: docs/decisions/0038.
 """
 
@@ -16,6 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ostraka.backup.whole.series_time import IDLE_INTERVAL
 from ostraka.database.commands import Series
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import Phase, ReadMirror
@@ -24,6 +27,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
+from ostraka.server.backup.changes import ChangeDetector
 from ostraka.server.backup.series_writer import BackupSaver, SeriesWriter
 from ostraka.server.monitoring.records import BackupState, trusted_details
 from ostraka.server.process.config import FULL_BACKUP_INTERVAL, BackupSettings
@@ -51,6 +55,11 @@ _DAMAGE_ADVICE: Final = (
     "find out what changes the files in --backup-dir, and put this one back if you have a copy; newer backups don't "
     "need it"
 )
+_MORE_ROOM: Final = (
+    "give --backup-dir more room, and let only the members change its files; or ask for fewer backups, with "
+    "--backup-interval, and --backup-retention or --backup-keep"
+)
+_ALLOW_DELETIONS: Final = "allow the members' deletions in --backup-dir, which otherwise grows without limit"
 
 log = logging.getLogger("ostraka.server")
 
@@ -69,6 +78,8 @@ class BackupSchedule:
         self._mirror_epoch = 0  # When the last backup began.
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
         self._series: Final = SeriesWriter(member, saver, self._states)
+        self._changes: Final = ChangeDetector(member)
+        self._may_skip_until: Instant = 0  # 0 unless this member's last attempt has saved a whole backup.
 
     @property
     def _interval(self) -> Duration:
@@ -94,7 +105,8 @@ class BackupSchedule:
         # A time in the future comes from a wrong clock, and must not delay backups.
         saved_at = max([each.saved_at for each in self._states.values() if each.saved_at <= now], default=0)
         failed_at = max([each.failed_at for each in running.values() if each.failed_at <= now], default=0)
-        host.metrics.last_backup = saved_at
+        if not saved_at < host.metrics.last_backup <= now:  # A restarted member forgets its skipped backups.
+            host.metrics.last_backup = saved_at
         if saved_at > own.failed_at:
             host.report("backup_failed", None)
         host.report(
@@ -102,6 +114,7 @@ class BackupSchedule:
         )
         damage = self._series.record.damage if own.saved_at >= saved_at else ""
         host.report("backup_damaged", Problem(damage, _DAMAGE_ADVICE) if damage else None)
+        host.report("backup_retention", self._retention_problem() if own.saved_at >= saved_at else None)
         host.report("unrestored", self._unrestored())
         if member.id != min(running, key=lambda node: (running[node].failed_at, node)):
             self._series.findings.clear()
@@ -120,6 +133,12 @@ class BackupSchedule:
     def _retry_interval(self) -> Duration:
         least = min(self._interval // 3, INCREMENTAL_RETRY_INTERVAL) if self._settings.is_incremental else 0
         return max(min(self._interval // 10, MAX_RETRY_INTERVAL), least, SECOND)
+
+    def _retention_problem(self) -> Problem | None:
+        record = self._series.record
+        if record.undeleted:
+            return Problem(f"old backups can't be deleted: {record.undeleted}", _ALLOW_DELETIONS)
+        return Problem(record.shortfall, _MORE_ROOM) if record.shortfall else None
 
     def _unrestored(self) -> Problem | None:
         if not self._series.record.unrestored or self._member.group.query(ReadMirror()).epoch:
@@ -164,9 +183,22 @@ class BackupSchedule:
             return None
         return (yield from self._series.begin(self._require_good_data))
 
+    def _may_skip(self) -> Waits[bool]:
+        """True if another backup would equal this member's last one. Raises OstrakaError."""
+        if self._member.host.clock.now() >= self._may_skip_until or self._series.needs_backup():
+            return False
+        yield from self._require_good_data()
+        return (yield from self._changes.is_unchanged()) and (yield from self._series.has_last_backup())
+
     def _save(self) -> Waits[None]:
+        began = self._wall_clock() / SECOND
         try:
+            if (yield from self._may_skip()):
+                self._publish(BackupState(self._series.record.newest, began))
+                return
             series = yield from self._begin()
+            if self._settings.period:
+                yield from self._changes.mark()
         except StorageError:
             raise
         except OstrakaError as error:
@@ -183,6 +215,10 @@ class BackupSchedule:
 
     def _ended(self, failure: str, description: str) -> None:
         host, record = self._member.host, self._series.record
+        self._may_skip_until = 0
+        # Only a save ends a finding about the files.
+        if self._settings.period and not (failure or record.damage or record.undeleted):
+            self._may_skip_until = host.clock.now() + IDLE_INTERVAL * SECOND - self._interval
         mirror = self._member.query(ReadMirror())
         if failure and mirror is not None and mirror.epoch != self._mirror_epoch:
             # A new cluster saves a backup at its start, and a restore has closed it meanwhile. It is saved after that.

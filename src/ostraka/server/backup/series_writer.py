@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from ostraka.backup.whole.names import WHOLE
 from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.backup.whole.series import Rivals, Writer, next_save, rivals_of, with_earlier
 from ostraka.backup.whole.survey import Survey
@@ -84,6 +85,12 @@ class SeriesWriter:
         """True if a restore would find no backup of this series, and another save can change that."""
         stored = self.stored()
         return stored is not None and (not stored.newest or self._hidden_by not in ([], self._answered))
+
+    def has_last_backup(self) -> Waits[bool]:
+        """True if the location still has this member's last whole backup, with its files. Raises OstrakaError."""
+        found = yield from self._survey()
+        last = found.manifests.get(self.record.series.newest + WHOLE)
+        return last is not None and found.has_files(last)
 
     def is_settled(self) -> bool:
         return self._settles_at is not None and self._member.host.clock.now() >= self._settles_at

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
+from ostraka.backup.whole.series_time import IDLE_INTERVAL
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
@@ -140,8 +141,11 @@ class Checks:
 
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup
-        age = time - last if last else (member.host.clock.now() - self._started_at) / SECOND
+        uptime = (member.host.clock.now() - self._started_at) / SECOND
+        age = time - last if last else uptime
         backups = self._backups
+        if backups.period and uptime < BACKUP_GRACE:  # Before its start, backups may have been skipped as unchanged.
+            age -= IDLE_INTERVAL
         if backups.is_incremental:
             backups = backups.in_effect(member.group.supports(Feature.BACKUP_SERIES))
         if backups.directory is not None and age > 2 * backups.interval / SECOND + BACKUP_GRACE:

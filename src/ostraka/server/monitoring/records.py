@@ -67,7 +67,7 @@ class Details(msgspec.Struct, frozen=True):
     retention: Retention
     backups: BackupState | None = None
     pressures: tuple[Pressure, ...] = ()
-    lost_backup: Time = 0  # See `tasks.auto_restore`.
+    lost_backup: Time = 0  # See `backup.auto_restore`.
 
 
 class Question(msgspec.Struct, frozen=True):

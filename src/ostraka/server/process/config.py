@@ -82,17 +82,18 @@ class BackupSettings(msgspec.Struct, frozen=True):
 
     directory: str | None = None  # A path, or s3://BUCKET/PREFIX. None: no regular backups.
     interval: Duration = FULL_BACKUP_INTERVAL
-    keep: int = FULL_BACKUPS  # Number of backups that are kept.
+    keep: int = FULL_BACKUPS  # Number of backups that are kept, unless there is a period.
     is_incremental: bool = False
+    period: Duration = 0  # The time to which backups reach back; 0: they are counted.
 
     def in_effect(self, has_series: bool) -> BackupSettings:
         """Until a cluster is upgraded to series, its backups are full. So it saves fewer for the same period."""
         if has_series or not self.is_incremental:
             return self
         if self.keep <= FULL_BACKUPS:
-            return BackupSettings(self.directory, self.interval, self.keep)
+            return BackupSettings(self.directory, self.interval, self.keep, period=self.period)
         interval = max(self.interval, min(self.interval * self.keep // FULL_BACKUPS, FULL_BACKUP_INTERVAL))
-        return BackupSettings(self.directory, interval, self.interval * self.keep // interval)
+        return BackupSettings(self.directory, interval, self.interval * self.keep // interval, period=self.period)
 
 
 class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -122,7 +123,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     rejoin_id: str = ""  # See `rejoining`.
     auto_join: bool = False  # See `auto_join`.
     await_restore: bool = False  # See `waiting.rule`.
-    auto_restore: bool = False  # See `tasks.auto_restore`.
+    auto_restore: bool = False  # See `server.backup.auto_restore`.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
     token: str = DEFAULT_TOKEN
     join: tuple[str, ...] = ()  # Client URLs of the cluster that this server joins as a data node.
@@ -288,6 +289,8 @@ def check(config: ServerConfig) -> None:
         raise ConfigurationError("--require-users needs --client-cert-auth, since root logs in with a certificate")
     if not 4 <= config.bcrypt_cost <= 31:
         raise ConfigurationError(f"--bcrypt-cost is {config.bcrypt_cost}: give a number from 4 to 31")
+    if 0 < config.backups.period < SECOND:
+        raise ConfigurationError("--backup-retention is less than a second: give a period such as 7d")
     if config.backups.interval < MIN_BACKUP_INTERVAL or config.backups.keep < 1:
         raise ConfigurationError(
             f"--backup-interval is {config.backups.interval / SECOND:g} s, and --backup-keep is {config.backups.keep}: "

@@ -1,6 +1,6 @@
 """A founder's search for the backups of a lost cluster, with `--await-restore` or `--auto-restore`.
 
-The result is durable before the directory gets an identity, and stays until `tasks.auto_restore` has ended. So no
+The result is durable before the directory gets an identity, and stays until `backup.auto_restore` has ended. So no
 restart opens the empty cluster. Evidence: tests/clusters/test_empty_nodes.py.
 """
 

@@ -122,7 +122,7 @@ class Member:
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
-        self.is_founding = False  # True until `tasks.auto_restore` has ended.
+        self.is_founding = False  # True until `backup.auto_restore` has ended.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster

@@ -1,0 +1,134 @@
+"""Regular backups in whole clusters: idle ones, failing deletions, and saves that outlast the history."""
+
+import time
+from random import Random
+
+import pytest
+
+from ostraka.admin import Catalog
+from ostraka.backup.chains.spool import Spool
+from ostraka.backup.etcd_file.contents import newest_pairs
+from ostraka.backup.whole.links import position_of
+from ostraka.backup.whole.locations import Directory
+from tests.backup.chain_saver import file_of
+from tests.virtual.cluster import until, virtual_cluster
+
+INTERVAL = 3
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.place = tmp_path / "backups"
+        cluster.flags = f"--backup-dir={cluster.place}", "--backup-incremental", f"--backup-interval={INTERVAL}s"
+        yield cluster
+
+
+def settled(cluster):
+    """The manifests, once the last change is saved."""
+    time.sleep(2 * INTERVAL + 1)
+    return set(cluster.place.glob("*.manifest.json"))
+
+
+def test_an_idle_cluster_starts_no_process_and_writes_nothing_but_misses_no_change(cluster, monkeypatch):
+    members = cluster.found(3, *cluster.flags, "--backup-retention=7d")
+    cluster.run("keyspace", "create", "shop", "--sharded", "--groups=1")
+    time.sleep(10)
+    before, index = settled(cluster), members[0].server.member.group.applied
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.platform.world, "new_process", None)
+        time.sleep(70)  # A backup would be overdue now.
+    assert settled(cluster) == before and members[0].server.member.group.applied == index
+    cluster.run("doctor")
+    for change in (
+        "put a 1",
+        "put a 1 --keyspace=shop",
+        "lease grant 600",
+        "lease grant 600 --keyspace=shop",
+        "role add reader",
+    ):
+        cluster.run(*change.split())
+        after = settled(cluster)
+        assert before < after, change
+        before = after
+    (cluster.place / Catalog(cluster.place).choose()._manifest.parts[0].file).unlink()
+    assert before < settled(cluster)
+    Catalog(cluster.place).choose().verify()
+
+
+def test_an_idle_cluster_still_saves_now_and_then_and_always_if_it_has_a_bucket(cluster, monkeypatch):
+    monkeypatch.setattr("ostraka.server.backup.schedule.IDLE_INTERVAL", 30)
+    cluster.found(1, *cluster.flags, "--backup-retention=7d")
+    before = settled(cluster)
+    time.sleep(30)
+    assert len(settled(cluster) - before) == 1
+    cluster.run("bucket", "create", "cart", "--type=set")
+    time.sleep(10)
+    before = settled(cluster)
+    cluster.client().bucket("cart").set("ann").add("book")
+    assert before < settled(cluster)
+
+
+def test_deletions_that_fail_are_a_finding(cluster, monkeypatch):
+    def refuse(place, name):
+        raise PermissionError("read-only")
+
+    cluster.found(1, *cluster.flags, "--backup-keep=1")
+    with monkeypatch.context() as patch:
+        patch.setattr(Directory, "delete", refuse)
+        time.sleep(15)
+        assert "old backups can't be deleted: read-only" in cluster.run("doctor", code=1)
+    time.sleep(15)
+    cluster.run("doctor")
+
+
+@pytest.mark.parametrize("spools", [True, False])
+def test_a_full_backup_that_outlasts_a_clients_compaction_is_continued(cluster, monkeypatch, spools):
+    def slow_upload(place, name, pieces, upload=Directory.upload):
+        upload(place, name, pieces)
+        time.sleep(0 if position_of(name) else 10)
+
+    [member] = cluster.found(1)
+    cluster.run("keyspace", "create", "shop", "--sharded", "--groups=1")
+    clients = cluster.client(), cluster.client(keyspace="shop")
+    for each in clients:
+        each.put("z", Random(0).randbytes(100_000))
+    monkeypatch.setattr(Directory, "upload", slow_upload)
+    monkeypatch.setattr("ostraka.admin.backup.regular_saves.SPOOL_INTERVAL", 3)
+    if not spools:
+        monkeypatch.setattr(Spool, "add", lambda *arguments: list(arguments[-1]))
+    member.stop()
+    member.start(*cluster.flags)
+    until(member.is_ready)
+    revisions = []
+    for second in range(40):
+        revisions.append([each.put(f"k{second}", "v").revision for each in clients])
+        for each, revision in zip(clients, revisions[-9], strict=True) if second >= 8 else ():
+            each.delete(f"k{second // 2}")
+            each.compact(revision)
+        time.sleep(1)
+    assert (len(list(cluster.place.glob("*-0.zst"))) == 2) == spools
+    if spools:
+        settled(cluster)
+        backup = Catalog(cluster.place).choose()
+        for number, client in enumerate(clients):
+            saved = {each.key: each.mod_revision for each in newest_pairs(file_of(backup, number))}
+            assert saved == {each.key: each.mod_revision for each in client.get_prefix("").kvs}
+        assert not list(member.data.glob("saved-backups/spool/*"))
+
+
+def test_members_of_pbft_skip_unchanged_backups_too(cluster):
+    keys = cluster.directory / "keys"
+    members = [cluster.add(*cluster.flags, "--backup-retention=7d", "--consensus=pbft") for _ in range(4)]
+    cluster.run("keys", "init", keys, *members)
+    founders = ",".join(f"{each}={each.peer_url}" for each in members)
+    for each in members:
+        each.start(
+            f"--node-key={keys}/{each}.key", f"--cluster-keys={keys}/cluster.pub", f"--initial-cluster={founders}"
+        )
+    cluster.start()
+    time.sleep(5)
+    before = settled(cluster)
+    assert settled(cluster) == before
+    cluster.client().put("a", "1")
+    assert {each.name[:2] for each in settled(cluster) - before} == {"n1", "n2", "n3", "n4"}

@@ -1,0 +1,229 @@
+"""Retention by age: its rules minute by minute, and real chains through generated months."""
+
+import os
+import shutil
+from contextlib import suppress
+from datetime import timedelta
+from itertools import pairwise
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.admin import Catalog
+from ostraka.admin.backup import regular
+from ostraka.backup.chains import writer
+from ostraka.backup.etcd_file.contents import newest_pairs
+from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
+from ostraka.backup.whole.links import Chains
+from ostraka.backup.whole.locations import Directory
+from ostraka.backup.whole.series_time import DAY, HOUR
+from ostraka.cli.serve.command import configure
+from ostraka.database.commands import DeleteRange, LeaseGrant, LeaseRevoke, Put
+from ostraka.errors import ConfigurationError
+from tests.backup.chain_saver import ChainSaver, file_of
+from tests.seeds import IS_SOAK
+
+WEEK = 7 * DAY
+COPY = 10_000  # The bytes of the data.
+
+
+@pytest.fixture
+def saver(tmp_path, monkeypatch):
+    """It saves to a disk of its own, with `room` for links."""
+
+    def disk_usage(_):
+        used = sum(each.stat().st_size for each in os.scandir(saver.place) if ".zst" in each.name)
+        return SimpleNamespace(total=saver.room, free=saver.room - used)
+
+    saver = ChainSaver(tmp_path, monkeypatch)
+    saver.period, saver.room = WEEK, 10**9
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    monkeypatch.setattr(regular, "_shares_disk", lambda *_: False)
+    monkeypatch.setattr(writer, "SCRUB_BYTES", 0)
+    rewrite(saver)
+    return saver
+
+
+def rewrite(saver):
+    saver.database.do(Put(b"z", Random(saver.series.number).randbytes(COPY)))
+
+
+def run(saver, count, minutes, change=rewrite, member="a"):
+    saver.interval = 60 * minutes
+    for _ in range(count):
+        change(saver)
+        last = saver.save(member, minutes)
+    return last
+
+
+def ages(saver):
+    return [(saver.time - each.began).total_seconds() for each in Catalog(saver.place).backups]
+
+
+def test_each_minute_stays_for_an_hour_each_hour_for_a_day_and_each_day_for_the_period():
+    points = []
+    for now in range(1000, 4 * DAY, 61):
+        points = sorted(kept([*points, Point("", now)], Rule(1, 2 * DAY)))
+        assert len(points) <= 60 + 25 + 3 and min(now - 1000, 2 * DAY) <= now - points[0].time <= 3 * DAY + 61
+        for before, after in pairwise(points):
+            age = now - after.time
+            assert after.time - before.time <= 61 + (0 if age < HOUR - 61 else HOUR if age < DAY - 61 else DAY)
+
+
+@pytest.mark.parametrize(("room", "gap"), [(4, 4), (7, 2), (10, 1)])
+def test_few_points_still_cover_the_period_evenly(room, gap):
+    points = []
+    for now in range(0, 60 * DAY, 1800):
+        points = sorted(kept([*points, Point("", now)], Rule(1, WEEK)))
+        if len(points) > room:
+            points.remove(next(each for each in eviction_order(points, Rule(1, WEEK)) if each.time < now))
+        assert now - points[0].time >= min(now, WEEK)
+        assert all(after.time - before.time <= gap * DAY for before, after in pairwise(points))
+
+
+def test_a_month_of_incomplete_backups_replaces_no_whole_one():
+    points = [Point("", day * DAY, is_whole=day < 5) for day in range(35)]
+    assert kept(points, Rule(1, WEEK)) == {*points[:5], *points[-8:]}
+
+
+def test_room_for_seven_copies_covers_the_week_and_is_reported(saver):
+    saver.room = 7.5 * COPY
+    run(saver, 40, 6 * 60)
+    run(saver, 15, 1)
+    assert ages(saver)[0] >= WEEK and "thinned" in saver.record.shortfall
+    saver.room = 10**9
+    run(saver, 3, 30)
+    assert not saver.record.shortfall
+
+
+def test_a_count_that_does_not_fit_is_reported(saver):
+    saver.period, saver.keep, saver.room = 0, 10, 7.5 * COPY
+    run(saver, 12, 1)
+    assert f"only {len(ages(saver))} of 10 backups" in saver.record.shortfall
+    saver.room = 10**9
+    run(saver, 6, 1)
+    assert not saver.record.shortfall
+
+
+def test_a_lost_end_of_the_period_is_reported_but_not_a_longer_period(saver):
+    run(saver, 10, 24 * 60)
+    saver.period = 2 * WEEK
+    run(saver, 1, 24 * 60)
+    assert not saver.record.shortfall
+    os.unlink(Catalog(saver.place).backups[0].path)
+    saver.save("b")
+    assert saver.record.shortfall == "the backups reach back only 7 days of 14 days"
+
+
+@pytest.mark.parametrize("days", [-4000, -1, 10, 4000])
+def test_an_outage_or_a_wrong_clock_expires_no_day(saver, days):
+    run(saver, 8, 24 * 60)
+    before = set(saver.place.iterdir())
+    run(saver, 1, 1)
+    for jump in (days, -days):
+        saver.time += timedelta(days=jump)
+        run(saver, 2, 1)
+    assert before < set(saver.place.iterdir()) and not saver.record.shortfall
+
+
+def test_a_member_without_the_period_does_not_shorten_it(saver):
+    run(saver, 5, 24 * 60)
+    saver.period, saver.keep = 0, 2
+    run(saver, 4, 1)
+    assert len(ages(saver)) == 5 + 2
+    run(saver, 8, 24 * 60)
+    assert len(ages(saver)) == 2
+
+
+def test_an_unchanged_cluster_adds_no_link_whoever_saves_it(saver):
+    saver.database.do(LeaseGrant(1, 60))
+    saver.bucket = [b"settings", b"key"]
+    saver.save()
+    run(saver, 10, 24 * 60, ChainSaver.restart)
+    assert {each.added for each in Catalog(saver.place).backups} == {0}
+    saver.database.do(LeaseRevoke(1))
+    assert saver.save("b").added
+
+
+def test_no_link_goes_that_an_unreadable_manifest_may_need(saver):
+    run(saver, 3, 1, lambda _: saver.database.do(Put(b"a")))
+    hidden = saver.place / saver.save()._file
+    content = hidden.read_bytes()
+    hidden.write_bytes(b"damaged")
+    run(saver, 12, 24 * 60)
+    hidden.write_bytes(content)
+    Catalog(hidden).choose().verify()
+
+
+def test_the_flags():
+    assert configure(["--backup-retention=7d"], {})[0].backups.period == WEEK * 10**9
+    config, warnings = configure(["--backup-keep=3"], {"OSTRAKA_BACKUP_RETENTION": "7d"})
+    assert not config.backups.period and any("--backup-retention has no effect" in each for each in warnings)
+    for wrong in ("7", "-1d", "1ms", "week"):
+        with pytest.raises(ConfigurationError, match="backup-retention"):
+            configure([f"--backup-retention={wrong}"], {})
+
+
+@pytest.mark.parametrize("seed", range(40 if IS_SOAK else 2))
+def test_each_kept_point_restores_through_months_of_faults(saver, monkeypatch, seed):
+    def delete(place, name):
+        if is_failing and dice.random() < 0.3:
+            raise OSError("refused")
+        (place.path / name).unlink(missing_ok=True)
+
+    dice, values, is_failing, member = Random(seed), {b"z": Random(0).randbytes(COPY)}, False, "a"
+    monkeypatch.setattr(Directory, "delete", delete)
+    newest = saver.save()
+    expected, findings = {newest.path: dict(values)}, set()
+    is_interrupted = False  # A deletion may be half done. The next save must end it.
+    for step in range(200):
+        match dice.randrange(25):
+            case 0:  # An outage, or a jump of the clock.
+                saver.time += timedelta(days=dice.choice([-400, -1, 3, 30, 400]))
+            case 1:
+                saver.restart()
+                member = dice.choice("ab")
+        if step % 20 == 0:
+            saver.room = COPY * dice.choice([2, 5, 7] if step % 40 else [20, 1000])
+        key = dice.choice([b"a", b"b", b"c", b"d", b"z"])
+        if dice.random() < 0.7:
+            values[key] = dice.randbytes(COPY if key == b"z" else 200)
+            saver.database.do(Put(key, values[key]))
+        elif key != b"z" and values.pop(key, None):
+            saver.database.do(DeleteRange(key))
+        is_failing = dice.random() < 0.1
+        is_interrupted = is_interrupted or is_failing
+        with suppress(OSError):
+            newest = run(saver, 1, dice.choice([1, 1, 20, 60, 720, 1440, 1440]), lambda _: None, member)
+            expected[newest.path] = dict(values)
+            is_interrupted = is_failing
+            findings.add(bool(saver.record.shortfall))
+        catalog = Catalog(saver.place)
+        assert catalog.choose().path == newest.path and (is_interrupted or not catalog.broken)
+        for each in [newest] if step % 10 or is_interrupted else catalog.backups:
+            assert {pair.key: pair.value for pair in newest_pairs(file_of(each))} == expected[each.path]
+    assert findings == {False, True}
+    saver.room, is_failing = 10**9, False
+    run(saver, 20, 24 * 60)
+    assert len(ages(saver)) == 8 and not saver.record.shortfall
+    names, backups = os.listdir(saver.place), Catalog(saver.place).backups
+    needed = {name for each in backups for name in [each._file, *Chains(names).up_to(each._manifest.parts[0].file)]}
+    assert set(names) == needed
+
+
+def test_the_next_save_ends_an_interrupted_deletion_for_space(saver, monkeypatch):
+    def delete(place, name):
+        if name.endswith(".json"):
+            raise OSError("interrupted")
+        (place.path / name).unlink()
+
+    run(saver, 6, 24 * 60)
+    saver.room = 6.5 * COPY
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="interrupted"):
+        patch.setattr(Directory, "delete", delete)
+        run(saver, 1, 24 * 60)
+    assert Catalog(saver.place).broken
+    saver.room = 10**9
+    run(saver, 1, 1)
+    assert not Catalog(saver.place).broken and not list(saver.place.glob("*.evicted"))

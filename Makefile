@@ -259,7 +259,7 @@ test-conda:
 test-programs: install
 	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/programs --channel conda-forge minio-server zsh fish
 	$(LOCKED) $(BIN)/python -m pip install --quiet --editable ".[s3]"
-	PATH="$$PATH:$(CURDIR)/build/programs/bin" $(BIN)/pytest tests/backup/test_whole.py tests/backup/test_downloads.py tests/cli/test_completion.py
+	PATH="$$PATH:$(CURDIR)/build/programs/bin" $(BIN)/pytest tests/backup/test_whole.py tests/soak/backup_week.py tests/backup/test_downloads.py tests/cli/test_completion.py
 	$(BIN)/pytest tests/soak/languages.py
 
 check-workflows:

@@ -12,6 +12,6 @@ class RenamedFields(msgspec.StructMeta):
     former_parameters: Mapping[str, str] = {}
 
     def __call__(cls, *arguments: Any, **keywords: Any) -> Any:
-        if keywords:
+        if not keywords.keys().isdisjoint(cls.former_parameters):
             keywords = {cls.former_parameters.get(name, name): value for name, value in keywords.items()}
         return super().__call__(*arguments, **keywords)

@@ -60,6 +60,7 @@ if TYPE_CHECKING:
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.
 MAX_DETAIL_LENGTH: Final = 1024  # Characters of the trailer `ostraka-detail`. Clients limit the size of trailers.
 CANCELLED: Final[Refusal] = (Status.CANCELLED, "context canceled")
+STATUS_CODES: Final = max(Status) + 1
 
 
 Parsed = TypeVar("Parsed")
@@ -83,7 +84,7 @@ class Tally:
         self.path = path
         self.now: Callable[[], Instant] = clock.now
         self.started = 0
-        self.handled = [0] * (max(Status) + 1)
+        self.handled = [0] * STATUS_CODES
         self.successes = Histogram()
         self.failures = Histogram()
 

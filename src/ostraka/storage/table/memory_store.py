@@ -39,6 +39,7 @@ class MemoryStore:
         self._post: Final = post
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []
+        self._sizes: Final[dict[bytes, int]] = {}  # The results of `live_size` since the last write, by prefix.
         # The values that were overwritten since the last completed flush, and since the start of each flush in flight.
         self._undo: list[Batch] = [{}]
         self._begun = 0  # Number of the last flush that began.
@@ -84,7 +85,10 @@ class MemoryStore:
         self.write({key: None for key, _ in self.items(prefix, successor(prefix), False)})
 
     def live_size(self, prefix: bytes) -> int:
-        return sum(len(key) + len(value) for key, value in self.items(prefix, successor(prefix), False))
+        if prefix not in self._sizes or self.on_row is not None:
+            rows = self.items(prefix, successor(prefix), False)
+            self._sizes[prefix] = sum(len(key) + len(value) for key, value in rows)
+        return self._sizes[prefix]
 
     def uncompressed_size(self, live_size: Callable[[], int]) -> int:
         return live_size()
@@ -153,6 +157,7 @@ class MemoryStore:
         self._apply(batch)
 
     def _apply(self, batch: Batch) -> None:
+        self._sizes.clear()
         values, keys = self._values, self._keys
         for key, value in batch.items():
             if value is not None:

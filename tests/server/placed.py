@@ -1,13 +1,11 @@
 """Three members and four data nodes in virtual time. The keyspace `orders` has two groups, which meet at "m"."""
 
-from ostraka.api import etcd
-from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.server.rpc.router import port_router
 from ostraka.transport.http2.server import ServerConnection
 from tests.node.small_cluster import Cluster
 
-from .scripted import Caller
+from .scripted import Caller, WaitingCalls
 
 MEMBERS, HOLDERS, SPARE = (1, 2, 3), (4, 5, 6), 7
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
@@ -42,7 +40,7 @@ class Placed(Cluster):
         return self.until(lambda: found)[0]
 
 
-class Port(Caller):
+class Port(Caller, WaitingCalls):
     """A client at the port of a keyspace, or without a name at the usual one."""
 
     def __init__(self, cluster, number, keyspace="orders"):
@@ -57,15 +55,3 @@ class Port(Caller):
 
     def until(self, condition, seconds=30):
         return self.cluster.until(lambda: self.deliver() or condition(), seconds)
-
-    def ask(self, path, metadata=(), **fields):
-        """The reply to a call, or the text of its error."""
-        outcomes = self.call(path, METHODS[path].request(**fields), **dict(metadata))
-        [outcome] = self.until(lambda: outcomes)
-        return outcome.message if outcome.status else METHODS[path].response.FromString(outcome.body)
-
-    def watch_keys(self, start=b"a", end=b"z", hasleader="true"):
-        create = etcd.WatchRequest(create_request={"key": start, "range_end": end})
-        stream = self.stream("/etcdserverpb.Watch/Watch", create, hasleader=hasleader)
-        self.until(lambda: stream.heard or stream.outcome)
-        return stream

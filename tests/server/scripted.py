@@ -8,6 +8,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, encode
 from ostraka.errors import StorageError
@@ -74,16 +75,8 @@ class Listening:
     def on_drained(self) -> None: ...
 
 
-class Caller:
-    """A client of a node. Their bytes are exchanged only by `deliver`."""
-
-    def __init__(self, node) -> None:
-        self.node, self.host, self.group, self.member = node, node.host, node.group, node.member
-        self.watch, self.router, self.now = node.member.served.default.watch, node.router, 0
-        self.router.on_error = _fail_the_test
-        self.server = ServerConnection(self.router, lambda: None, 0, self.member.max_message_bytes)
-        self.client = ClientConnection("test", lambda: None, 0)
-        self.member.begin_serving()
+class Calls:
+    """Calls on the connection `client`, whose bytes a subclass exchanges in `deliver`."""
 
     def stream(self, path: str, *requests: Any, **metadata: str) -> Listening:
         """Open a stream, and send these requests on it."""
@@ -101,6 +94,34 @@ class Caller:
         self.client.unary(path, data, outcomes.append, self.now, metadata=metadata.items())
         self.deliver()
         return outcomes
+
+
+class WaitingCalls(Calls):
+    """Calls that wait for their answers with the method `until` of a subclass."""
+
+    def ask(self, path, metadata=(), **fields):
+        """The reply to a call, or the text of its error."""
+        outcomes = self.call(path, METHODS[path].request(**fields), **dict(metadata))
+        [outcome] = self.until(lambda: outcomes)
+        return outcome.message if outcome.status else METHODS[path].response.FromString(outcome.body)
+
+    def watch_keys(self, start=b"a", end=b"z", hasleader="true"):
+        create = etcd.WatchRequest(create_request={"key": start, "range_end": end})
+        stream = self.stream("/etcdserverpb.Watch/Watch", create, hasleader=hasleader)
+        self.until(lambda: stream.heard or stream.outcome)
+        return stream
+
+
+class Caller(Calls):
+    """A client of a node. Their bytes are exchanged only by `deliver`."""
+
+    def __init__(self, node) -> None:
+        self.node, self.host, self.group, self.member = node, node.host, node.group, node.member
+        self.watch, self.router, self.now = node.member.served.default.watch, node.router, 0
+        self.router.on_error = _fail_the_test
+        self.server = ServerConnection(self.router, lambda: None, 0, self.member.max_message_bytes)
+        self.client = ClientConnection("test", lambda: None, 0)
+        self.member.begin_serving()
 
     def deliver(self) -> None:
         """Exchange bytes in both directions until there are none left."""

@@ -1,5 +1,7 @@
 """A source after `ostraka mirror finish`, at each kind of node."""
 
+import time
+
 import pytest
 
 from ostraka.api import etcd
@@ -7,7 +9,9 @@ from ostraka.api.services import COPIER, MIRROR_STEP
 from ostraka.database.commands import encode
 from ostraka.database.mirror.actions import FINISHED_FENCE, Fence
 from ostraka.database.mirror.steps import FINISHED
-from tests.server.placed import PUT, RANGE, SPARE, Placed, Port
+from tests.server.sharded_calls import PUT, RANGE
+from tests.virtual.calls import Connection
+from tests.virtual.cluster import virtual_cluster
 
 PRESENT = [
     (RANGE, {"key": b"a"}),
@@ -20,10 +24,26 @@ PRESENT = [
 WAITING = [("/v3lockpb.Lock/Lock", etcd.LockRequest), ("/v3electionpb.Election/Campaign", etcd.CampaignRequest)]
 
 
-@pytest.mark.parametrize(("keyspace", "numbers"), [("", (1, 2, 3)), ("orders", (4, 1, SPARE))])
-def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(keyspace, numbers):
-    cluster = Placed()
-    first, watching, idle = ports = [Port(cluster, number, keyspace) for number in numbers]
+@pytest.fixture(params=["default", "sharded"])
+def ports(request, tmp_path):
+    """Connections to three members. In a sharded keyspace: to a replica, and to a member and a node without one."""
+    with virtual_cluster(tmp_path) as cluster:
+        if request.param == "default":
+            yield [Connection(each) for each in cluster.found(3)]
+            return
+        flag = "--listen-keyspace-urls=orders=http://0.0.0.0:2381"
+        [member] = cluster.found(1, flag)
+        spare, holder, _, _ = (cluster.join(flag) for _ in range(4))
+        for node in (member, spare):
+            cluster.run("node", "drain", node)
+        cluster.run("keyspace", "create", "orders", "--sharded", "--groups=2", "--replicas=3", "--split=m")
+        time.sleep(4)
+        assert [len(each.server.host.groups) for each in (holder, member, spare)] == [3, 1, 1]
+        yield [Connection(each, 2381) for each in (holder, member, spare)]
+
+
+def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(ports):
+    first, watching, idle = ports
 
     def fence(raised):
         status = first.ask(MIRROR_STEP, copier=1 + raised, action=encode(Fence(FINISHED_FENCE, raised)))
@@ -37,7 +57,8 @@ def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(keyspace
         leases = [first.ask("/etcdserverpb.Lease/LeaseGrant", TTL=600).ID for _ in range(2)]
         first.ask(path, name=path.encode(), lease=leases[0])
         waiters.append(watching.call(path, request(name=path.encode(), lease=leases[1])))
-    cluster.wait(1)
+    time.sleep(1)
+    watching.deliver()
     assert not any(waiters)
     fence(True)
     assert idle.ask(RANGE, key=b"a") == FINISHED.message, "even the first read of a node"
@@ -53,6 +74,6 @@ def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(keyspace
         assert port.ask(RANGE, key=b"health").count == 0
     assert {each.outcome.message for each in streams} == {FINISHED.message}
     fence(False)
-    cluster.wait(1)
+    time.sleep(1)
     for port in reversed(ports):
         assert port.watch_keys().heard[0].created and port.ask(RANGE, key=b"a").count == 1

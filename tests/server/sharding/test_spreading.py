@@ -1,49 +1,48 @@
 """A keyspace with default settings keeps its keys in the ledger's group until they need room."""
 
+import time
+
 import pytest
 
 from ostraka.database.features import Feature
 from ostraka.node.placement import planner
 from ostraka.node.placement.reports import Reports
 from ostraka.sharding import balancing
-from tests.node.small_cluster import Cluster
-from tests.server.placed import RANGE, Port
+from tests.server.sharded import ORDERS
+from tests.server.sharded_calls import RANGE
+from tests.virtual.calls import Connection
+from tests.virtual.cluster import virtual_cluster
 
 KEYSPACES = "/ostraka.v1.Keyspaces/"
 PUTS = [{"request_put": {"key": b"%02d" % number, "value": bytes(100)}} for number in range(33)]
 
 
-class Ticking(Cluster):
-    def start(self, number, *arguments, **options):
-        node = super().start(number, *arguments, **options)
-        node.server._tick()
-        node.server.monitor.start(f"n{number}")
-        return node
-
-
 @pytest.fixture
-def cluster(monkeypatch):
+def cluster(monkeypatch, tmp_path):
     monkeypatch.setattr(balancing, "ROUNDS_PER_DECISION", 2)
     monkeypatch.setattr(balancing, "MIN_WRITTEN", 1000)
     monkeypatch.setattr(balancing, "SAMPLE_INTERVAL", 1)
-    return Ticking()
+    with virtual_cluster(tmp_path) as started:
+        started.found(3)
+        time.sleep(2)  # The members agree on their version.
+        yield started
 
 
 def create(cluster, **options):
-    created = Port(cluster, 1, "").ask(KEYSPACES + "Create", name="orders", sharded=True, **options)
-    cluster.wait(2)
+    created = Connection(cluster.nodes[0]).ask(KEYSPACES + "Create", name="orders", sharded=True, **options)
+    time.sleep(2)
     return created.keyspace
 
 
 def spreads(cluster, seconds=12):
     """Write without an error. True if keys leave the ledger's group."""
-    port = Port(cluster, 1)
+    port = Connection(cluster.nodes[0])
     for _ in range(seconds):
-        assert port.ask("/etcdserverpb.KV/Txn", success=PUTS).succeeded
-        cluster.wait(1)
-        ranges = port.member.keyspaces.get("orders").ledger.last_snapshot().ranges
+        assert port.ask("/etcdserverpb.KV/Txn", ORDERS, success=PUTS).succeeded
+        time.sleep(1)
+        ranges = cluster.nodes[0].server.member.keyspaces.get("orders").ledger.last_snapshot().ranges
         if any(len(each.owners) > 1 for each in ranges):
-            assert port.ask(RANGE, key=b"0", range_end=b"9").count == len(PUTS)
+            assert port.ask(RANGE, ORDERS, key=b"0", range_end=b"9").count == len(PUTS)
             return True
     return False
 
@@ -53,7 +52,7 @@ def need_room(monkeypatch):
 
 
 def spread_on_demand(cluster, value):
-    Port(cluster, 1, "").ask(KEYSPACES + "Configure", name="orders", setting="spreads_on_demand", value=value)
+    Connection(cluster.nodes[0]).ask(KEYSPACES + "Configure", name="orders", setting="spreads_on_demand", value=value)
 
 
 def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, monkeypatch):
@@ -61,8 +60,8 @@ def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, monkeypatch):
     with monkeypatch.context() as patch:
         need_room(patch)
         assert not spreads(cluster)
-    cluster.wait(6)
-    cluster.join(4)
+    time.sleep(6)
+    cluster.join()
     assert not spreads(cluster)
     need_room(monkeypatch)
     assert spreads(cluster, 30)
@@ -71,7 +70,7 @@ def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, monkeypatch):
 def test_an_operator_turns_balancing_off_and_on(cluster):
     create(cluster, splits=[b"x"])
     spread_on_demand(cluster, "true")
-    cluster.join(4)
+    cluster.join()
     assert not spreads(cluster)
     spread_on_demand(cluster, "false")
     assert spreads(cluster)
@@ -80,10 +79,10 @@ def test_an_operator_turns_balancing_off_and_on(cluster):
 def test_groups_with_a_replica_on_a_full_node_get_no_keys_and_block_no_others(cluster, monkeypatch):
     monkeypatch.setattr(planner, "GROWTH_BYTES", 0)
     create(cluster)
-    for number in (4, 5, 6):
-        cluster.join(number)
-    cluster.wait(10)
-    keyspaces = Port(cluster, 1).member.keyspaces
+    for _ in range(3):
+        cluster.join()
+    time.sleep(10)
+    keyspaces = cluster.nodes[0].server.member.keyspaces
     groups = keyspaces.placer.placements.groups
     full = groups[3].target[-1]
     roomy = {group for group, each in groups.items() if full not in each.target}
@@ -102,7 +101,7 @@ def test_chosen_groups_are_used_on_three_nodes(cluster):
 
 def test_an_operator_can_move_the_keys_at_any_time(cluster):
     assert create(cluster).settings == '{"spreads_on_demand":true}'
-    Port(cluster, 1, "").ask(KEYSPACES + "Move", name="orders", group=3)
+    Connection(cluster.nodes[0]).ask(KEYSPACES + "Move", name="orders", group=3)
     assert spreads(cluster)
 
 

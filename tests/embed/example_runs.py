@@ -121,15 +121,20 @@ def run_guide() -> None:
             program.wait()
 
 
+def run_examples() -> None:
+    talk("key_value_store", [("set k v", "None"), ("get k", "v")], [("pop k", "v"), ("get k", "None")])
+    talk("replicated_list", [("one", "['one']")], [("two", "['one', 'two']")])
+    acquired = [("acquire door ann", "1"), ("acquire door bob", "None")]
+    talk("locks", acquired, [*acquired, ("release door ann", "True"), ("acquire door bob", "2")])
+    peers = [f"{name}={address}" for name, address in zip("abc", free_addresses(3), strict=True)]
+    count_together(ROOT / "examples/counter.py", peers)
+
+
 def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         os.chdir(directory)
-        talk("key_value_store", [("set k v", "None"), ("get k", "v")], [("pop k", "v"), ("get k", "None")])
-        talk("replicated_list", [("one", "['one']")], [("two", "['one', 'two']")])
-        acquired = [("acquire door ann", "1"), ("acquire door bob", "None")]
-        talk("locks", acquired, [*acquired, ("release door ann", "True"), ("acquire door bob", "2")])
-        peers = [f"{name}={address}" for name, address in zip("abc", free_addresses(3), strict=True)]
-        count_together(ROOT / "examples/counter.py", peers)
+        if "--only-pages" not in sys.argv:
+            run_examples()
         os.mkdir("guide")
         os.chdir("guide")
         for block in BLOCK.findall((ROOT / "README.md").read_text()):

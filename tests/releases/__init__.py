@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -61,6 +62,7 @@ def released_path(release, path):
     return path if release in since("8eb561a8") else re.sub(r"^docs/\w+/", "docs/", path)
 
 
+@cache
 def read(release, path):
     """The text of a file in a release; empty if the release does not have it. `path`: its present one."""
     path = released_path(release, path)

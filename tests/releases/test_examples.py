@@ -9,7 +9,6 @@ import shlex
 import subprocess
 import sys
 import textwrap
-from functools import partial
 
 import pytest
 
@@ -18,7 +17,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
-from tests.seeds import IS_SOAK, with_long_searches
+from tests.seeds import IS_SOAK
 
 pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = (
@@ -30,6 +29,11 @@ PAGES_HERE = (
     "docs/use/testing.md",
 )
 EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
+TESTED_PROGRAMS = {
+    "test_sequencer.py": ["sequencer.py", "forgetful.py"],
+    "test_tickets.py": ["tickets.py"],
+    "shop/test_shop.py": ["shop/app.py", "shop/replica.py"],
+}
 LONG_TESTS = "a_deploy_and_its_rollback or during_restarts"  # Of the shop. `make soak` runs them, too.
 
 
@@ -38,20 +42,21 @@ def distinct(path):
     return [*{read(release, path): release for release in RELEASES}.values()] if HAS_HISTORY else RELEASES
 
 
-def with_other_embedded_programs():
-    """One release for each version of the programs that `example_runs` runs. tests/embed has the present version."""
+def later_texts(release, path):
+    """A file's texts in the later releases, and now. These versions run anyway, so only `make soak` repeats them."""
+    present = (ROOT / path).read_text() if (ROOT / path).exists() else ""
+    return [] if IS_SOAK else [*(read(each, path) for each in since(release)[1:]), present]
 
-    def programs(text_of):
-        counter = [block for block in BLOCK.findall(text_of("README.md")) if "ostraka.Node" in block]
-        files = [text_of(f"examples/{name}.py") for name in ("key_value_store", "replicated_list", "locks", "counter")]
-        guides = "".join(text_of(f"docs/use/{page}.md") for page in ("embedding", "deploying", "changing-classes"))
-        return *counter, *files, *BLOCK.findall(guides)
 
-    if not HAS_HISTORY:
-        return since("76601742")
-    versions = {programs(partial(read, release)): release for release in since("76601742")}
-    versions.pop(programs(lambda path: (ROOT / path).read_text() if (ROOT / path).exists() else ""), None)
-    return [*versions.values()]
+def is_repeated(release, *names):
+    """True if one later version has all these examples unchanged."""
+    paths = [f"examples/{name}" for name in names]
+    later = zip(*[later_texts(release, path) for path in paths], strict=True)
+    return tuple(read(release, path) for path in paths) in later
+
+
+def repeated_blocks(release, page):
+    return {block for text in later_texts(release, page) for block in BLOCK.findall(text)}
 
 
 def python(directory, *arguments):
@@ -66,11 +71,18 @@ def test_no_page_with_a_program_is_forgotten(release):
     assert pages and set(pages) <= {released_path(release, page) for page in (*PAGES, *PAGES_HERE)}
 
 
-@pytest.mark.parametrize("release", with_long_searches(RELEASES, RELEASES[-1]))  # It is nearest to `examples`.
+@pytest.mark.parametrize("release", RELEASES)
 def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
     for number, block in enumerate(BLOCK.findall(read(release, "docs/use/testing.md"))):
-        (examples / f"test_manual_{number}.py").write_text(block)
+        used = re.findall(r"examples/(\S+\.py)", block)
+        if block not in repeated_blocks(release, "docs/use/testing.md") or (used and not is_repeated(release, *used)):
+            (examples / f"test_manual_{number}.py").write_text(block)
+    for test, programs in TESTED_PROGRAMS.items():
+        if is_repeated(release, test, *programs):
+            (examples / test).unlink(missing_ok=True)
+    if not any(examples.rglob("test_*.py")):
+        pytest.skip("later versions have the same tests")
     options = ["-p", "tests.preloaded", "-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs"]
     done = python(tmp_path, "-m", "pytest", *options, *([] if IS_SOAK else ["-k", f"not ({LONG_TESTS})"]))
     assert done.returncode == 0, done.stdout + done.stderr
@@ -88,16 +100,22 @@ def test_the_command_of_an_example_runs(release, example, tmp_path):
     assert done.returncode == exit_code and "Error" not in done.stderr, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", distinct("docs/use/exploring.md"))
 def test_the_program_that_explores_a_small_world_runs(release, tmp_path):
     [program] = re.findall(r"^    from ostraka.*?explore\(.*?\n", read(release, "docs/use/exploring.md"), re.M | re.S)
     done = python(tmp_path, "-c", textwrap.dedent(program).replace("1_000_000", "1_000"))
     assert done.returncode == 0 and "states" in done.stdout, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", with_other_embedded_programs())
+@pytest.mark.parametrize("release", since("76601742"))
 def test_the_programs_with_embedded_members_run(release, tmp_path):
-    done = python(ROOT, "-m", "tests.embed.example_runs", check_out(release, tmp_path, "README.md", "docs", "examples"))
+    check_out(release, tmp_path, "README.md", "docs", "examples")
+    for page in ("README.md", "docs/use/embedding.md", "docs/use/deploying.md", "docs/use/changing-classes.md"):
+        file = tmp_path / released_path(release, page)
+        for block in repeated_blocks(release, page) if file.exists() else ():
+            file.write_text(file.read_text().replace(f"```python\n{block}```", ""))
+    is_known = is_repeated(release, "key_value_store.py", "replicated_list.py", "locks.py", "counter.py")
+    done = python(ROOT, "-m", "tests.embed.example_runs", tmp_path, *(["--only-pages"] if is_known else []))
     assert done.returncode == 0, done.stdout + done.stderr
 
 

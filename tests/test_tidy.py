@@ -6,8 +6,6 @@ import ast
 import re
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).parent.parent
 FILES = sorted(path for folder in ("src", "tests", "benchmarks", "examples") for path in (ROOT / folder).rglob("*.py"))
 LONG_FILE_LINES = 500
@@ -23,11 +21,12 @@ def named(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
-@pytest.mark.parametrize("path", FILES, ids=named)
-def test_a_file_is_tidy(path: Path) -> None:
+def flaws_of(path: Path) -> list[str]:
     text = path.read_text()
     tree = ast.parse(text)
     wrong = []
+    if "src" in path.parts and not ast.get_docstring(tree):
+        wrong.append("the module has no docstring")
     for part in (*path.relative_to(ROOT).parts[:-1], path.stem):
         if BANNED_NAMES.search(part):
             wrong.append(f"the name {part!r} says nothing about what is in it")
@@ -47,7 +46,12 @@ def test_a_file_is_tidy(path: Path) -> None:
             wrong.append(f"line {number}: use the default timeout, or give a reason: see tests/timeouts.py")
         if IMPORTS_TESTS.search(line):
             wrong.append(f"line {number}: move what is imported from a file of tests into a module named for its job")
-    assert not wrong, f"{named(path)}:\n  " + "\n  ".join(wrong)
+    return wrong
+
+
+def test_each_file_is_tidy() -> None:
+    wrong = [f"{named(path)}: {flaw}" for path in FILES for flaw in flaws_of(path)]
+    assert not wrong, "\n".join(wrong)
 
 
 def test_long_files_are_listed(record_property) -> None:
@@ -56,13 +60,6 @@ def test_long_files_are_listed(record_property) -> None:
     assert lengths, "no file was found"
     long = [f"{lines:6} {name}" for name, lines in lengths.items() if lines > LONG_FILE_LINES]
     record_property("table", "\n".join(["Split these files if they have two subjects:", *long]))
-
-
-def test_every_module_has_a_docstring() -> None:
-    silent = [
-        named(path) for path in FILES if "src" in path.parts and not ast.get_docstring(ast.parse(path.read_text()))
-    ]
-    assert not silent, f"modules without a docstring: {silent}"
 
 
 def test_violations_are_found() -> None:

@@ -64,7 +64,7 @@ def create_keyspace(endpoint: str, splits: list[bytes], replicas: int = 0) -> No
         sharded.get_prefix("")
 
 
-@pytest.fixture(scope="session", params=["ostraka"] if IS_SHARDED else COMMANDS)
+@pytest.fixture(scope="package", params=["ostraka"] if IS_SHARDED else COMMANDS)
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running one-node cluster. Each test runs once with Ostraka and once with etcd."""
     directory = tmp_path_factory.mktemp(request.param)

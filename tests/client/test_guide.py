@@ -15,12 +15,14 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from tests import preloaded
 from tests.client.guide_pages import PAGES
 from tests.conftest import CONSENSUS
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read
 
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 OTHER_KEYS = ("/registry/pods/a", "app/log-level", "balance", "counter", "jobs/7", "n/7", "orders/7", "users/7", "~")
+WITH_ERRORS_FOR_WARNINGS = "import sys, warnings; warnings.simplefilter('error'); exec(sys.argv.pop())"
 
 pytestmark = pytest.mark.process
 
@@ -49,7 +51,7 @@ def beside_other_keys(endpoint):
 
 
 @pytest.mark.parametrize(("example", "is_present"), examples())
-def test_an_example_runs(example: str, is_present: bool, endpoint: str, is_etcd: bool) -> None:
+def test_an_example_runs(example: str, is_present: bool, endpoint: str, is_etcd: bool, tmp_path) -> None:
     assert "127.0.0.1:" in example, "the example uses a server"
     if "keyspace=" in example and CONSENSUS == "pbft" and not is_etcd:
         pytest.skip("PBFT clusters have no sharded keyspaces")
@@ -59,9 +61,13 @@ def test_an_example_runs(example: str, is_present: bool, endpoint: str, is_etcd:
         assert main(["del", "--prefix", "", "--keyspace", "bank", "--endpoints", endpoint]) == 0
     command = [sys.executable, "-W", "error", "-c", program]
     with beside_other_keys(endpoint) if is_present else nullcontext():
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        if is_etcd:  # A fork starts faster. The run with Ostraka checks the program's imports.
+            (tmp_path / "run.py").write_text(WITH_ERRORS_FOR_WARNINGS)
+            done = preloaded.run([*preloaded.PREFIX, str(tmp_path / "run.py"), program])
+        else:
+            done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     if is_etcd and any(each in example for each in (".session(", ".transaction", ".collection(", "keyspace=")):
-        assert "NotSupported" in done.stderr, done.stderr
+        assert done.returncode and "NotSupported" in done.stdout + done.stderr, done.stderr
         return
     assert done.returncode == 0 and not done.stderr, done.stderr
     assert "did not happen" not in done.stdout and "may have happened" not in done.stdout, done.stdout

@@ -75,12 +75,13 @@ class AsyncSession(AsyncKV):
         self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
         self._session: ClusterSession | None = None
-        self._registering = asyncio.Lock()
+        self._registering: asyncio.Event | None = None  # It is set at the end of the present registration.
         forks.register(self)
 
     def _after_fork(self) -> None:
         # With the same session, the cluster would take the writes of one process for repetitions of the other's.
-        self._session, self._registering = None, asyncio.Lock()
+        self._session = None
+        self._registering = None
 
     @property
     def token(self) -> str:
@@ -114,18 +115,24 @@ class AsyncSession(AsyncKV):
 
         Raises NotSupported if the servers have no sessions.
         """
-        async with self._registering:
-            if self._session is evicted:
+        # A lock would let one waiter pass in each turn of the loop, and so each write of a burst would need a sync.
+        while self._registering is not None:
+            await self._registering.wait()
+        if self._session is evicted:
+            self._registering = ended = asyncio.Event()
+            try:
                 request = etcd.RegisterRequest(nonce=secrets.getrandbits(63))
-                try:
-                    reply = await self._calls.unary(REGISTER, request, timeout, repeatable=True)
-                except NotSupported as error:
-                    if self._calls.metadata:
-                        raise  # The members are not upgraded yet, and the error says so.
-                    raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
+                reply = await self._calls.unary(REGISTER, request, timeout, repeatable=True)
                 self._session = ClusterSession(reply.client)
-            assert self._session is not None, "it was registered above"
-            return self._session
+            except NotSupported as error:
+                if self._calls.metadata:
+                    raise  # The members are not upgraded yet, and the error says so.
+                raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
+            finally:
+                self._registering = None
+                ended.set()
+        assert self._session is not None, "it was registered above"
+        return self._session
 
     async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         await to_loop()
@@ -136,10 +143,10 @@ class AsyncSession(AsyncKV):
         await to_loop()
         return await self._write_here(path, request, timeout)
 
-    async def _write_here(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+    def _write_here(self, path: str, request: Any, timeout: Seconds | None) -> Awaitable[Any]:
         """Write without a move to the loop. An inline caller must use the session alone, and not after an interrupt."""
         # The cluster may store a refusal as the reply to its number, so the retry needs a new one.
-        return await retry_overloaded(partial(self._write_once, path, request), self._calls.seconds_for(timeout))
+        return retry_overloaded(partial(self._write_once, path, request), self._calls.seconds_for(timeout))
 
     async def _write_once(self, path: str, request: Any, timeout: float) -> Any:
         session = self._session or await self._ensure_session(None, timeout)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from itertools import product
 
 import pytest
 from hpack import Decoder, Encoder, HPACKError
@@ -28,6 +30,7 @@ from .wire import request
 
 HUFFMAN_NAME = bytes.fromhex("899acac8b24d494f6a7f")
 PLAIN_NAME = b"\x0cgrpc-timeout"
+PLAIN_REQUEST = b"\x83\x86" + literal(b":path", b"/s/m") + literal(b"content-type", b"application/grpc")
 
 
 def encode(fields: list[tuple[str, str]], *, huffman: bool = True) -> bytes:
@@ -261,3 +264,39 @@ def test_a_timeout_in_huffman_code_is_decoded_as_by_the_library(text: bytes) -> 
         except HPACKError:
             expected = None
         assert read_huffman_timeout(value) == expected
+
+
+def session_fields(*values):
+    return b"".join(map(literal, (b"ostraka-client", b"ostraka-request", b"ostraka-acked"), values))
+
+
+def test_the_calls_of_all_sessions_are_decoded_once(monkeypatch):
+    decoded = []
+    monkeypatch.setattr(header_cache, "read_request", lambda fields: decoded.append(fields) or read_request(fields))
+    cache, blocks = header_cache.RequestCache(), reader()
+    for number in (1, 22, 2**63 - 1):
+        block = PLAIN_REQUEST + session_fields(b"%d" % number, b"7", b"6") + literal(b"grpc-timeout", b"5S")
+        assert result_of(partial(blocks.read, block, cache)) == uncached(block)
+    assert len(decoded) == 1
+
+
+def test_the_template_of_a_session_changes_no_result():
+    usual = session_fields(b"12", b"3", b"0")
+    parts = [
+        usual,
+        session_fields(b"0", b"0", b"0"),
+        session_fields(b"1", b"2", b"3x"),
+        session_fields(b"1", b"", b" 3"),
+        usual + b"4",
+        usual[:-2] + b"\x020",
+        literal(b"ostraka-request", b"0"),
+        literal(b"other", usual),
+        literal(b"other", usual)[:-1],
+        literal(b"grpc-timeout", b"5S"),
+        literal(b"grpc-timeout", b"x"),
+        b"",
+    ]
+    cache = header_cache.RequestCache()
+    for some in product([PLAIN_REQUEST, b""], parts, parts):
+        block = b"".join(some)
+        assert result_of(partial(reader().read, block, cache)) == uncached(block)

@@ -6,8 +6,8 @@ one cache can serve the whole process, and the `hpack` library decodes only the 
 
 - The value of `grpc-timeout` is different in each call. So a block with a timeout is cached as a *template*: its bytes
   without that value, which is decoded each time.
-- Blocks of plain literals, as our own client sends them, are decoded here, since the library is slow. The calls of a
-  session each have a number in their metadata, so their blocks are always new.
+- Blocks of plain literals, as our own client sends them, are decoded here, since the library is slow.
+- The calls of a session each have other numbers in their metadata. Their templates lack these, too.
 
 Departs:  §4.2 requires a size update at the start of the peer's next block. We accept blocks without it, because nginx,
           HAProxy and .NET send none. Fields that such a peer adds to the table are not kept (§4.4), and a reference to
@@ -18,7 +18,9 @@ Evidence: tests/transport/http2/test_blocks.py: cache and library decode random 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
+from types import MappingProxyType
 from typing import Final, Generic, TypeVar
 
 from hpack import Decoder, HPACKError
@@ -30,6 +32,7 @@ from ostraka.transport.http2.headers import (
     Field,
     RequestHead,
     ResponseHead,
+    metadata_block,
     read_request,
     read_response,
     read_timeout,
@@ -52,6 +55,13 @@ Entry = tuple[HeadType, Duration | None]
 _NAME: Final = b"grpc-timeout"
 _NAMES: Final = (b"\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f", b"\x0c" + _NAME)
 """The name `grpc-timeout` as a string literal, with and without Huffman encoding. (RFC 7541 §5.2)"""
+
+_SESSION_KEYS: Final = ("ostraka-client", "ostraka-request", "ostraka-acked")
+_SESSION_FIELDS: Final = re.compile(
+    b"".join([rb"\x00\x%02x%s([\x01-\x13][0-9]+)" % (len(key), key.encode()) for key in _SESSION_KEYS])
+)
+"""Three plain literals in a row. Each group has the length of a value, and digits."""
+_BLANK_SESSION: Final = metadata_block([(key, "0") for key in _SESSION_KEYS])
 
 
 class BlockCache(Generic[HeadType]):
@@ -91,8 +101,47 @@ class BlockCache(Generic[HeadType]):
         if end and sum(name == _NAME for name, _ in fields) == 1 and start in _value_starts(block):
             _insert(self._templates, block[:start] + block[end:], head)
 
+    def read_plain(self, block: bytes) -> Entry[HeadType] | None:
+        """Decode and keep a block of plain literals. None: it needs the library."""
+        fields = plain_fields(block)
+        if fields is None:
+            return None
+        entry = self.read(fields)
+        self.keep(block, fields, entry)
+        return entry
 
-REQUESTS: BlockCache[RequestHead] = BlockCache(read_request)
+
+class RequestCache(BlockCache[RequestHead]):
+    """A cache in which the calls of all sessions share their templates."""
+
+    def __init__(self) -> None:
+        super().__init__(read_request)
+        self._sessions: BlockCache[RequestHead] = BlockCache(read_request)  # Blocks with `_BLANK_SESSION`.
+
+    def read_plain(self, block: bytes) -> Entry[RequestHead] | None:
+        return self._read_in_session(block) or super().read_plain(block)
+
+    def _read_in_session(self, block: bytes) -> Entry[RequestHead] | None:
+        found = _SESSION_FIELDS.search(block)
+        if found is None:
+            return None
+        before = block[: found.start()]
+        blank = before + _BLANK_SESSION + block[found.end() :]
+        entry = self._sessions.find(blank)
+        if entry is None and plain_fields(before) is not None:  # Otherwise the match may begin inside another field.
+            entry = self._sessions.read_plain(blank)
+        if entry is None or entry[0].error is not None:
+            return None
+        head, timeout = entry
+        metadata = dict(head.metadata)
+        for key, value in zip(_SESSION_KEYS, found.groups(), strict=True):
+            if value[0] != len(value) - 1 or metadata.get(key) != "0":  # It is no number, or the key is repeated.
+                return None
+            metadata[key] = value[1:].decode()
+        return RequestHead(head.path, MappingProxyType(metadata), head.encoding, head.content_length), timeout
+
+
+REQUESTS: BlockCache[RequestHead] = RequestCache()
 RESPONSES: BlockCache[ResponseHead] = BlockCache(read_response)
 TRAILERS: BlockCache[ResponseHead] = BlockCache(read_trailers)
 """The caches of this process for the header blocks of requests and responses, and for trailers."""
@@ -228,11 +277,9 @@ class BlockReader:
                 found = cache.find(block)
             if found is not None:
                 return found
-        plain = plain_fields(block)
+        plain = cache.read_plain(block)
         if plain is not None:
-            entry = cache.read(plain)
-            cache.keep(block, plain, entry)
-            return entry
+            return plain
         if not self._table_is_empty:
             self._blocks_before_ack += 1
             if self._blocks_before_ack > MAX_BLOCKS_BEFORE_ACK:

@@ -178,7 +178,7 @@ def metadata_block(metadata: Iterable[tuple[str, str]]) -> bytes:
 
 def _is_forbidden(value: bytes) -> bool:
     """True if a field's value contains a byte that HTTP does not allow. (RFC 9113 §8.2.1)"""
-    return b"\0" in value or b"\n" in value or b"\r" in value
+    return 0x00 in value or 0x0A in value or 0x0D in value  # Python finds numbers faster than bytes.
 
 
 def _check(fields: Sequence[Field], allowed: frozenset[bytes]) -> tuple[dict[bytes, bytes], list[Field]]:

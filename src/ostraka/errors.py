@@ -38,18 +38,25 @@ OstrakaError
 """
 
 
-class OstrakaError(Exception):
-    """The base class of all errors that Ostraka raises on purpose."""
+class PicklableError(Exception):
+    """An error that can leave a process pool, whatever the arguments of its constructor.
+
+    :meta private:
+    """
 
     def __reduce__(self) -> tuple[object, ...]:
         # Python would call the constructor with only the message. If it needs more, a process pool breaks or hangs.
         return _restored, (type(self), self.args), vars(self)
 
 
-def _restored(kind: type[OstrakaError], arguments: tuple[object, ...]) -> OstrakaError:
+def _restored(kind: type[PicklableError], arguments: tuple[object, ...]) -> PicklableError:
     error = kind.__new__(kind)
     error.args = arguments
     return error
+
+
+class OstrakaError(PicklableError):
+    """The base class of all errors that Ostraka raises on purpose."""
 
 
 class NotExecuted(OstrakaError):

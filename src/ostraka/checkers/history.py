@@ -33,6 +33,7 @@ import msgspec
 
 from ostraka.checkers.formats import documents, edn
 from ostraka.checkers.formats.values import Boolean, FrozenMap, Value, brief, freeze, show
+from ostraka.errors import PicklableError
 
 __all__ = [
     "Event",
@@ -110,7 +111,7 @@ class HistoryError(ValueError):
     """A text or a list of events that is not a history. The message has the line and the reason."""
 
 
-class OperationError(ValueError):
+class OperationError(PicklableError, ValueError):
     """An operation that a checker can't judge, with the reason."""
 
     def __init__(self, why: str, operation: Operation) -> None:

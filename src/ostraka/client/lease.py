@@ -26,6 +26,7 @@ from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.handles import NOT_ENTERED, to_the_end
 from ostraka.errors import LeaseExists, LeaseNotFound, NoSpace, NotOwner, OstrakaError, OutcomeUnknown, TimedOut
+from ostraka.transport import clocks
 
 GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
@@ -43,7 +44,7 @@ REVOKE_TIMEOUT: Final = 2.0
 def _clock_with_suspends() -> Callable[[], float]:
     if hasattr(time, "CLOCK_BOOTTIME"):
         return lambda: time.clock_gettime(time.CLOCK_BOOTTIME)
-    return time.monotonic
+    return clocks.monotonic
 
 
 clock: Callable[[], float] = _clock_with_suspends()

@@ -20,6 +20,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.backoff import retry_overloaded
 from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, Calls, secrets
 from ostraka.client.connections.inline import is_inline, loop_time, to_loop
+from ostraka.client.connections.shared_member import describe_process
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import AsyncKV
 from ostraka.client.levels import Level
@@ -246,5 +247,6 @@ class SessionPool:
             async with asyncio.timeout(seconds):  # Another write may be registering it, with a longer timeout.
                 await session._ensure_session(None, seconds)
         except (TimeoutError, OutcomeUnknown) as error:
-            raise Unavailable("the write was not sent: no member has answered in time; see `ostraka status`") from error
+            advice = describe_process(self._calls.endpoints.each[0].name) or "; see `ostraka status`"
+            raise Unavailable(f"the write was not sent: no member has answered in time{advice}") from error
         return max(deadline - loop_time(), FIRST_RETRY_PAUSE)

@@ -28,6 +28,7 @@ from ostraka.client.connections.direct import uses_greenlets
 from ostraka.client.handles import Acquisition, Holder, guard_block, guarded_exit
 from ostraka.client.tracing import NO_SPAN
 from ostraka.errors import NotExecuted
+from ostraka.transport import clocks
 
 Arguments = ParamSpec("Arguments")
 Answer = TypeVar("Answer")
@@ -223,11 +224,15 @@ class LoopThread:
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """asyncio ignores each OSError while a thread wakes a loop, also the TimeoutError of a signal's handler."""
+    """A loop that neither a test's frozen time nor a signal's handler disturbs."""
 
     _csock: socket.socket | None
 
+    def time(self) -> float:
+        return clocks.monotonic()
+
     def _write_to_self(self) -> None:
+        # asyncio ignores each OSError while a thread wakes a loop, also the TimeoutError of a signal's handler.
         try:
             if (waker := self._csock) is not None:
                 waker.send(b"\0")

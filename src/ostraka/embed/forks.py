@@ -11,14 +11,18 @@ Evidence: tests/embed/test_forks.py.
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import stat
+import sys
+import traceback
 from collections.abc import Collection
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from ostraka.client.connections.direct import uses_greenlets
 from ostraka.errors import DirectoryInUse
 from ostraka.server.connections.sockets import ALL_ADDRESSES, listening_addresses
 from ostraka.storage.disk import LOCK
@@ -27,6 +31,8 @@ from ostraka.storage.table.table import TABLE_DIRECTORY
 from ostraka.transport.dialing import dialed
 
 _inherited: Final[set[Path]] = set()  # The directories whose members were running when this process was forked.
+
+log = logging.getLogger("ostraka.server")
 
 
 def release_members(directories: Collection[Path]) -> None:
@@ -49,6 +55,23 @@ def refuse_inherited(directory: Path) -> None:
     """Raise DirectoryInUse if this process has a copy of the directory's open table, which lacks its threads."""
     if directory.resolve() in _inherited:
         raise DirectoryInUse(f"{directory} was in use when this process was forked; start its member in a new process")
+
+
+def report_preloaded_greenlet() -> None:
+    """Log an error if gunicorn's master runs a member under gevent. Call this in the parent of a fork.
+
+    The member is a greenlet then, and the master waits in a queue that it has created before the patches. This is no
+    refusal, since older masters wait in `select`, which lets the member run.
+    """
+    for frame, _ in traceback.walk_stack(sys._getframe()) if uses_greenlets() else ():
+        is_arbiter = frame.f_globals.get("__name__") == "gunicorn.arbiter"
+        # A worker has the frames of its master, too.
+        if is_arbiter and getattr(frame.f_locals.get("self"), "pid", None) == os.getpid():
+            log.error(
+                "calls of Ostraka may all time out: gevent's patches have made the member a greenlet, and gunicorn's "
+                "master can block it. Start gunicorn without --preload (preload_app)"
+            )
+            return
 
 
 def _open_descriptors() -> dict[int, os.stat_result]:

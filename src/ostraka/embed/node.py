@@ -12,7 +12,6 @@ import os
 import secrets
 import shutil
 import tempfile
-import time
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -35,6 +34,7 @@ from ostraka.embed.classes.definition import Definition, Method
 from ostraka.embed.classes.outside_inputs import warn_of_outside_inputs
 from ostraka.embed.classes.program import code_of
 from ostraka.embed.marks import Replicable
+from ostraka.embed.options import converted
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.embed.replica.witness import Witness
 from ostraka.embed.workers import Worker
@@ -45,9 +45,12 @@ from ostraka.model.paths import require_local
 from ostraka.server.process import logs
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
 from ostraka.server.process.growth import NO_ADDRESS
-from ostraka.server.process.main import find_cluster
+from ostraka.server.process.main import find_cluster, permission_advice
+from ostraka.server.process.ownership import NewFiles
 from ostraka.server.process.server import Server
 from ostraka.server.process.shared_directory import SOCKET
+from ostraka.storage.disk import LOCK
+from ostraka.transport import clocks
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
 
 T = TypeVar("T")
@@ -236,6 +239,7 @@ class Node:
         self._client: AsyncClient | None = None
         self._worker: Worker | None = None
         self._witness: Witness | None = None
+        self._new_files: NewFiles | None = None  # A node also has files beside those of its `Server`.
         self._queue: CallQueue | None = None
         self._server: Server | None = None
         self._running: asyncio.Task[None] | None = None
@@ -259,7 +263,7 @@ class Node:
             "consensus": consensus,
             "corruption_checks": CorruptionChecks(interval=COMPARISON_INTERVAL if consensus != "pbft" else 0),
         }
-        config = _converted(ServerConfig(**(fields | options)))
+        config = converted(ServerConfig(**(fields | options)))
         check(config)
         if self._address and self._address not in cluster[name]:
             log.warning(
@@ -303,6 +307,8 @@ class Node:
         if self._is_shared:
             self._client._expect_restarts()
         _nodes.add(self)
+        model = self.data_dir / LOCK if os.path.exists(self.data_dir / LOCK) else self.data_dir
+        self._new_files = NewFiles(asyncio.get_running_loop(), self._config.directories, model)
         try:
             logs.configure_embedded(self._logging, **self._log_options)
             if self._is_shared:
@@ -322,9 +328,12 @@ class Node:
                 await self._start_member()
             for each in self._objects:
                 each._attach(self._caller(), None if self._is_shared else asyncio.get_running_loop())
-        except BaseException:
+            self._new_files.give_to_owner()
+        except BaseException as error:
             await self.close()
             self._client = None
+            if isinstance(error, Exception) and (advice := permission_advice(error, self._config)):
+                error.add_note(advice.removeprefix("; "))
             raise
         return self
 
@@ -374,8 +383,8 @@ class Node:
         """Wait until a member that is alone executes calls. Raises the reason why its code can't."""
         assert self._server is not None, "it runs"
         deploys, group = queue.deploys, self._server.group
-        upgraded_by = time.monotonic() + (0 if self._config.holds_version else self._timeout)
-        while not deploys.is_on and time.monotonic() < upgraded_by:
+        upgraded_by = clocks.monotonic() + (0 if self._config.holds_version else self._timeout)
+        while not deploys.is_on and clocks.monotonic() < upgraded_by:
             await _pause(queue)
         while deploys.is_on and len(group.status().everyone) == 1:
             if deploys.is_announced() and deploys.objects.executes:
@@ -400,9 +409,9 @@ class Node:
 
     async def _wait_for_change(self, queue: CallQueue) -> None:
         """This start may begin a change of the code, which needs the members that a deploy would stop next."""
-        deploys, next_warning = queue.deploys, time.monotonic() + self._timeout
+        deploys, next_warning = queue.deploys, clocks.monotonic() + self._timeout
         while self._objects and deploys.is_on and not deploys.may_continue_rollout():
-            if time.monotonic() >= next_warning:
+            if clocks.monotonic() >= next_warning:
                 next_warning += self._timeout
                 log.warning("this member is not ready, since %s", deploys.obstacle() or "it has no quorum")
             await _pause(queue)
@@ -422,6 +431,8 @@ class Node:
             await self._worker.close()
         await self._stop_member()
         self._logging.close()
+        if self._new_files is not None:
+            self._new_files.close()
         _nodes.discard(self)
         self._remove_socket_directory()
 
@@ -474,12 +485,12 @@ class Node:
         It votes once it is up to date. Members are added one by one: `timeout` is the time that the last one may take.
         Raises ConfigurationError, NotExecuted, OutcomeUnknown.
         """
-        client, deadline = self.client(), time.monotonic() + in_seconds(timeout)
+        client, deadline = self.client(), clocks.monotonic() + in_seconds(timeout)
         url = _checked_url("address", address, self._scheme)
         if not self._config.listen_peer_urls:
             raise NotExecuted("other members can't reach this one: start it again with Node(address='host:port')")
         while learners := [each for each in await client.members() if each.learner]:
-            if time.monotonic() >= deadline:
+            if clocks.monotonic() >= deadline:
                 urls = ", ".join(url for each in learners for url in each.peer_urls)
                 raise NotExecuted(f"the last added member, at {urls}, is not up to date yet: start it first")
             await asyncio.sleep(LEARNER_INTERVAL)
@@ -547,8 +558,8 @@ async def _pause(queue: CallQueue) -> None:
 
 
 async def _leave(server: Server, queue: CallQueue, timeout: float) -> None:
-    deadline = time.monotonic() + timeout
-    while queue.refusal is None and not server.host.stopped and time.monotonic() < deadline:
+    deadline = clocks.monotonic() + timeout
+    while queue.refusal is None and not server.host.stopped and clocks.monotonic() < deadline:
         if queue.deploys.leave():
             return
         await asyncio.sleep(VERSION_INTERVAL)
@@ -576,6 +587,8 @@ def _after_fork() -> None:
 def _note_fork() -> None:
     for node in list(_nodes):
         if node._worker is not None:
+            if node._running is not None and not node._running.done():
+                forks.report_preloaded_greenlet()
             node._worker.has_forks = True
 
 
@@ -609,16 +622,6 @@ def _checked_url(argument: str, address: str, scheme: str) -> str:
     """The URL of an argument `host:port`. Raises ConfigurationError."""
     [url] = parse_urls(argument, _url(address, scheme))
     return url
-
-
-def _converted(config: ServerConfig) -> ServerConfig:
-    """Check the types of all settings, and convert strings to paths. Raises ConfigurationError."""
-    plain = msgspec.to_builtins(config, enc_hook=str)
-    plain["peer_tls"]["is_peer"] = True
-    try:
-        return msgspec.convert(plain, ServerConfig, dec_hook=lambda kind, value: kind(value))
-    except msgspec.ValidationError as error:
-        raise ConfigurationError(f"wrong argument of Node: {error}") from None
 
 
 def _cluster(name: str, peers: Sequence[str], own_url: str, scheme: str) -> dict[str, tuple[str, ...]]:

@@ -77,10 +77,12 @@ class Worker:
         self._watching = asyncio.create_task(self._watch())
 
     async def wait_until_ready(self, has_objects: bool) -> None:
+        clock = asyncio.get_running_loop().time
+        next_warning = clock() + self._timeout
         while self.refusal is None:
             try:
                 if has_objects:
-                    deadline = asyncio.get_running_loop().time() + self._timeout
+                    deadline = clock() + self._timeout
                     await self._remote.check_rollout(deadline)
                     await self._remote.session(deadline)
                 else:
@@ -89,7 +91,10 @@ class Worker:
                 return
             except (Refused, ConfigurationError):
                 raise
-            except OstrakaError:
+            except OstrakaError as error:
+                if clock() >= next_warning:
+                    next_warning = clock() + self._timeout
+                    log.warning("the shared member is not ready: %s", error)
                 await asyncio.sleep(LOCK_INTERVAL)
         raise self.refusal
 

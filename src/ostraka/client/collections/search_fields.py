@@ -18,13 +18,14 @@ import msgspec
 
 from ostraka.client.collections.keys import KeyField, Kind, encode_key, seconds_of
 from ostraka.client.typed_json.advice import warn_once
+from ostraka.client.typed_json.frozen_dates import real_class, real_value
 from ostraka.client.typed_json.hooks import hooks_of
 from ostraka.model.declarations import classes_of, fields_of, is_model
 
 _NUMBERS: Final = (int, float, Decimal)
 _PYDANTIC_CLASSES: Final = {
-    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
-    **dict.fromkeys(("PastDate", "FutureDate"), date),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), real_class(datetime)),
+    **dict.fromkeys(("PastDate", "FutureDate"), real_class(date)),
     "EmailStr": str,
 }
 """Annotations of pydantic that are only constraints, with the classes of their values."""
@@ -46,7 +47,7 @@ class SearchField:
         if name not in fields:
             raise ValueError(f"{row_class.__name__} has no field {name!r}, only {', '.join(fields)}")
         declared = fields[name]
-        classes = [_PYDANTIC_CLASSES.get(each.__name__, each) for each in classes_of(declared.types)]
+        classes = [_PYDANTIC_CLASSES.get(each.__name__, real_class(each)) for each in classes_of(declared.types)]
         self._row_class: Final = row_class
         self._is_model: Final = is_model(row_class)
         self._name: Final = name
@@ -89,7 +90,7 @@ class SearchField:
 
     def rounded_up(self, bound: Any) -> Any:
         """The field's next value after a bound that is between two of them, such as noon or "2026-03" for a date."""
-        if self._classes == [date]:
+        if self._classes == [real_class(date)]:
             if isinstance(bound, datetime) and bound.time() != time() and bound.date() < date.max:
                 return bound.date() + timedelta(days=1)
             if isinstance(bound, str) and re.fullmatch(r"\d{4}(-\d\d)?", bound):
@@ -138,12 +139,12 @@ def _partial_model(model: Any, fields: dict[str, Any]) -> Any:
 
 def _converted(value: Any, kind: Any) -> Any:
     """The same value with another class. Raises an error if there is none."""
-    if kind is date and isinstance(value, datetime):
+    if kind is real_class(date) and isinstance(value, datetime):
         if value.time() != time():
             raise ValueError("it is between two dates")
         return value.date()
     plain = _plain(value)
-    if kind is datetime:
+    if kind is real_class(datetime):
         return datetime.fromisoformat(plain)  # A date means its midnight.
     if kind in _NUMBERS:
         number = Decimal(str(plain))
@@ -152,7 +153,7 @@ def _converted(value: Any, kind: Any) -> Any:
 
 
 def _plain(value: Any) -> Any:
-    return msgspec.to_builtins(value, enc_hook=_as_text)
+    return msgspec.to_builtins(real_value(value), enc_hook=_as_text)
 
 
 def _as_text(value: Any) -> str:
@@ -174,7 +175,7 @@ def _kind_of(annotation: Any) -> Kind:
         return _kind_of(inner)
     if hasattr(annotation, "__metadata__"):
         return _kind_of(annotation.__origin__)
-    if _PYDANTIC_CLASSES.get(getattr(annotation, "__name__", ""), annotation) is datetime:
+    if _PYDANTIC_CLASSES.get(getattr(annotation, "__name__", ""), real_class(annotation)) is real_class(datetime):
         return "time"
     if annotation in _NUMBERS:
         return "number"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -42,6 +41,7 @@ from ostraka.errors import (
 )
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Instant
+from ostraka.transport import clocks
 from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ READS: Final = frozenset(
 )
 """Methods that only read. They can always be retried."""
 
-now: Callable[[], Instant] = time.monotonic_ns
+now: Callable[[], Instant] = clocks.monotonic_ns
 
 secrets: Final = SystemRandom()
 """A source of unguessable numbers. The module `secrets` has one, too, but it also loads hashlib and hmac."""

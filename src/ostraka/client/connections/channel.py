@@ -12,12 +12,12 @@ import asyncio
 import contextlib
 import os
 import socket
-import time
 from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 from ostraka.client.connections.tls import REQUIRES_TLS, TlsFault, tls_fault
 from ostraka.model.ids import SECOND, Instant
+from ostraka.transport import clocks
 from ostraka.transport.http2.client import Caller, ClientCall, ClientConnection, Outcome
 from ostraka.transport.resets import discard_unsent_at_close
 
@@ -28,7 +28,7 @@ CLOSE_TIMEOUT: Final = 0.5  # Seconds to send the last bytes.
 HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 TLS_ALERT: Final = b"\x15\x03"  # The first bytes of a server with TLS if the client does not use TLS.
 
-now: Callable[[], Instant] = time.monotonic_ns
+now: Callable[[], Instant] = clocks.monotonic_ns
 
 Metadata = Iterable[tuple[str, str]]
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import select
 import sys
-import time
 from collections import deque
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, Endpoint
 from ostraka.client.connections.races import STALL, Attempt, Races
+from ostraka.transport import clocks
 
 if TYPE_CHECKING:
     from ostraka.client.connections.channel import Channel, Metadata
@@ -113,7 +113,7 @@ class DirectConnections:
     @property
     def is_crowded(self) -> bool:
         """True if the loop has recently had many calls at once."""
-        now = time.monotonic()
+        now = clocks.monotonic()
         if self._races.pending_count >= CROWD:
             self._crowded_until = now + CROWD_PAUSE
         return now < self._crowded_until
@@ -130,7 +130,7 @@ class DirectConnections:
                 lender.close()
                 channel.discard()
                 return None
-            began = time.monotonic()
+            began = clocks.monotonic()
             outcome = channel.exchange(path, body, [*metadata, *token], seconds, min(seconds, MAX_WAIT))
         except BaseException:  # The state of HTTP/2 may be half changed.
             lender.close()
@@ -141,7 +141,7 @@ class DirectConnections:
         else:
             lender.give_back(channel)
             if not outcome.status:
-                lender.successes.append((path, began, time.monotonic()))
+                lender.successes.append((path, began, clocks.monotonic()))
         return DirectAttempt(endpoint, token, began, channel, outcome)
 
     def count_missed(self, endpoint: Endpoint) -> None:
@@ -151,7 +151,7 @@ class DirectConnections:
         if endpoint in self._tasks or self._races.is_stopped or uses_greenlets() or not hasattr(select, "poll"):
             return
         times = self._missed.setdefault(endpoint, deque(maxlen=MIN_CALLS))
-        times.append(time.monotonic())
+        times.append(clocks.monotonic())
         if len(times) == MIN_CALLS and times[-1] - times[0] < IDLE_TIMEOUT:
             del self._missed[endpoint]
             self._tasks[endpoint] = self._start(self._provide(endpoint))
@@ -195,10 +195,10 @@ class DirectConnections:
 
     async def _maintain(self, endpoint: Endpoint, lender: _Lender) -> None:
         """Do the work that the borrowers leave to the loop, as long as the connection is of use."""
-        used_at = time.monotonic()
-        while lender.shared.usable and not lender.is_closed and time.monotonic() < used_at + IDLE_TIMEOUT:
+        used_at = clocks.monotonic()
+        while lender.shared.usable and not lender.is_closed and clocks.monotonic() < used_at + IDLE_TIMEOUT:
             await asyncio.sleep(UPKEEP_INTERVAL)
-            if lender.shared.last_received < time.monotonic() - IDLE_TIMEOUT:
+            if lender.shared.last_received < clocks.monotonic() - IDLE_TIMEOUT:
                 lender.shared.probe()  # A firewall would forget an idle connection, and the next write would be lost.
             if not lender.successes and (channel := lender.borrow()) is not None:
                 if not channel.catch_up():

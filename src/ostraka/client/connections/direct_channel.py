@@ -9,7 +9,6 @@ import asyncio
 import select
 import socket
 import ssl
-import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,6 +17,7 @@ from typing import Any, Final
 from ostraka.client.connections.channel import Channel, Metadata, now
 from ostraka.client.connections.endpoints import Address
 from ostraka.model.ids import SECOND
+from ostraka.transport import clocks
 from ostraka.transport.http2.client import ClientCall, Outcome
 from ostraka.transport.resets import discard_unsent_at_close
 
@@ -146,14 +146,14 @@ class DirectChannel(Channel):
     def exchange(self, path: str, body: bytes, metadata: Metadata, timeout: float, wait: float) -> Outcome | None:
         """Send a request, and block for at most `wait` seconds. None: the call needs `finish`."""
         began = now()
-        until = time.monotonic() + wait
+        until = clocks.monotonic() + wait
         self._outcome = None
         self._call = self.http2.unary(path, body, self._ended, began, began + int(timeout * SECOND), metadata)
         self._flush()
         while self._outcome is None and wait > 0 and not self._wire.unsent and self._wire.poll(wait):
             if self.http2.out:
                 self._flush()
-            wait = until - time.monotonic()
+            wait = until - clocks.monotonic()
         return self._outcome
 
     def _ended(self, outcome: Outcome) -> None:

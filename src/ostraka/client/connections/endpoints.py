@@ -13,6 +13,7 @@ from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.client.connections import forks
+from ostraka.client.connections.shared_member import describe_process
 from ostraka.client.connections.tls import Tls, TlsFault, tls_fault
 from ostraka.errors import TlsError, Unavailable
 from ostraka.transport.resolver import connect_tcp
@@ -383,6 +384,8 @@ class Endpoints:
         failures = "; ".join(f"{each.name}: {each.failure or 'no answer yet'}" for each in self.each)
         if any(each.tls_failed for each in self.each):
             return TlsError(f"no connection to any endpoint: {failures}")
+        if process := describe_process(self.each[0].name):
+            return Unavailable(f"no connection to any endpoint ({failures}){process}")
         return Unavailable(
             f"no connection to any endpoint ({failures}): is a server running there? "
             "Start one with `ostraka serve`, or give other endpoints"

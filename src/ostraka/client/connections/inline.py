@@ -9,7 +9,6 @@ Evidence: tests/client/test_inline.py. Reasons: docs/decisions/0085-blocking-cal
 
 from __future__ import annotations
 
-import time
 import types
 from asyncio import _get_running_loop
 from collections.abc import Coroutine, Generator
@@ -17,6 +16,7 @@ from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 from ostraka.errors import OstrakaError
+from ostraka.transport import clocks
 
 _NOT_INLINE: Final = object()
 
@@ -58,4 +58,4 @@ def to_loop(if_closed: OstrakaError | None = None) -> Generator[Move, None, None
 def loop_time() -> float:
     """The time by the clock of the client's loop. That of a blocking client is the monotonic one."""
     loop = _get_running_loop()
-    return time.monotonic() if loop is None or _callers_loop.get() is loop else loop.time()
+    return clocks.monotonic() if loop is None or _callers_loop.get() is loop else loop.time()

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from ostraka import errors
+from ostraka.client.connections.shared_member import describe_process
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused, Unavailable
 from ostraka.transport.http2.errors import TOO_MUCH_INCOMPLETE, Status
 
@@ -146,7 +147,7 @@ def error_of(endpoint: str, outcome: Outcome, writes: bool, size: int | None = N
     if detail and detail not in message:
         text += f" ({detail})"
     if not outcome.answered:
-        return _unanswered(text, outcome, writes)
+        return _unanswered(endpoint, text, outcome, writes)
     if _BY_TEXT.get(message) is errors.LeaseNotFound:
         text += ": it has ended, or its `with` block has not begun; for a key that expires, use put(…, ttl=60)"
     named = getattr(errors, outcome.trailers.get("ostraka-error", ""), None)
@@ -182,10 +183,10 @@ def refusal_of(endpoint: str, reason: str) -> OstrakaError:
     return kind(f"{endpoint}: {text}")
 
 
-def _unanswered(text: str, outcome: Outcome, writes: bool) -> OstrakaError:
+def _unanswered(endpoint: str, text: str, outcome: Outcome, writes: bool) -> OstrakaError:
     """The error for a call without an answer. If the request was sent, it may have been executed."""
     if outcome.status == Status.DEADLINE_EXCEEDED:
-        text = f"{text}: no answer in time"
+        text = f"{text}: no answer in time{describe_process(endpoint)}"
     if outcome.refused:
         full = outcome.status == Status.RESOURCE_EXHAUSTED  # Too many calls wait for the connection.
         return (_by_part(outcome, None) or (Overloaded if full else NotExecuted))(text)

@@ -2,7 +2,7 @@
 
 - `codec`           `Codec`: the default rule for writing and reading a value;
 - `rules`           the choice of an explicit rule: `exact` or `recomputed`;
-- `plain`           the JSON of msgspec and pydantic, without checks;
+- `plain`           the JSON of msgspec and pydantic, without checks; `frozen_dates` adds freezegun's dates;
 - `unchecked`       stored values that their class refuses by now; `unchecked_models` has those of pydantic;
 - `nodes`           the parts of a value, each with its part of the JSON;
 - `losses`          the changes in which data would vanish;

@@ -8,12 +8,13 @@ from typing import Any
 
 import msgspec
 
+from ostraka.client.typed_json.frozen_dates import real_class, real_value
 from ostraka.model.declarations import is_model
 
 
 def encode(value: Any) -> bytes:
     """The JSON of a value, without pydantic's aliases. Raises TypeError or ValueError."""
-    return msgspec.json.encode(value, enc_hook=_encode_model)
+    return msgspec.json.encode(value, enc_hook=_encode_other)
 
 
 def decode(data: bytes, annotation: Any) -> Any:
@@ -28,11 +29,15 @@ def decoder(annotation: Any) -> Callable[[bytes], Any]:
     return partial(msgspec.json.decode, type=annotation, dec_hook=_decode_model)
 
 
-def _encode_model(value: Any) -> msgspec.Raw:
+def _encode_other(value: Any) -> Any:
+    if (real := real_value(value)) is not value:
+        return real
     if not is_model(type(value)):
         raise TypeError(f"JSON can't represent objects of type {type(value).__name__}")
     return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True))
 
 
 def _decode_model(kind: type, plain: Any) -> Any:
+    if real_class(kind) is not kind:  # The annotation was a string, and was evaluated while the time was frozen.
+        return msgspec.convert(plain, real_class(kind))
     return decode(msgspec.json.encode(plain), kind) if is_model(kind) else plain

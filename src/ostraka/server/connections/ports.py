@@ -65,6 +65,8 @@ class Ports:
                 bind(*endpoint(url)).close()  # Otherwise this server could share the port of another one.
             sock = bind(*endpoint(url), shared, listens=self._is_first or not shared)
         except OSError as error:
+            if isinstance(error, PermissionError) and error.filename:  # A file has the wrong owner, not the address.
+                raise
             in_use = error.errno == errno.EADDRINUSE
             reason = "address already in use by another process" if in_use else error.strerror or error
             raise ConfigurationError(f"{flag}: can't listen on {url}: {reason}; choose another address") from error

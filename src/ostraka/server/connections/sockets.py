@@ -59,8 +59,11 @@ def _family_rank(found: tuple[Any, ...]) -> bool:
 def _bind_path(path: str) -> socket.socket:
     """A Unix socket that listens at this path. A former server's socket is replaced. Raises OSError."""
     with socket.socket(socket.AF_UNIX) as probe:
-        if Path(path).is_socket() and probe.connect_ex(path) == errno.ECONNREFUSED:
-            os.unlink(path)
+        failure = probe.connect_ex(path) if Path(path).is_socket() else 0
+    if failure == errno.ECONNREFUSED:
+        os.unlink(path)
+    elif failure == errno.EACCES:  # Another user has left it. `bind` would claim that it is in use.
+        raise OSError(failure, os.strerror(failure), path)
     return _listen(socket.socket(socket.AF_UNIX), path)
 
 

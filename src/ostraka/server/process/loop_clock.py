@@ -15,11 +15,12 @@ from functools import partial
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Instant
+from ostraka.transport import clocks
 
 
 def _clock_source() -> Callable[[], Instant]:
     boottime = getattr(time, "CLOCK_BOOTTIME", None)
-    return time.monotonic_ns if boottime is None else partial(time.clock_gettime_ns, boottime)
+    return clocks.monotonic_ns if boottime is None else partial(time.clock_gettime_ns, boottime)
 
 
 now: Callable[[], Instant] = _clock_source()

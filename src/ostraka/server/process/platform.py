@@ -53,6 +53,7 @@ from ostraka.storage.table.damage import mark_damaged, set_aside
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY, Store
+from ostraka.transport import clocks
 from ostraka.transport.revoked_keys import merge_revoked, read_revoked
 
 NEWCOMER_FILE: Final = "newcomer"  # In the data directory, from joining a cluster until the node is first ready.
@@ -78,7 +79,7 @@ class ServerPlatform(Platform):
         self._table: Final = config.data_dir / TABLE_DIRECTORY
         self._table_size = 0
         self._store: RocksStore
-        self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), time.time_ns, clock.call_last
+        self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), clocks.time_ns, clock.call_last
         self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
         self.watchdog: Final = SyncWatchdog()
         self.memory = memory_bytes() // config.processes

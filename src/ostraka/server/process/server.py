@@ -37,6 +37,7 @@ from ostraka.server.process.counters import Activity
 from ostraka.server.process.growth import Growth, warn_beside_default
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
+from ostraka.server.process.ownership import NewFiles
 from ostraka.server.process.platform import ServerPlatform
 from ostraka.server.process.rejoining import record_rejoin_id
 from ostraka.server.process.resources import connections_allowed
@@ -44,6 +45,7 @@ from ostraka.server.process.sync_watchdog import Watched
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.rpc.member import Member
 from ostraka.storage.birth_record import Birth
+from ostraka.storage.disk import LOCK
 from ostraka.storage.table.rocks_library import require_rocksdict
 from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
@@ -98,8 +100,11 @@ class Server:
         self._closers: Final[list[Callable[[], object]]] = []
         self._make_dashboard: Final = make_dashboard
         self._processes: Processes | None = None
+        new_files = NewFiles(loop, config.directories, config.data_dir / LOCK)
+        self._closers.append(new_files.close)
         try:
             self._open(joined, make_application)
+            new_files.give_to_owner()
         except BaseException:  # A program that embeds this member has code of its own there.
             self.close()
             raise

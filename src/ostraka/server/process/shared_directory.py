@@ -26,10 +26,10 @@ from typing import BinaryIO, Final
 
 from ostraka.server.connections.sockets import bind
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
+from ostraka.transport.urls import SOCKET as SOCKET
+from ostraka.transport.urls import WORKERS_LOCK as WORKERS_LOCK
 
-SOCKET: Final = "client.sock"
 SERVER_LOCK: Final = "server.lock"
-WORKERS_LOCK: Final = "workers.lock"
 PROGRAMS_LOCK: Final = "programs.lock"
 
 HANDOVER_TIMEOUT = 15.0  # Seconds in which a worker must finish its calls, and stop the member.

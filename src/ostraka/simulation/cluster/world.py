@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from ostraka.consensus.raft import RAFT
+from ostraka.errors import PicklableError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
@@ -66,7 +67,7 @@ OPERATED_CLUSTER_SIZES: Final = (1, 3)  # With fewer members, more mishaps hit a
 LAST_NOTICE_DELAY: Final = 50 * MILLISECOND  # After this time, no notice of a broken link is still on its way.
 
 
-class SeedFailed(Exception):
+class SeedFailed(PicklableError):
     """Raised when a run has failed. The message has the reason, the seed and the command that repeats the run."""
 
     def __init__(self, scenario: Scenario, now: Instant, what: str) -> None:

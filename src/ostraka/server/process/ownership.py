@@ -1,0 +1,71 @@
+"""Root gives the files that it creates in another user's database to that user, who must be able to open it again.
+
+Follows:  SQLite, whose journals get the owner of the database.
+Departs:  RocksDB creates files in its own threads, so the directories are searched regularly. After a kill, the files
+          of the last interval stay root's, and the owner's next start names the remedy.
+Evidence: tests/embed/test_other_processes.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+ROOT: Final = 0
+SEARCH_INTERVAL = 1.0  # Seconds.
+
+
+class _File(NamedTuple):
+    directory: int  # A descriptor, since the owner could replace a part of a path by a link.
+    name: str
+    inode: int
+
+
+class NewFiles:
+    """The files that root creates in these directories from now on. Other users can't give files away."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, directories: Sequence[Path], model: Path) -> None:
+        """`model`: the new files get its owner and group, if it exists."""
+        self._loop: Final = loop
+        self._directories: Final = directories
+        self._timer: asyncio.TimerHandle | None = None  # None: there is nothing to do.
+        with suppress(OSError):
+            self._owner = model.stat()
+            if os.geteuid() == ROOT and self._owner.st_uid != ROOT:
+                # Root may have put files there on purpose, such as a private key.
+                self._earlier = {(each.name, each.inode) for each in self._files_of_root()}
+                self._timer = loop.call_later(SEARCH_INTERVAL, self._repeat)
+
+    def give_to_owner(self) -> None:
+        if self._timer is None:
+            return
+        for directory, name, inode in self._files_of_root():
+            if (name, inode) not in self._earlier:
+                with suppress(OSError):  # It was just deleted, or the file system has no owners.
+                    os.chown(name, self._owner.st_uid, self._owner.st_gid, dir_fd=directory, follow_symlinks=False)
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self.give_to_owner()
+            self._timer.cancel()
+            self._timer = None
+
+    def _repeat(self) -> None:
+        self.give_to_owner()
+        self._timer = self._loop.call_later(SEARCH_INTERVAL, self._repeat)
+
+    def _files_of_root(self) -> Iterator[_File]:
+        for top in self._directories:
+            with suppress(OSError):
+                for _, folders, files, directory in os.fwalk(os.path.realpath(top)):
+                    for name in (*folders, *files):
+                        with suppress(FileNotFoundError):
+                            found = os.lstat(name, dir_fd=directory)
+                            # A hard link may lead to a file outside of the database.
+                            if found.st_uid == ROOT and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):
+                                yield _File(directory, name, found.st_ino)

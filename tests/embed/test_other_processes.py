@@ -1,0 +1,120 @@
+"""The processes around a service: root's scripts, suspended shells, gunicorn's master and process pools."""
+
+import asyncio
+import inspect
+import os
+import pickle
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import ostraka
+from ostraka import errors
+from ostraka.checkers.models import BadOperation
+from ostraka.embed import forks
+from ostraka.server.process import ownership
+from ostraka.simulation.cluster.world import SeedFailed
+
+OWNER = (54_321, 54_322)
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+
+
+def foreign_files(directory):
+    return {each.name for each in directory.rglob("*") if (each.lstat().st_uid, each.lstat().st_gid) != OWNER}
+
+
+@as_root
+def test_the_files_of_a_script_of_root_belong_to_the_owner(tmp_path):
+    os.chown(tmp_path, *OWNER)
+    for _ in ("a new database", "an existing one"):
+        with ostraka.connect(tmp_path) as client:
+            client.put("a", "1")
+            assert (tmp_path / "client.sock").stat().st_uid == OWNER[0], "the service can start meanwhile"
+        assert not foreign_files(tmp_path)
+
+
+@as_root
+def test_root_gives_away_only_new_files_inside_the_directory(tmp_path, monkeypatch):
+    async def create_files():
+        files = ownership.NewFiles(asyncio.get_running_loop(), [data], data)
+        (data / "link").symlink_to(tmp_path)
+        (data / "hard").hardlink_to(tmp_path / "outside")
+        (data / "new").touch()
+        while "new" in foreign_files(data):
+            await asyncio.sleep(0)
+        files.close()
+
+    monkeypatch.setattr(ownership, "SEARCH_INTERVAL", 0)
+    (data := tmp_path / "data").mkdir()
+    os.chown(data, *OWNER)
+    (data / "key.pem").touch()
+    (tmp_path / "outside").touch()
+    asyncio.run(create_files())
+    assert foreign_files(data) == {"key.pem", "hard"} and tmp_path.stat().st_uid == 0
+
+
+AS_OWNER = """
+import os, sys, ostraka
+ostraka.connect(sys.argv[2]).close()  # The owner may be unable to read the modules.
+os.setuid(os.stat(sys.argv[1]).st_uid)
+ostraka.connect(sys.argv[1])
+"""
+
+
+@as_root
+def test_a_socket_that_root_has_left_is_reported_with_the_remedy(tmp_path):
+    with tempfile.TemporaryDirectory(dir="/tmp") as data:  # Only root can reach `tmp_path`.
+        os.chown(data, *OWNER)
+        with socket.socket(socket.AF_UNIX) as left:
+            left.bind(f"{data}/client.sock")
+        Path(data, "client.sock").chmod(0o700)
+        ran = subprocess.run(
+            [sys.executable, "-c", AS_OWNER, data, tmp_path], capture_output=True, text=True, check=False
+        )
+    assert "client.sock" in ran.stderr and f"chown -R {OWNER[0]}" in ran.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the state of a process is in /proc")
+def test_errors_name_a_suspended_process_that_has_the_member(tmp_path):
+    program = "import sys, ostraka; db = ostraka.connect(sys.argv[1]); print(flush=True); sys.stdin.read()"
+    with subprocess.Popen(
+        [sys.executable, "-c", program, tmp_path], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as shell:
+        shell.stdout.readline()
+        with ostraka.connect(tmp_path) as earlier:
+            earlier.put("a", "1")
+            shell.send_signal(signal.SIGSTOP)
+            try:
+                os.waitpid(shell.pid, os.WUNTRACED)
+                with ostraka.connect(tmp_path) as later:
+                    for call in (earlier.get, earlier.put, later.get, later.put):
+                        with pytest.raises(errors.OstrakaError, match=f"process {shell.pid} .* is suspended"):
+                            call("b", timeout=0.1)  # The call must time out.
+            finally:
+                shell.send_signal(signal.SIGCONT)
+            assert earlier.get("a").value == b"1"
+
+
+@pytest.mark.parametrize("is_patched", [False, True])
+@pytest.mark.parametrize("is_master", [False, True])
+def test_only_a_patched_master_of_gunicorn_is_reported(monkeypatch, caplog, is_patched, is_master):
+    monkeypatch.setattr(forks, "uses_greenlets", lambda: is_patched)
+    arbiter = SimpleNamespace(pid=os.getpid() if is_master else os.getppid())
+    exec("fork()", {"__name__": "gunicorn.arbiter", "self": arbiter, "fork": forks.report_preloaded_greenlet})
+    assert ("without --preload" in caplog.text) == (is_patched and is_master)
+
+
+def test_errors_can_be_pickled():
+    kinds = [kind for kind in vars(errors).values() if inspect.isclass(kind)]
+    raised = [kind("text", 3, 4) for kind in kinds]
+    raised += [BadOperation(None, "a read", "writes"), SeedFailed(SimpleNamespace(seed=1, command=str), 0, "text")]
+    for error in raised:
+        error.add_note("a note")
+        copy = pickle.loads(pickle.dumps(error))
+        assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))

@@ -50,6 +50,11 @@ def test_an_unclear_address_is_refused(address):
     assert not os.listdir()
 
 
+def test_a_plain_client_refers_to_connect():
+    with pytest.raises(ValueError, match="a directory needs ostraka"):
+        ostraka.Client("./a")
+
+
 def test_a_file_is_no_database():
     Path("a").write_text("text")
     with pytest.raises(ConfigurationError, match="not a directory"):

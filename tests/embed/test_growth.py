@@ -3,6 +3,8 @@
 import asyncio
 import json
 import logging
+import os
+import shutil
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -74,3 +76,33 @@ def test_the_arguments_for_the_log_apply_until_the_node_is_closed():
     assert "info" in {json.loads(line)["level"] for line in Path("log").read_text().splitlines()}
     logger = logging.getLogger("ostraka")
     assert not logger.handlers and not logger.level
+
+
+def test_founders_with_auto_join_start_one_by_one_and_replace_a_lost_disk():
+    def member(name):
+        return Node(name=name, data_dir=f"new/{name}", peers=PEERS, auto_join=True)
+
+    async def story():
+        async with asyncio.timeout(120), member("default") as first, member("b"):
+            async with member("c") as last:
+                await first.client().put("seat", "bob")
+                await last.wait_until_ready()
+            shutil.rmtree("new/c")
+            async with member("c") as last:
+                await last.wait_until_ready()
+                assert (await last.client().get("seat")).value == b"bob"
+
+    asyncio.run(story())
+
+
+def test_auto_restore_finds_only_the_backups_of_its_own_directory(tmp_path):
+    async def keys(**arguments):
+        async with Node(backups={"directory": str(tmp_path / "saved")}, auto_restore=True, **arguments) as node:
+            await asyncio.sleep(90)
+            return (await node.client().get_prefix("")).count
+
+    os.mkdir("saved")
+    assert asyncio.run(keys()) == 1
+    shutil.rmtree("default.ostraka")
+    assert asyncio.run(keys(data_dir="staging")) == 0
+    assert asyncio.run(keys()) == 1

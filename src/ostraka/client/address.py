@@ -7,11 +7,8 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Final
 
-from ostraka.client.connections.endpoints import parse_endpoint
-
-_DIRECTORY_PREFIXES: Final = ("./", "../", "/", "~/")
+from ostraka.client.connections.endpoints import DIRECTORY_PREFIXES, parse_endpoint
 
 
 def parse_address(address: str | os.PathLike[str]) -> Path | list[str]:
@@ -19,7 +16,7 @@ def parse_address(address: str | os.PathLike[str]) -> Path | list[str]:
     if isinstance(address, os.PathLike):
         return Path(address).expanduser().absolute()
     parts = [part.strip() for part in address.split(",") if part.strip()]
-    if any(part.startswith(_DIRECTORY_PREFIXES) for part in parts):
+    if any(part.startswith(DIRECTORY_PREFIXES) for part in parts):
         # `//host:2379` is a URL without its scheme.
         if "," in address or parts[0].startswith("//") or not parts[0].isprintable():
             raise ValueError(f"{address!r} is not an address: give one directory without a comma, or only endpoints")

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import secrets
 import shutil
 import tempfile
 import weakref
@@ -43,8 +42,9 @@ from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
 from ostraka.model.paths import require_local
 from ostraka.server.process import logs
+from ostraka.server.process.bootstrap import is_new
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
-from ostraka.server.process.growth import NO_ADDRESS
+from ostraka.server.process.growth import unreachable_url
 from ostraka.server.process.main import find_cluster, permission_advice
 from ostraka.server.process.ownership import NewFiles
 from ostraka.server.process.server import Server
@@ -223,7 +223,7 @@ class Node:
         if len({each.name for each in definitions}) < len(definitions):
             raise ConfigurationError("two replicated objects have the same name: choose one with replicate(…, name=…)")
         self._definitions: Final = definitions
-        self._is_shared: Final = shared
+        self._is_shared = shared
         self._code: Final = code
         self._replay: Final = replay
         self._timeout: Final = in_seconds(timeout)
@@ -248,7 +248,8 @@ class Node:
     def _configuration(
         self, name: str, peers: Sequence[str], client_address: str, consensus: str, join: bool, options: dict[str, Any]
     ) -> ServerConfig:
-        cluster = _cluster(name, peers, self._address, self._scheme)
+        restores = bool(options.get("auto_restore") or options.get("await_restore"))
+        cluster = _cluster(name, peers, self._address or unreachable_url(self.data_dir, restores), self._scheme)
         client_scheme = "https" if "client_tls" in options else "http"
         clients = (_checked_url("client_address", client_address, client_scheme),) if client_address else ()
         fields: dict[str, Any] = {
@@ -302,6 +303,9 @@ class Node:
         """
         if self._client is not None:
             raise NotExecuted("this node was started before: create another one")
+        # The program may start the other founders only after this call. Meanwhile, a worker lets its calls wait.
+        in_background = _waits_for_founders(self._config)
+        self._is_shared = self._is_shared or in_background
         self._socket, self._process = f"{UNIX}{self._socket_path()}", os.getpid()
         self._client = AsyncClient([self._socket], timeout=self._client_timeout)
         if self._is_shared:
@@ -323,7 +327,7 @@ class Node:
                     self._gives_way,
                     self._is_command,
                 )
-                await self._worker.start()
+                await self._worker.start(in_background)
             else:
                 await self._start_member()
             for each in self._objects:
@@ -550,6 +554,11 @@ class Node:
             )
 
 
+def _waits_for_founders(config: ServerConfig) -> bool:
+    """True for a new member that asks its peers before it founds a cluster with them."""
+    return config.asks_before_start and not config.existing and len(config.initial_cluster) > 1 and is_new(config)
+
+
 async def _pause(queue: CallQueue) -> None:
     """Wait before the next check of a starting member. Raises NotExecuted if it has stopped."""
     await asyncio.sleep(VERSION_INTERVAL)
@@ -627,7 +636,7 @@ def _checked_url(argument: str, address: str, scheme: str) -> str:
 def _cluster(name: str, peers: Sequence[str], own_url: str, scheme: str) -> dict[str, tuple[str, ...]]:
     """The URLs of the first members by name. Raises ConfigurationError."""
     if not peers:
-        return {name: (own_url or f"http://{secrets.token_hex(8)}{NO_ADDRESS}",)}
+        return {name: (own_url,)}
     if isinstance(peers, str):
         raise ConfigurationError(f'peers must be a list: ["{peers}"]')
     for each in peers:

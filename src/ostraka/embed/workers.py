@@ -70,9 +70,9 @@ class Worker:
         self._has_yielded = False  # True if it leaves the member to its children, until it makes a call itself.
         self._watching: asyncio.Task[None] | None = None
 
-    async def start(self) -> None:
-        """Run the member, unless another process does. Raises the errors of its start."""
-        if not await self._try_member():
+    async def start(self, in_background: bool = False) -> None:
+        """Run the member, unless another process does. Raises the errors of its start, or logs them `in_background`."""
+        if not in_background and not await self._try_member():
             await self._replace_outdated_parent()
         self._watching = asyncio.create_task(self._watch())
 

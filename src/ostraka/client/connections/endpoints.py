@@ -27,6 +27,7 @@ CONNECT_TIMEOUT: Final = 3.0  # Seconds to wait for a connection.
 FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the next attempt to connect. Doubled after each failure.
 MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds between two attempts to connect.
 UNIX: Final = "unix://"
+DIRECTORY_PREFIXES: Final = ("./", "../", "/", "~/")  # See `client.address`.
 
 Check = Callable[["Channel"], Coroutine[Any, Any, bool]]
 """Tests a connection, and returns True if it is good."""
@@ -73,7 +74,8 @@ def parse_endpoint(endpoint: str) -> Address:
     host, colon, port = rest.rstrip("/").rpartition(":")
     known = scheme in ("http", "https") or not separator
     if not known or not colon or not host or not port.isdigit() or int(port) > 65535 or "/" in host:
-        raise ValueError(f"{endpoint!r} is not an endpoint: give host:port, such as 127.0.0.1:2379")
+        advice = "; a directory needs ostraka.connect" if endpoint.startswith(DIRECTORY_PREFIXES) else ""
+        raise ValueError(f"{endpoint!r} is not an endpoint: give host:port, such as 127.0.0.1:2379{advice}")
     return Address(host.strip("[]"), int(port), scheme == "https" if separator else None)
 
 

@@ -5,9 +5,12 @@ Evidence: tests/embed/test_growth.py.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import os
+import secrets
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from ostraka.database.commands import UpdateMember, encode
@@ -23,6 +26,15 @@ NO_ADDRESS: Final = ".invalid:2380"  # The end of the peer URL of a member witho
 _GUIDE: Final = "docs/use/embedding.md#from-one-member-to-a-cluster"
 
 log = logging.getLogger("ostraka.server")
+
+
+def unreachable_url(data_dir: Path, restores: bool) -> str:
+    """The peer URL of a member without a port. It is random, so that each database gets its own ids.
+
+    `restores`: the member must recognise its backups after the loss of its directory, which it does by this URL.
+    """
+    name = hashlib.sha256(os.fsencode(data_dir)).hexdigest()[:16] if restores else secrets.token_hex(8)
+    return f"http://{name}{NO_ADDRESS}"
 
 
 def _steps(first: str, is_embedded: bool) -> str:
@@ -67,7 +79,9 @@ class Growth:
     def _record_address(self, view: MembershipView) -> None:
         member, urls = self._member, self._config.initial_advertise_peer_urls
         recorded = view.addresses.get(member.id)
-        if recorded is None or recorded.peer_urls == urls or _lacks_address(urls):
+        if recorded is None or recorded.peer_urls == urls:
+            return
+        if _lacks_address(urls) and not self._config.restores_backups:
             return
         if self._was_alone or _lacks_address(recorded.peer_urls):
             member.group.propose(Request(encode(UpdateMember(member.id, urls))), lambda reply, error: None)

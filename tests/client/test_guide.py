@@ -34,7 +34,8 @@ def examples():
         for path in (*PAGES, "examples/bank.py"):
             text = (ROOT / path).read_text() if version == "present" else read(version, path)
             for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):
-                if program and ".Node(" not in program:  # tests/embed runs those.
+                is_embedded = ".Node(" in program or "ostraka.connect()" in program  # tests/embed runs those.
+                if program and not is_embedded:
                     found.setdefault(program, f"{version}-{path}-{number}")
     return [pytest.param(program, name.startswith("present-"), id=name) for program, name in found.items()]
 

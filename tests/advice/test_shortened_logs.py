@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
+from ostraka.api import etcd
+from ostraka.backup import bucket_file
+from ostraka.buckets.state.data import MIN_OPEN_BYTES
+from ostraka.client.buckets import plain
+from ostraka.model.ids import BUCKETS
 from ostraka.storage.identity import RECOVER_ADVICE
 from ostraka.storage.log.log_directory import log_directory
 from tests.advice.recovery import recover
@@ -75,3 +82,69 @@ async def test_recover_reads_the_logs_that_the_members_have_set_aside(tmp_path, 
             assert SHORTENED in each.server.group.log_damage
         await recover(*members, absent)
         assert await members[0].has("kept")
+
+
+async def members_with_bucket(machines):
+    members = await machines.found(3)
+    async with members[0].client() as client:
+        await client.call("/ostraka.v1.Buckets/Create", etcd.BucketCreateRequest(name="b", type="set", replicas=3))
+    return members
+
+
+async def add(member, key, *elements):
+    async with member.client() as client:
+        for element in elements:
+            await client.bucket("b", write=3, durable_write=3).set(key).add(element)
+
+
+async def recovered_bucket(member):
+    saved = member.directory.with_name("saved")
+    await ostraka("recover", member.directory, f"--save-keyspaces={saved}")
+    return {pair.key: plain(pair.value) for pair in bucket_file.read(saved / "b.jsonl")[1]}
+
+
+@pytest.mark.parametrize("is_set_aside", [True, False], ids=["log set aside", "table ahead of the log"])
+@in_loop
+async def test_recover_saves_all_that_a_disk_has_of_a_bucket(tmp_path, is_set_aside):
+    large = bytes(MIN_OPEN_BYTES)  # Later changes of its row are stored as deltas.
+    async with Machines(tmp_path) as machines:
+        member, *others = await members_with_bucket(machines)
+        await add(member, "small", "flushed")
+        await member.flush()
+        await member.kill()
+        shutil.copytree(member.directory / "table", tmp_path / "table")
+        await member.start()
+        await add(member, "large", large, "delta")
+        await add(member, "small", "kept", "later")
+        await member.flush()
+        await kill(member, *others)
+        cut_before(member, "later")
+        if is_set_aside:
+            shutil.rmtree(member.directory / "table")  # As after a crash before the second flush.
+            shutil.move(tmp_path / "table", member.directory)
+            await member.launch()
+            await until(lambda: not member.server.host.log.hard_state_of(BUCKETS).log_damage)
+            await member.kill()
+        small = {b"flushed", b"kept"} if is_set_aside else {b"flushed", b"kept", b"later"}
+        assert await recovered_bucket(member) == {b"large": {large, b"delta"}, b"small": small}
+
+
+@in_loop
+async def test_a_log_that_was_set_aside_brings_no_deleted_key_back(tmp_path):
+    async with Machines(tmp_path) as machines:
+        member, *others = await members_with_bucket(machines)
+        await add(member, "deleted", "old")
+        await add(member, "changed", "old", "later")
+        await member.kill()
+        cut_before(member, "later")
+        await member.start()
+        async with others[0].client() as client:
+            bucket = client.bucket("b", write=3, durable_write=3)
+            await bucket.set("changed").remove("old")
+            deleted = bucket.set("deleted")
+            await deleted.value()
+            await deleted.delete()
+        data = member.server.host.drivers[BUCKETS].replica.data
+        await until(lambda: data.row(1, b"deleted") is None and data.is_saved(1, b"deleted"))  # Its tombstone, too.
+        await kill(member, *others)
+        assert await recovered_bucket(member) == {b"changed": {b"later"}}

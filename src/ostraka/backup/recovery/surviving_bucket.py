@@ -16,18 +16,21 @@ from ostraka.buckets.contexts import includes
 from ostraka.buckets.expiry import live_cell
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement
-from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
+from ostraka.buckets.records import BUCKET_RECORDS, Rows
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import Data, decoded, merged
 from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.merkle import root_of, rows_of
-from ostraka.buckets.state.store import ROW, key_in
+from ostraka.buckets.state.store import ROW, Store, key_in
 from ostraka.buckets.values import is_deleted, value
 from ostraka.database.commands import KnownBuckets
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import BUCKETS, NodeId
 from ostraka.node.snapshots.state_location import Descriptor, record_decoder
+from ostraka.storage.log.segment import Record
 from ostraka.translation.buckets import bucket_message, value_message
+
+_PREFIX: Final = Descriptor().prefix(BUCKETS)
 
 
 class SurvivingBuckets:
@@ -38,13 +41,18 @@ class SurvivingBuckets:
         assert known.ring is not None, "the first bucket creates the ring"
         self._placement: Final = Placement(known.ring)
         self._data: Final[dict[NodeId, Data]] = {}
-        decode = record_decoder(BUCKET_RECORDS)
+        self._set_aside: Final[dict[NodeId, Data]] = {}
         for each in survivors:
             if each.store is not None:
-                records = [decode(payload) for run in each.records for group, payload, _ in run if group == BUCKETS]
-                rows = [record for record in records if not isinstance(record, OwnActor)]
-                # The changes stay in memory, since the table is never committed.
-                self._data[each.identity.member] = Data(each.store.table(Descriptor().prefix(BUCKETS)), rows)
+                # The changes stay in memory, since the tables are never committed.
+                table = each.store.table(_PREFIX)
+                # A damaged log may lack records that the table has. Its earlier ones would then undo those.
+                flushed = Store(table, ()).written
+                newer = [record for record in _rows_in(each.records) if record.number > flushed]
+                self._data[each.identity.member] = Data(table, newer)
+                # The replica has gone on without these records, perhaps for months. So they count only as hints.
+                if records := _rows_in(each.set_aside):
+                    self._set_aside[each.identity.member] = Data(each.store.table(_PREFIX), records)
         members = {each.member for each in (*known.ring.members, *known.ring.before)} - {*known.ring.lost}
         undamaged = {each.identity.member for each in survivors if not each.log_damage} & self._data.keys()
         self.missing: Final = len(members - undamaged)  # The number of members whose data is not complete.
@@ -58,7 +66,7 @@ class SurvivingBuckets:
         return bucket_file.lines(bucket_message(bucket), self._pairs(bucket))
 
     def _pairs(self, bucket: Bucket) -> Iterator[Any]:
-        hints = [DurableHints(each.store) for each in self._data.values()]
+        hints = [DurableHints(each.store) for each in (*self._data.values(), *self._set_aside.values())]
         for partition in range(PARTITIONS):
             start, stop = rows_of(bucket.number, root_of(partition))
             # Others may still have rows that the owners have deleted.
@@ -66,10 +74,18 @@ class SurvivingBuckets:
             scans = [self._data[each].store.scan(start, stop) for each in owners]
             clocks = [self._data[each].knowledge(bucket.number, partition) for each in owners]
             scans += [_new_hints(each.scan(bucket.number, partition), clocks) for each in hints]
+            earlier = [self._set_aside[each] for each in owners if each in self._set_aside]
+            scans += [_new_hints(each.store.scan(start, stop), clocks) for each in earlier]
             for place, found in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
                 cell = live_cell(bucket, _merged(found), time.time_ns())
                 if not is_deleted(cell):
                     yield etcd.BucketPair(key=key_in(place), value=value_message(bucket.type, value(bucket.type, cell)))
+
+
+def _rows_in(runs: list[list[Record]]) -> list[Rows]:
+    decode = record_decoder(BUCKET_RECORDS)
+    records = [decode(payload) for run in runs for group, payload, _ in run if group == BUCKETS]
+    return [record for record in records if isinstance(record, Rows)]
 
 
 def _new_hints(hints: Iterable[tuple[bytes, bytes]], clocks: Sequence[Knowledge]) -> Iterator[tuple[bytes, bytes]]:

@@ -40,7 +40,7 @@ from ostraka.database.machine import Database
 from ostraka.database.rows.table import MvccTable
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongIdentity
-from ostraka.model.ids import DEFAULT_GROUP, SECOND, ClusterTime, GroupId, Index, NodeId
+from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND, ClusterTime, GroupId, Index, NodeId
 from ostraka.model.machine import Table
 from ostraka.model.placement import PlacedReplica, Placement
 from ostraka.model.requests import Members, SnapshotMeta, genesis
@@ -77,6 +77,7 @@ class Survivor(msgspec.Struct):
     log_damage: list[str]
     last_write: datetime  # The date of the log's files: the time of the last write, or of a copy.
     records: list[list[Record]]  # The runs with the encoded records of all groups.
+    set_aside: list[list[Record]]  # The same for a damaged log that the node has replaced.
     store: ReadOnlyStore | None = None
     table: Table | None = None
     table_damage: str = ""
@@ -152,15 +153,16 @@ def read_survivor(path: Path) -> Survivor:
     except Corruption:  # The log has the same terms and votes.
         kept = {}
     damage += sorted({each.log_damage for each in kept.values() if each.log_damage})
-    if recovering := {group for group, each in kept.items() if each.log_damage}:
+    set_aside = read_set_aside(files, identity)
+    if recovering := {group for group, each in kept.items() if each.log_damage and group != BUCKETS}:
         # If most members have set their logs aside, only those logs have the entries since the last flush.
-        earlier = [[each for each in run if each[0] in recovering] for run in read_set_aside(files, identity)]
+        earlier = [[each for each in run if each[0] in recovering] for run in set_aside]
         records = earlier + records
     decode = record_decoder(engine.record)
     own = [] if birth.machine else records  # A data node has no log of the default group.
     runs = [[decode(payload) for group, payload, _ in run if group == DEFAULT_GROUP] for run in own]
     written = max((file.stat().st_mtime for file in log_directory(path).glob("wal-*")), default=0)
-    survivor = Survivor(path, identity, birth, runs, damage, datetime.fromtimestamp(written, UTC), records)
+    survivor = Survivor(path, identity, birth, runs, damage, datetime.fromtimestamp(written, UTC), records, set_aside)
     _open_table(survivor)
     return survivor
 

@@ -48,6 +48,12 @@ class Window:
         change = min(max(size * (self._base + self._queue_delay - took) // took, -size // 2), size)
         self.size = min(max(self.size + change, MIN_WINDOW_BYTES), MAX_WINDOW_BYTES)
 
+    def grow_to(self, other: Window) -> None:
+        """Take the size of a larger window for the same way, with the time by which that one would shrink."""
+        if other.size > self.size:
+            self.size = other.size
+            self._base = other._base
+
     def timed_out(self, size: int) -> None:
         """Learn that this many bytes were not answered in time."""
         if size > SMALL_MESSAGE_BYTES:

@@ -134,3 +134,17 @@ def test_writes_to_a_failing_group_are_refused_when_they_fill_their_memory(monke
     calls = program.crowd(large_put)
     assert program.longest_wait(large_put) < PROMPT
     assert len([each for each in calls if each and "nothing was done: writes that wait" in repr(each)]) > 80
+
+
+def test_a_group_that_becomes_slow_keeps_the_window_that_its_writes_had():
+    program = Program()
+    for _ in range(3):
+        assert not program.finish([program.call(put, b"x") for _ in range(100)])
+    loop, disk = program.cluster.loop, program.cluster.nodes[6].disk
+    disk.sync_dir = lambda done, point: loop.call_at(loop.time + 600 * MILLISECOND, lambda: done(None))
+    assert not program.finish([program.call(put, b"x")])
+    calls = [program.call(put, b"x") for _ in range(50)]
+    program.cluster.wait(0.1)
+    assert not any(calls), "the group is slow"
+    assert not program.port.member.gates.waiting.calls
+    assert not program.finish(calls)

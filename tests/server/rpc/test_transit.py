@@ -57,3 +57,16 @@ def test_large_writes_and_those_on_a_slow_way_count_for_longer():
     assert not fill(transit, 4 * SECOND)
     transit.applied(large, 4 * SECOND)
     assert fill(transit, 4 * SECOND) and not fill(transit, 8 * SECOND)
+
+
+def test_a_size_that_was_taken_over_shrinks_on_a_full_link_and_stays_small():
+    fast, slow = Transit(), Transit()
+    for each in fill(fast):
+        fast.applied(each, MILLISECOND)
+    slow.take_over_from(fast)
+    writes = fill(slow, SECOND)
+    assert len(writes) > 1.9 * FIRST_WINDOW
+    for each in writes:
+        slow.applied(each, 3 * SECOND)
+    slow.take_over_from(fast)
+    assert len(fill(slow, 3 * SECOND)) < 1.1 * FIRST_WINDOW

@@ -43,6 +43,7 @@ class Gates:
         if not has_memory and rpc.keyspace.name and rpc.sharded.routes.times.is_failing(group):
             reason = f"writes that wait for the group {group} fill their memory"
             raise CallRefused(SHORTAGE, f"nothing was done: {reason}; see `ostraka doctor`", Overloaded.__name__)
+        self._slow_window.transit.take_over_from(self.window.transit)
         return self._slow_window
 
     def pass_cap(self, rpc: Rpc, passed: Callable[[], None]) -> None:

@@ -32,8 +32,19 @@ class Transit:
         self._writes: Final[OrderedDict[SentWrite, None]] = OrderedDict()  # The oldest first.
         self._bytes = 0
         self._full_at: Instant = -1
+        self._measured_at: Instant = -1
         self._last_duration: Duration = 0
         self._unmeasured_bytes = 0  # `Window` ignores small sizes, so they are added up.
+
+    def take_over_from(self, other: Transit) -> None:
+        """Get the room that writes had before they changed to this window.
+
+        A window doubles once for each round trip. If it began small for a slow group, its waiters would time out.
+        Only a newer measurement counts, and only while no write is here. Otherwise a full link could never shrink it.
+        """
+        if not self._writes and other._measured_at > self._measured_at:
+            self._measured_at = other._measured_at
+            self._window.grow_to(other._window)
 
     def has_room(self, size: int, now: Instant) -> bool:
         while size > MAX_UNCOUNTED_BYTES and self._bytes >= self._window.size:
@@ -65,6 +76,7 @@ class Transit:
         self._unmeasured_bytes += write.size
         if self._unmeasured_bytes > SMALL_MESSAGE_BYTES:
             self._window.answered(self._unmeasured_bytes, self._last_duration)
+            self._measured_at = now
             self._unmeasured_bytes = 0
 
     def _remove(self, write: SentWrite) -> None:

@@ -17,6 +17,7 @@ from ostraka.simulation.cluster.world import World
 from tests.server.scripted import Caller
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
+GRANT, REVOKE = "/etcdserverpb.Lease/LeaseGrant", "/etcdserverpb.Lease/LeaseRevoke"
 TIMEOUT = 400 * MILLISECOND
 WAYS = "deadline", "cancellation", "closed connection"
 LARGE = bytes(300_000)  # Too large for a batch.
@@ -187,6 +188,29 @@ def test_a_put_that_has_left_is_never_called_not_executed(keyspace, value):
     assert cluster.keys(keyspace) == [b"a"]
 
 
+@pytest.mark.parametrize("keyspace", ["", "orders"])
+def test_an_abandoned_revocation_leaves_its_lease_alone(keyspace):
+    cluster = sharded()
+    node = follower_of_all(cluster) if keyspace else cluster.follower
+    Call(cluster, node, GRANT, keyspace, ID=7, TTL=60).reply()
+    Call(cluster, node, PUT, keyspace, key=b"x", lease=7).reply()
+    cluster.separate([node], cluster.nodes)
+    calls = [Call(cluster, node, REVOKE, keyspace, way, ID=7) for way in WAYS]
+    cluster.run_for(TIMEOUT + 20 * MILLISECOND)
+    cluster.reunite()
+    assert cluster.keys(keyspace) == [b"x"] and isinstance(calls[0].error(), NotExecuted)
+
+
+def test_a_revocation_that_has_begun_ends_without_its_caller():
+    cluster = sharded(((1,), (2,)))
+    Call(cluster, 1, GRANT, "orders", ID=7, TTL=60).reply()
+    Call(cluster, 1, PUT, "orders", key=b"x", lease=7).reply()
+    cluster.deafen(2)
+    assert isinstance(Call(cluster, 1, REVOKE, "orders", "deadline", ID=7).error(), OutcomeUnknown)
+    cluster.reunite()
+    assert cluster.keys("orders") == []
+
+
 def test_a_put_ends_while_it_waits_for_a_reservation():
     cluster = Cluster()
     Call(
@@ -202,7 +226,7 @@ def test_an_abandoned_lock_call_leaves_the_key_of_its_retry_alone(keyspace):
     cluster = sharded()
     node = follower_of_all(cluster) if keyspace else cluster.follower
     other, lock = node % 3 + 1, "/v3lockpb.Lock/Lock"
-    Call(cluster, other, "/etcdserverpb.Lease/LeaseGrant", keyspace, ID=7, TTL=60).reply()
+    Call(cluster, other, GRANT, keyspace, ID=7, TTL=60).reply()
     cluster.separate([node], cluster.nodes)
     Call(cluster, node, lock, keyspace, "cancellation", name=b"a", lease=7).error()
     held = Call(cluster, other, lock, keyspace, name=b"a", lease=7).reply()

@@ -17,7 +17,6 @@ from ostraka.database.commands import (
     LeaseGrant,
     LeaseId,
     LeaseList,
-    LeaseRevoke,
     LeaseTimeToLive,
     ListNodes,
     MemberInfo,
@@ -118,7 +117,7 @@ class ShardedKeyspace(ServedKeyspace):
             return (yield from reply_of(rpc, Txn(), partial(work_of, rpc, None, command)))
         if is_write(command):
             rpc.begin_write()
-            rpc.is_held = not isinstance(command, LeaseRevoke)  # That needs several commits.
+            rpc.is_held = True
         needs_space = isinstance(command, LeaseGrant) or (isinstance(command, Txn) and has_puts(command))
         if needs_space and self.lacks_space(rpc, rpc.size):
             return Failure(*NO_SPACE)

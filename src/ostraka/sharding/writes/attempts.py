@@ -341,7 +341,8 @@ class _Attempt:
     def _propose_decision(self, command: Decide | PrepareAndDecide) -> Work[Reply]:
         if self._doubt is None:
             try:
-                reply: Reply = yield Propose(self._ledger, command, commits=True)
+                # The keys of a revoked lease must go, also if the caller has left since.
+                reply: Reply = yield Propose(self._ledger, command, commits=not self._terms.emptied)
                 return reply
             except OutcomeUnknown as error:
                 self._doubt = error

@@ -232,15 +232,50 @@ async def test_cancellations_at_any_point_leave_nothing_held(client):
         await asyncio.to_thread(assert_nothing_is_held, client, handles, entered, lease.id)
 
 
-def test_an_interrupted_leader_resigns(client, monkeypatch):
-    monkeypatch.setitem(globals(), "SoftTimeLimit", KeyboardInterrupt)  # `lead` takes others for its function's errors.
-
+def test_an_interrupted_leader_resigns(client):
     def is_stopped_at(position):
         election = recipes.Election(client, f"boss {position}", ttl=TTL)
-        return interrupted_at(position, lambda: election.lead(lambda _: None))
+        return interrupted_at(position, lambda: election.lead(lambda _: None, stop_on=SoftTimeLimit))
 
     sweep(1, is_stopped_at, MAX_STRIDE)
     assert_nothing_is_held(client, {})
+
+
+async def test_only_the_named_errors_end_the_work_of_a_leader(client, monkeypatch):
+    monkeypatch.setattr("ostraka.recipes.locks.RESTART_PAUSE", 0)
+    monkeypatch.setattr("ostraka.recipes.blocking.RESTART_PAUSE", 0)
+    errors = [ValueError, SoftTimeLimit] * 2
+
+    def fail(_):
+        if errors:
+            raise errors.pop(0)
+
+    async def fail_in_task(leadership):
+        fail(leadership)
+
+    with pytest.raises(SoftTimeLimit):
+        await asyncio.to_thread(recipes.Election(client, "boss").lead, fail, stop_on=SoftTimeLimit)
+    async with AsyncClient(client.endpoints) as own:
+        with pytest.raises(SoftTimeLimit):
+            await recipes.AsyncElection(own, "boss").lead(fail_in_task, stop_on=(KeyError, SoftTimeLimit))
+        assert await own.election("boss").leader() is None
+
+
+def test_an_interrupted_saga_frees_its_lock_and_continues(client):
+    saga = recipes.Saga("order", values="exact")
+
+    @saga.step
+    def pay(step):
+        step.put(f"paid/{step.data}", "")
+
+    def is_stopped_at(position):
+        is_stopped = interrupted_at(position, lambda: saga.run(client, str(position), position))
+        saga.run(client, str(position), position)
+        assert client.get(f"paid/{position}").version == 1
+        return is_stopped
+
+    sweep(1, is_stopped_at, MAX_STRIDE)
+    until(lambda: not client.get_prefix("saga-locks/").count)
 
 
 def test_a_lock_can_be_acquired_again_right_after_an_interrupt(client):

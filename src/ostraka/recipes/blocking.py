@@ -88,10 +88,17 @@ class Election(blocking.Election):
         self._election = locks.AsyncElection(inner_client(client, self), name, ttl=ttl, timeout=timeout)
         super().__init__(self._election, client._thread)
 
-    def lead(self, function: Callable[[blocking.Leadership], object], value: Key = b"") -> None:
+    def lead(
+        self,
+        function: Callable[[blocking.Leadership], object],
+        value: Key = b"",
+        *,
+        stop_on: type[BaseException] | tuple[type[BaseException], ...] = (),
+    ) -> None:
         """Run a function in this thread whenever this program leads: see `AsyncElection.lead`.
 
         A thread can't be cancelled. So the function must return at the loss: pause with `leadership.lost.wait(60)`.
+        An exception from a signal's handler looks like a failure of the function, so name its class in `stop_on`.
         """
         if inspect.iscoroutinefunction(function):
             raise TypeError("Election.lead would not await this function: use AsyncElection, or omit `async`")
@@ -103,6 +110,8 @@ class Election(blocking.Election):
                         function(leadership)
                         if not leadership.lost.is_set():
                             return
+                    except stop_on:
+                        raise
                     except Exception:  # noqa: BLE001 - the function is the user's.
                         log.exception("the leader of %r has failed, and campaigns again", self.name)
                 time.sleep(RESTART_PAUSE)

@@ -192,11 +192,18 @@ class AsyncElection(locks.AsyncElection):
         candidate._timeout = self._timeout
         return candidate
 
-    async def lead(self, function: Callable[[AsyncLeadership], Awaitable[object]], value: Key = b"") -> None:
+    async def lead(
+        self,
+        function: Callable[[AsyncLeadership], Awaitable[object]],
+        value: Key = b"",
+        *,
+        stop_on: type[BaseException] | tuple[type[BaseException], ...] = (),
+    ) -> None:
         """Run a function whenever this program leads. At the loss, cancel it, and campaign again, with no time limit.
 
         An exception of the function is logged, and gives up the leadership. This call ends when the function returns
-        while it leads, or when the client is closed. It raises only lasting errors, such as PermissionDenied.
+        while it leads, or when the client is closed. It raises only lasting errors, such as PermissionDenied, and the
+        function's exceptions of the classes in `stop_on`.
         """
 
         async def work(leadership: AsyncLeadership) -> None:
@@ -209,6 +216,8 @@ class AsyncElection(locks.AsyncElection):
                         await wait_for_any(work(leadership), leadership.lost.wait())
                         if not leadership.lost.is_set():
                             return
+                    except stop_on:
+                        raise
                     except Exception:  # noqa: BLE001 - the function is the user's.
                         log.exception("the leader of %r has failed, and campaigns again", self.name)
                 await asyncio.sleep(RESTART_PAUSE)

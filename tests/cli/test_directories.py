@@ -12,7 +12,7 @@ import ostraka
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import COMMAND_VERSION, ReadStatus
 from ostraka.embed.directory.node import BlockingDirectoryNode
-from ostraka.errors import Unavailable
+from ostraka.errors import ConfigurationError, Unavailable
 from tests.embed.addresses import free_addresses
 
 
@@ -70,6 +70,21 @@ def test_a_member_of_a_cluster_is_not_started_without_its_settings(run):
     assert "needs the other nodes of its cluster" in run("get key", code=1)
     with pytest.raises(Unavailable, match="needs the other nodes"):
         ostraka.connect("./db")
+
+
+def test_further_processes_need_a_peer_port(run):
+    with pytest.raises(ConfigurationError, match="give Node an address"):
+        ostraka.blocking.Node(data_dir="db", processes=2).start()
+    os.mkdir("db/process-2")
+    assert "needs its further processes" in run("get key", code=1)
+
+
+def test_a_directory_with_users_needs_a_login(run):
+    with ostraka.connect("./db"):
+        for command in ("user add root:secret", "user grant-role root root", "auth enable"):
+            run(command)
+    run("put key value", code=1)
+    run("put key value --user root:secret")
 
 
 class Counter:

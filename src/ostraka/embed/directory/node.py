@@ -121,6 +121,8 @@ class DirectoryNode(Node):
         config, birth = self._config, read_birth(DirectoryFiles(self.data_dir))
         if birth.machine:
             raise self._lacks("the other nodes of its cluster")
+        if any(self.data_dir.glob("process-*")):
+            raise self._lacks("its further processes")
         if birth.keys:
             raise self._lacks("its private key and the other members")
         if (self.data_dir / WITNESS_FILE).exists():

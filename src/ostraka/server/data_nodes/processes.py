@@ -62,6 +62,8 @@ log = logging.getLogger("ostraka.server")
 
 def process_config(first: ServerConfig, number: int) -> ServerConfig:
     """The configuration of a further process. Raises ConfigurationError."""
+    if not first.listen_peer_urls:  # Only an embedded member may have none.
+        raise ConfigurationError("further processes call the member at its peer port: give Node an address, or peers")
 
     def moved(urls: tuple[str, ...]) -> tuple[str, ...]:
         own = endpoint(urls[0])[1]

@@ -23,6 +23,7 @@ from ostraka.embed.classes.program import Program
 from ostraka.embed.replica.checkpoints import (
     Checkpoint,
 )
+from ostraka.embed.replica.clean_stops import NO_POSITION, Stop
 from ostraka.embed.replica.decoding import MALFORMED
 from ostraka.embed.replica.envelopes import Envelope, Unfit, adapted_calls, unpack
 from ostraka.embed.replica.instance import ReplicatedObject
@@ -31,7 +32,7 @@ from ostraka.embed.replica.mode import Mode
 from ostraka.embed.replica.results import KeptResults, LocalResults, Results
 from ostraka.embed.replica.witness import Witness
 from ostraka.embed.state.snapshots import Snapshot
-from ostraka.errors import OstrakaError
+from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 
 log = logging.getLogger("ostraka.server")
 
@@ -91,6 +92,31 @@ class Executor:
         self.unused = {name: each for name, each in checkpoint.snapshots.items() if name not in objects}
         self.role = Role.EXECUTING
         self.failure = None
+
+    def start_from(self, checkpoint: Checkpoint, checksum: int, kept: KeptResults) -> None:
+        """Begin at the stored checkpoint. A member without the active code stays passive."""
+        assert self.role is Role.PASSIVE, "the executor is new"
+        self.checksum = checksum
+        self.kept = kept
+        if not self._mode.may_execute:
+            return
+        try:
+            self.take_objects(checkpoint)
+        except (NewerFormat, ConfigurationError) as error:
+            # Code becomes active only after members have loaded the state with it. But with excluded parts, this member
+            # may differ from those that have tried. It then keeps running, and passes its calls to them.
+            if not self._mode.excluded:
+                raise
+            self.fail(error)
+
+    def continue_from_stop(self, stop: Stop, checkpoint: Checkpoint) -> None:
+        """Replace the outcome of the repeated calls by the one that a clean stop has saved."""
+        assert checkpoint.header is not None, "`exported` writes one"
+        self.take_objects(checkpoint)
+        self.journal_checksum = stop.journal_checksum
+        if stop.position != NO_POSITION:
+            self.checksum = stop.checksum
+            self.kept = KeptResults(checkpoint.header.results)
 
     def fail(self, error: OstrakaError) -> None:
         assert self.role is not Role.FAILED, "a failed member executes nothing"

@@ -56,6 +56,20 @@ class Journal:
         self.depends_on_stop = False  # True if this code can't get the objects from checkpoint and journal alone.
         self.postponed_until = 0 if mode.rules is Rules.CONFIRMED else int.from_bytes(rows.get(_POSTPONED) or b"")
 
+    def start_from(self, checkpoint_size: int, checkpoint_code: str) -> None:
+        """Note the stored checkpoint, before any row is added."""
+        self.checkpoint_size = checkpoint_size
+        self.checkpoint_code = checkpoint_code
+
+    def note_stop(self, state_size: int) -> None:
+        self.stop_size = state_size
+
+    def continue_from_stop(self) -> None:
+        self.depends_on_stop = True
+
+    def count_envelope(self) -> None:
+        self.envelopes += 1
+
     def add(self, key: bytes, row: bytes) -> None:
         """Count a stored row."""
         self.keys.append(key)

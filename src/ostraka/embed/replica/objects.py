@@ -6,7 +6,7 @@ The table has a checkpoint of all objects, and a journal of the calls since then
 - `mode`       the rules in force, and the active code;
 - `executor`   this member's role, and the results of requests. Its `instances` call the user's methods;
 - `journal`    the unsaved calls, and the time for a checkpoint, which `saving` writes;
-- `recovery`   a start: it restores the checkpoint, and repeats the calls.
+- `recovery`   the saved states for a start, from which `repeating` executes the journal again.
 
 The row `CHECKSUM` covers all replies. The other rows depend on the versions of the classes, which differ during a
 deploy. So their keys begin with a zero byte, which excludes them from comparisons of members, except with PBFT.
@@ -36,9 +36,11 @@ from ostraka.embed.replica.instance import ReplicatedObject
 from ostraka.embed.replica.journal import Journal
 from ostraka.embed.replica.mode import Mode, Rules
 from ostraka.embed.replica.recovery import Recovery
+from ostraka.embed.replica.repeating import JournalRepeater
 from ostraka.embed.replica.results import LocalResults
 from ostraka.embed.replica.saving import CheckpointWriter
 from ostraka.embed.replica.witness import Witness
+from ostraka.embed.upgrading.earlier_replies import contradicts_earlier_release
 from ostraka.model.ids import Index
 
 CHECKPOINT_BYTES: Final = 256 << 10  # Minimum size of the journal at which a checkpoint is written.
@@ -107,19 +109,33 @@ class ReplicatedObjects:
         self.writer = CheckpointWriter(mode, self.executor, self.journal, self.stops)
         self.confirmed = ConfirmedCheckpoints(self.executor, self.journal, self.writer)
         self._stored_checksum = int.from_bytes(table.get(CHECKSUM) or b"", "big")
-        recovery = Recovery(
-            self.program, mode, table, self.witness, self.executor, self.journal, self.writer, self.confirmed
-        )
-        recovery.load_checkpoint(self._stored_checksum if active is None else active.first_checksum)
+
+        recovery = Recovery(self.program, mode, table.table, self.witness)
+        first_checksum = self._stored_checksum if active is None else active.first_checksum
+        found = recovery.load_checkpoint(self.codes.rows, first_checksum)
+        self.journal.start_from(found.checkpoint.size(), found.code)
+        self.executor.start_from(found.checkpoint, found.checksum, found.kept)
         self.storing = StoringCheck(self.executor, self.journal)
-        recovery.repeat_journal(self.stops)
+
+        repeater = JournalRepeater(mode, self.executor, self.journal, self.writer, self.confirmed)
+        last_replies = repeater.run(recovery, self.stops)
         self.storing.limit_journal()
         for request in self._entry:  # The journal gets them only at the end of their entry.
             if request.startswith(ENVELOPE):
                 self._execute_envelope(request)
         if not self._entry:
-            recovery.tell_witness()
+            self._tell_witness(last_replies)
         assert (self.executor.role is Role.PASSIVE) != mode.may_execute, "exactly other code is passive"
+
+    def _tell_witness(self, last_replies: list[bytes]) -> None:
+        """Record the outcome of the repeated journal."""
+        if self.witness is None or not self.executes or self.mode.replays or not self.journal.keys:
+            return
+        checksum = self.executor.journal_checksum
+        is_upgrade = self.mode.rules is Rules.OWN_CODE and self.witness.is_blank
+        if is_upgrade and contradicts_earlier_release(self._table, self.journal, checksum, last_replies):
+            self.executor.note_other_outcome()
+        self.witness.note(self.journal.keys[-1], checksum)
 
     # A log entry.
 
@@ -135,7 +151,7 @@ class ReplicatedObjects:
         return replies
 
     def _execute_envelope(self, packed: bytes) -> None:
-        self.journal.envelopes += 1
+        self.journal.count_envelope()
         self.executor.execute_envelope(packed)
 
     def end_entry(self, index: Index, version: int) -> None:

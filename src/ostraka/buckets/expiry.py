@@ -31,18 +31,26 @@ def lifetimes_of(row: Row) -> Lifetimes:
 
 
 def live_cell(bucket: Bucket, row: Row, wall_clock: int) -> Cell:
-    """The row's cell as clients see it: as if its expired entries had been removed."""
+    """The row's cell as clients see it: as if its expired entries had been removed.
+
+    Most expired entries are just left out, but a counter's are not. Each has the total of all that its actor has ever
+    added. If an actor adds 5, the key expires, and it adds 1, its new entry says 6, and clients must see 1. So the
+    expired total becomes a mark that subtracts 5, as after a removal. Existing marks stay for the same reason.
+    """
     if not row.cell.entries:
         return row.cell
     cutoff = _cutoff(bucket, row, wall_clock)
-    if cutoff < lifetimes_of(row)[0][1]:
+    _start, oldest_lifetime_end = lifetimes_of(row)[0]
+    if cutoff < oldest_lifetime_end:  # The writes of a lifetime expire together, so none has expired yet.
         return row.cell
+
     entries = []
     for entry in row.cell.entries:
-        dot = entry[1]
-        if dot[1] > cutoff or counters.is_mark(entry):
+        _place, dot, _content = entry
+        _actor, written_at = dot
+        if written_at > cutoff or counters.is_mark(entry):
             entries.append(entry)
-        elif counters.is_total(entry):  # The actor's later totals include this one.
+        elif counters.is_total(entry):
             entries.append((counters.mark_for(entry), dot, None))
     return Cell(row.cell.context, tuple(sorted(entries)))
 

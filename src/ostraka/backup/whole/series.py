@@ -110,23 +110,40 @@ class Rivals(NamedTuple):
 
 
 def rivals_of(series: Series, cluster: str, found: Survey) -> Rivals:
-    """The rivals of the cluster with this record and this hexadecimal id."""
-
-    def is_own(name: str) -> bool:
-        each = found.manifests[name]
-        if is_in_past(name, each, series):
-            return True
-        is_of_cluster = bool(each.origin and each.origin.cluster == cluster)
-        return series.is_private and is_of_cluster and each.past.member != series.member
-
-    others = set()
-    has_own_tip = False
+    """The backups in a location that other clusters have saved. `cluster`: this cluster's hexadecimal id."""
+    rival_series = set()
+    has_own_branch = False
     for branch in found.branches():
-        is_own_branch = any(is_in_past(name, found.manifests[name], series) for name in branch.tips)
-        has_own_tip = has_own_tip or is_own_branch
-        for name in branch.tips:
-            is_old_peer = is_own_branch and not found.manifests[name].series
-            if not is_own(name) and not is_old_peer:
-                others.add(found.manifests[name].series_id)
-    manifests = {name: each for name, each in found.unretired.items() if not is_own(name)}
-    return Rivals(manifests, sorted(others), bool(others) and not has_own_tip)
+        # Only the tips tell whose branch it is: that of a copy begins with our backups, too.
+        tips = {name: found.manifests[name] for name in branch.tips}
+        is_own_branch = any(is_in_past(name, tip, series) for name, tip in tips.items())
+        if is_own_branch:
+            has_own_branch = True
+        for name, tip in tips.items():
+            # Before there were series, members saved independently, so our record may lack another member's last
+            # backup. Counting that tip would make an upgraded cluster its own rival.
+            is_old_peer = is_own_branch and not tip.series
+            if not is_old_peer and not _is_own(name, tip, series, cluster):
+                rival_series.add(tip.series_id)
+
+    return Rivals(
+        manifests={name: each for name, each in found.unretired.items() if not _is_own(name, each, series, cluster)},
+        branches=sorted(rival_series),
+        hide_own=bool(rival_series) and not has_own_branch,
+    )
+
+
+def _is_own(name: str, manifest: Manifest, series: Series, cluster: str) -> bool:
+    """True if a backup belongs to the cluster with this record.
+
+    The cluster's id can't decide that: a staging cluster on copies of production's disks has the same id. But its
+    backups are missing from production's record.
+    """
+    if is_in_past(name, manifest, series):
+        return True
+    if not series.is_private:
+        return False
+    # With PBFT, each member records only its own saves, so the id must do for those of the others. A backup that names
+    # this very member, and that its record lacks, is still a copy's.
+    is_of_cluster = bool(manifest.origin and manifest.origin.cluster == cluster)
+    return is_of_cluster and manifest.past.member != series.member

@@ -30,13 +30,13 @@ def agreed_values(
     if new.member in announced:
         agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, liars))
     used = {name for name, _ in owners}
-    return sorted([item for item in agreed if item[0] in used and _is_held(item, present)])
+    return sorted([(name, digest) for name, digest in agreed if name in used and _is_held((name, digest), present)])
 
 
 def agreed_names(members: list[Fingerprint]) -> set[str]:
     """The values with an agreement that has not ended."""
     agreed = {item for each in members for item in each.agreed}
-    return {item[0] for item in agreed if _is_held(item, members)}
+    return {name for name, digest in agreed if _is_held((name, digest), members)}
 
 
 def _is_held(agreement: Agreement, members: list[Fingerprint]) -> bool:
@@ -45,18 +45,33 @@ def _is_held(agreement: Agreement, members: list[Fingerprint]) -> bool:
 
 
 def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], liars: int) -> list[Agreement]:
-    """The values that a member changes, after those with its source had the same, or none. Others may still be down."""
-    peers = [each for each in others if each.parts == earlier.parts]
+    """The agreements that a member reveals by changing a value that it had in common with its peers.
+
+    A majority may never have announced the value. Suppose that only two of five members have announced their code,
+    both with a limit of 10, and one restarts with 20. Without an agreement on 10, the limit could later be excluded
+    like a member's name, and members with different limits would execute calls side by side.
+
+    `earlier` and `new` are this member's announcements. `liars` is f with PBFT, and otherwise 0.
+    """
+    peers = [each for each in others if each.parts == earlier.parts]  # They have this member's earlier source.
+    has_same_source = new.parts == earlier.parts
     left = []
     for name, digest in new.values.items():
         before = earlier.values.get(name, "")
-        differing = len([each for each in peers if each.values.get(name, "") != before])
+        if digest == before:
+            continue
+        agreeing = len([each for each in peers if each.values.get(name, "") == before])
+        differing = len(peers) - agreeing
         if before:
-            was_common = not differing and len(peers) > liars
+            # Faulty peers could repeat this member's name, to make it look common. So a correct one must have it, too.
+            was_common = differing == 0 and agreeing > liars
         else:
-            # Other source may begin to use a member's name. And f members may invent a value that a later deploy has.
-            was_common = new.parts == earlier.parts and liars <= differing < len(peers)
-        if was_common and digest != before:
+            # The value is new, like a variable that is set for the first time, and the agreement is on its absence.
+            # That needs the same source: an edit may begin to use the member's name, which all have lacked before.
+            # And f peers must have the value already. Otherwise faulty members alone could invent a value that a later
+            # deploy uses, and so keep it from being excluded.
+            was_common = has_same_source and agreeing > 0 and differing >= liars
+        if was_common:
             left.append((name, before))
     return left
 

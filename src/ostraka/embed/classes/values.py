@@ -48,20 +48,39 @@ class ValueWalk(Walk):
 
 
 def add_named_items(walk: Walk) -> None:
-    """Give `CONFIG["limit"]` a part of its own, since `CONFIG` as a whole may also have a member's name."""
-    pending = list(walk.added.values())
-    if not walk.names.isdisjoint(("environ", "getenv")):
-        pending.append(Part("os", "environ", os.environ))
+    """Add a part for each item that the code may name, such as `CONFIG["limit"]` or `settings.limit`.
+
+    Suppose that `CONFIG` has a limit and the member's name. It differs on all members, so it is excluded, and a changed
+    limit would go unnoticed. As a part of its own, the limit is equal on all members, and counts as code.
+
+    Code can reach an item by many expressions. So an item counts if its key occurs anywhere in the code.
+    """
+    containers = list(walk.added.values())
+    if "environ" in walk.names or "getenv" in walk.names:
+        containers.append(Part("os", "environ", os.environ))
+
+    # Both sets are fixed here, since `walk.add` also collects the strings in the items that it gets.
     words = walk.names | walk.strings
-    variables = walk.data - (walk.names - walk.strings) - {"_"}  # A global may hold the name. A shell sets `_`.
+    variables = _possible_variables(walk)
     for _ in range(MAX_ITEM_DEPTH):
-        pending = [
-            part._replace(name=f"{part.name}.{key}", value=value)
-            for part in pending
-            for key, value in _items(part.value, walk)
-            if type(key) is str and key in (variables if part.value is os.environ else words)
-        ]
-        walk.add(*pending)
+        named = []
+        for container in containers:
+            wanted = variables if container.value is os.environ else words
+            for key, value in _items(container.value, walk):
+                if type(key) is str and key in wanted:
+                    named.append(container._replace(name=f"{container.name}.{key}", value=value))
+        walk.add(*named)
+        containers = named  # The next round finds `CONFIG["fees"]["limit"]`.
+
+
+def _possible_variables(walk: Walk) -> set[str]:
+    """The strings by which the code may look up an environment variable.
+
+    Its own constants are not enough: in `os.getenv(KEY)`, a global holds the string. But mere identifiers don't count:
+    code that uses a global `HOME` does not read `$HOME`. Nor does `_`, which a shell sets for each command.
+    """
+    identifiers = walk.names - walk.strings
+    return walk.data - identifiers - {"_"}
 
 
 def _items(value: Any, walk: Walk) -> list[Any]:

@@ -60,6 +60,13 @@ class Tip(msgspec.Struct, frozen=True):
         return f"the {'incomplete ' if self.missing else ''}backup of {self.time:%Y-%m-%d %H:%M:%S} UTC{series}"
 
 
+class HeldTip(NamedTuple):
+    """A tip, and a member that can read it."""
+
+    member: str
+    tip: Tip
+
+
 class Search(msgspec.Struct, frozen=True):
     """The result of a member's search in its `--backup-dir`."""
 
@@ -114,20 +121,40 @@ Answers = Mapping[str, Notice | Peer]
 
 
 def expected_members(own: Notice, answers: Answers) -> dict[str, Notice | Peer]:
-    """This member and all that it must hear, with their answers."""
+    """The members that must answer before this one founds a cluster, itself included, with their answers.
+
+    Its own list is not enough. Suppose that a cluster has grown from a, b and c to five members, and these three lose
+    their disks. The flags of a name only empty members, so a would found a second cluster beside d and e, which have
+    the data. But b may know of d and e. So we also expect all members that an expected member names.
+    """
     by_address = {endpoint(url): answer for url, answer in answers.items()}
-    by_address |= {endpoint(url): own for url in own.peer_urls}
+    for url in own.peer_urls:
+        by_address[endpoint(url)] = own
+
     notices = [own]
     while True:
-        removed = {endpoint(url) for each in notices for url in each.removed}
-        urls = [own.peer_urls[0], *[url for each in notices for url in each.members]]
-        urls += [url for each in notices for url in each.listed if endpoint(url) not in removed]
-        distinct = {endpoint(url): url for url in urls}
-        expected = {url: by_address.get(address, Peer.SILENT) for address, url in sorted(distinct.items())}
+        # Each round begins anew, since a further notice may also show that a listed member was removed.
+        expected = {url: by_address.get(endpoint(url), Peer.SILENT) for url in _named_urls(own, notices)}
         further = [each for each in expected.values() if isinstance(each, Notice) and each not in notices]
         if not further:
             return expected
         notices += further
+
+
+def _named_urls(own: Notice, notices: list[Notice]) -> list[str]:
+    """One URL for this member, and for each address that the notices name, in the order of the addresses."""
+    urls = [own.peer_urls[0]]
+    for notice in notices:
+        urls += notice.members
+
+    # Flags may still list a removed member, for which we would wait for ever. A removal overrules only the flags:
+    # a member that a record names, or that has called, may have been added again.
+    removed = {endpoint(url) for notice in notices for url in notice.removed}
+    for notice in notices:
+        urls += [url for url in notice.listed if endpoint(url) not in removed]
+
+    by_address = {endpoint(url): url for url in urls}
+    return [by_address[address] for address in sorted(by_address)]
 
 
 def decide(own: Notice, answers: Answers, has_begun: bool = False) -> Plan | Finding:
@@ -224,29 +251,46 @@ def newest_backup(empty: list[Notice]) -> Tip | None:
     """The backup that the members can restore by themselves; None if there is none, or if a person must choose."""
     tips = _tips(empty)
     is_own = any(each.search and each.search.own for each in empty)
-    return tips[0][1] if len(tips) == 1 and is_own and not _failures(empty) else None
+    return tips[0].tip if len(tips) == 1 and is_own and not _failures(empty) else None
 
 
-def _tips(empty: list[Notice]) -> list[tuple[str, Tip]]:
-    """The tips of all locations together, each with the name of a member that has it."""
+def _tips(empty: list[Notice]) -> list[HeldTip]:
+    """The backup to offer for each branch, from all members' locations. The likeliest choice is first.
+
+    Each member may have its own directory. If a saved on Monday and b on Tuesday, each reports a tip. Offering both
+    would make one branch look like two, and stop an automatic restore. So a tip is dropped if one from another
+    location outranks it.
+    """
     searches = [(each.name, each.search) for each in empty if each.search]
-    locations = [(name, search.own) for name, search in searches if search.own]
-    locations = locations or [(name, search.foreign) for name, search in searches]
-    found: dict[float, tuple[str, Tip]] = {}  # Members may see one backup under different paths.
-    for name, tips in locations:
+    has_own = any(search.own for _, search in searches)
+    locations = [(member, search.own if has_own else search.foreign) for member, search in searches]
+    reported = [tip for _, tips in locations for tip in tips]
+
+    # Members may see one backup under different paths, so its time identifies it.
+    by_time: dict[float, HeldTip] = {}
+    for member, tips in locations:
+        # Tips of one location are never compared. Its member has read the manifests, and knows that they are different
+        # branches. For backups without a series, `outranks` has only the times, and would drop the older branch.
         times = {tip.saved_at for tip in tips}
-        elsewhere = [tip for _, others in locations for tip in others if tip.saved_at not in times]
+        elsewhere = [tip for tip in reported if tip.saved_at not in times]
         for tip in tips:
             if not any(other.outranks(tip) for other in elsewhere):
-                found.setdefault(tip.saved_at, (name, tip))
-    ids = {tip.series.id for _, tip in found.values() if tip.series}
+                by_time.setdefault(tip.saved_at, HeldTip(member, tip))
+    return _originals_first(list(by_time.values()))
 
-    def rank(pair: tuple[str, Tip]) -> tuple[bool, float]:
-        """An original comes before its copies, which may be those of staging. Otherwise the newest one is first."""
-        _, tip = pair
-        return bool(tip.series and tip.series.parent and tip.series.parent.series in ids), -tip.saved_at
 
-    return sorted(found.values(), key=rank)
+def _originals_first(tips: list[HeldTip]) -> list[HeldTip]:
+    """Sort originals before copies, and then the newest first.
+
+    A staging cluster that was copied from production goes on saving after production is lost. By time alone, the
+    operator would be offered staging's data first.
+    """
+    ids = {each.tip.series.id for each in tips if each.tip.series}
+
+    def is_copy(tip: Tip) -> bool:
+        return bool(tip.series and tip.series.parent and tip.series.parent.series in ids)
+
+    return sorted(tips, key=lambda each: (is_copy(each.tip), -each.tip.saved_at))
 
 
 def _failures(empty: list[Notice]) -> list[str]:

@@ -51,20 +51,39 @@ class WaitingBatches:
     def batch_for(self, ticket: Ticket, obstacle: Obstacle) -> Batch:
         """The batch that a refused ticket must join. If it is empty, the caller must run `wait` for it."""
         keys = [obstacle.key, *[key for key, _ in ticket.writes]]
+        batch = self._choose(ticket, obstacle, keys)
+
+        # Later writes of these keys will join the batch without trying their locks. That is wrong for an overdue batch
+        # that has its places already. If it waits for a lasting lock on x, and this ticket writes x and y, all writers
+        # of y would wait without a limit, though y is free. The common batch has a time limit, so it may take them.
+        if not batch.has_claim or batch in self._common:
+            batch.waits_for.update(keys)
+            for key in keys:
+                self._by_key[key] = batch
+
+        # The queues serve the oldest first. With a new age after each refusal, a ticket could be overtaken for ever.
+        # This must follow the choice, since `_may_share` knows a ticket's first wait by its missing age.
+        ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
+        return batch
+
+    def _choose(self, ticket: Ticket, obstacle: Obstacle, keys: list[bytes]) -> Batch:
+        """An overdue batch that waits for one of the keys, or else a common batch, or else a new one.
+
+        A ticket that needs the key of an overdue batch must wait for that batch anyway. In the common batch, it would
+        hold up all other tickets until the time limit. For the same reason, an overdue ticket never returns there.
+        """
         overlapping = [self._by_key[key] for key in keys if key in self._by_key]
         choices = [each for each in overlapping if each not in self._common]
-        is_common = self._queuing.is_on() and not ticket.is_overdue
-        if is_common:
+        may_join_common = self._queuing.is_on() and not ticket.is_overdue
+        if may_join_common:
             choices += self._common
-        batch = next((each for each in choices if _may_share(each, ticket)), None)
-        if batch is None:
-            batch = Batch(obstacle)
-            if is_common:
-                self._common.append(batch)
-        if not batch.has_claim or batch in self._common:  # Unclaimed keys must not wait without a limit.
-            batch.waits_for.update(keys)
-            self._by_key.update(dict.fromkeys(keys, batch))
-        ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
+        for batch in choices:
+            if _may_share(batch, ticket):
+                return batch
+
+        batch = Batch(obstacle)
+        if may_join_common:
+            self._common.append(batch)
         return batch
 
     def wait(self, batch: Batch, obstacle: Obstacle, decision_time: Duration) -> Work[None]:

@@ -60,10 +60,11 @@ groups:
           summary: The mirror lags behind its source, or has stopped.
           description: *doctor
 
+      # All other kinds, except old_history: it only advises a setting.
       - alert: OstrakaWarning
         expr: >
           max by (namespace, job, kind)
-          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|mirror"}) > 0
+          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|mirror|old_history"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -40,7 +40,8 @@ def findings(kind, level, *nodes):
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 def test_each_finding_fires_one_alert(tmp_path):
     assert ALERTS.keys() <= KINDS.keys()
-    tests = [case(findings(kind, "warning", ALWAYS, ALWAYS, NEVER), ALERTS.get(kind, "Warning")) for kind in KINDS]
+    alerts = {kind: [ALERTS.get(kind, "Warning")] for kind in KINDS} | {"old_history": []}  # That is only advice.
+    tests = [case(findings(kind, "warning", ALWAYS, ALWAYS, NEVER), *alerts[kind]) for kind in KINDS]
     tests += [
         case({name: each for kind in KINDS for name, each in findings(kind, "warning", NEVER, LATELY).items()}),
         case(findings("leader", "outage", LATELY, LATELY, NEVER), "Outage"),

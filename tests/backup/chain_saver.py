@@ -82,7 +82,7 @@ class ChainSaver:
             save._try(Part("keyspace", "orders", ""), save._save_keyspace)
         if self.bucket:
             save._parts.append(part := Part("bucket", "cart", "", id=1))
-            save._writer.save_bucket(part, self.bucket[0], self.bucket[1:], lambda size: None)
+            save._writer.save_bucket(part, self.bucket[0], self.bucket[1:], iter)
         return Manifest(2, self.time, self.time, save._parts, missing=save._missing, origin=Origin("a1"))
 
     def _complete(self):

@@ -1,6 +1,7 @@
 """Regular backups in whole clusters: idle ones, failing deletions, and saves that outlast the history."""
 
 import time
+from collections import Counter
 from random import Random
 
 import pytest
@@ -10,6 +11,7 @@ from ostraka.backup.chains.spool import Spool
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
+from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
 
@@ -67,6 +69,44 @@ def test_an_idle_cluster_still_saves_now_and_then_and_always_if_it_has_a_bucket(
     before = settled(cluster)
     cluster.client().bucket("cart").set("ann").add("book")
     assert before < settled(cluster)
+
+
+def test_a_restart_of_an_idle_cluster_makes_no_backup_overdue(cluster):
+    [member] = cluster.found(1, *cluster.flags, "--backup-retention=7d")
+    time.sleep(90)
+    member.stop()
+    cluster.start()
+    time.sleep(70)
+    cluster.run("doctor")
+    assert "overdue" not in member.output()
+
+
+def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch):
+    def make_room(*_):
+        member.machine.free_bytes = member.machine.disk_bytes // 2
+        return 1
+
+    def upload_to_full_disk(place, name, pieces, upload=Directory.upload):
+        stem = name.partition(".")[0]
+        attempts[stem] += 1
+        if attempts[stem] == 1:
+            member.machine.free_bytes = member.machine.disk_bytes // 20
+        upload(place, name, pieces)
+
+    [member] = cluster.found(1)
+    store_data(lambda command: cluster.run(*command.split()), "--replicas 1")
+    member.stop()
+    attempts = Counter()
+    monkeypatch.setattr(Directory, "upload", upload_to_full_disk)
+    monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.make_room", make_room)
+    monkeypatch.setattr("ostraka.admin.backup.regular_saves.READ_AHEAD_BYTES", 0)
+    member.start(*cluster.flags, "--backup-interval=1m")
+    until(lambda: settled(cluster))
+    assert list(attempts.values()) == [2, 2, 2]
+    member.lose_disk()
+    cluster.start()
+    cluster.run("backup", "restore", cluster.place)
+    check_data(lambda command: cluster.run(*command.split()))
 
 
 def test_deletions_that_fail_are_a_finding(cluster, monkeypatch):

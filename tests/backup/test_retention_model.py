@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup import regular
+from ostraka.admin.backup import regular, regular_saves
 from ostraka.backup.chains import writer
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
@@ -97,6 +97,28 @@ def test_room_for_seven_copies_covers_the_week_and_is_reported(saver):
     assert not saver.record.shortfall
 
 
+@pytest.mark.parametrize("period", [0, WEEK])
+@pytest.mark.parametrize("read_ahead", [0, 1 << 20])
+def test_a_save_that_cannot_fit_deletes_no_backup(saver, monkeypatch, period, read_ahead):
+    def in_small_pieces(content, compressed=writer.compressed):
+        file = b"".join(compressed(content))
+        return (file[start : start + COPY] for start in range(0, len(file), COPY))
+
+    monkeypatch.setattr(writer, "compressed", in_small_pieces)
+    monkeypatch.setattr(regular_saves, "READ_AHEAD_BYTES", read_ahead)
+    saver.period = period
+    run(saver, 8, 24 * 60)
+    before = set(saver.place.iterdir())
+    saver.database.do(Put(b"import", Random(-99).randbytes(40 * COPY)))
+    for saver.room in (10 * COPY, 38 * COPY):
+        with pytest.raises(OSError, match="make room"):
+            saver.save()
+        assert set(saver.place.iterdir()) == before
+    saver.room = 45 * COPY
+    assert {each.key for each in newest_pairs(file_of(saver.save()))} == {b"import", b"z"}
+    assert len(ages(saver)) > 2 and "lack of space" in saver.record.shortfall
+
+
 def test_a_count_that_does_not_fit_is_reported(saver):
     saver.period, saver.keep, saver.room = 0, 10, 7.5 * COPY
     run(saver, 12, 1)
@@ -136,6 +158,15 @@ def test_a_member_without_the_period_does_not_shorten_it(saver):
     assert len(ages(saver)) == 2
 
 
+def test_a_shorter_period_waits_a_day_so_that_a_wrong_one_can_be_corrected(saver):
+    run(saver, 8, 24 * 60)
+    saver.period = 6 * 60  # "6m", meant as months.
+    run(saver, 22, 60, member="b")
+    assert ages(saver)[0] >= WEEK and "shortened from 7 days to 6 min" in saver.text
+    run(saver, 3, 60, member="b")
+    assert ages(saver) == [HOUR, 0] and "shortened" not in saver.text and not saver.record.shortfall
+
+
 def test_an_unchanged_cluster_adds_no_link_whoever_saves_it(saver):
     saver.database.do(LeaseGrant(1, 60))
     saver.bucket = [b"settings", b"key"]
@@ -163,6 +194,18 @@ def test_the_flags():
     for wrong in ("7", "-1d", "1ms", "week"):
         with pytest.raises(ConfigurationError, match="backup-retention"):
             configure([f"--backup-retention={wrong}"], {})
+
+
+def test_a_period_of_minutes_gets_a_warning():
+    for period, is_doubtful in ("6m", True), ("1h", False), ("0", False):
+        assert ("not months" in str(configure([f"--backup-retention={period}"], {})[1])) == is_doubtful
+
+
+@pytest.mark.parametrize("flag", ["backup-retention", "keep-history", "auto-compaction-retention"])
+def test_a_period_that_cannot_be_encoded_is_refused(flag):
+    configure([f"--{flag}=213503d"], {})
+    with pytest.raises(ConfigurationError, match=f"--{flag} is too long: give at most 213503d"):
+        configure([f"--{flag}=213504d"], {})
 
 
 @pytest.mark.parametrize("seed", range(40 if IS_SOAK else 2))

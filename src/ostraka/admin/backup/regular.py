@@ -234,6 +234,8 @@ def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record:
     evicted_at = time if save.deleted else record.evicted_at
     record.shortfall = retention.shortfall(evicted_at)
     record.evicted_at = evicted_at if record.shortfall else 0
+    if change := retention.pending_change():
+        notes.append(change)
     found = retention.found
     if found.unreadable:
         notes.append(f"{len(found.unreadable)} backups stay, since their manifests can't be read")

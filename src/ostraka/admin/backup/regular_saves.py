@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ostraka.admin.backup.buckets import bucket_lines, hint_warning
 from ostraka.admin.backup.saving import ClusterSave
@@ -18,10 +18,10 @@ from ostraka.admin.reporter import Reporter, repeated
 from ostraka.api.services import AT_REVISION, CHANGES_SINCE, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
 from ostraka.backup.chains.spool import spool_key
 from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, decode_page, pages_of, read_frames
-from ostraka.backup.chains.writer import ChainWriter
+from ostraka.backup.chains.writer import ChainWriter, Meter
 from ostraka.backup.etcd_file.contents import lease_row
 from ostraka.backup.keeping.retention import Retention
-from ostraka.backup.whole.locations import Directory, Location, OnBytes
+from ostraka.backup.whole.locations import Directory, Location
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
 from ostraka.backup.whole.names import file_name
@@ -32,6 +32,13 @@ from ostraka.errors import NotExecuted, OstrakaError
 
 MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since the member's data may be there, too.
 SPOOL_INTERVAL: Final = 30.0  # Seconds between two readings of the changes that arrive during a save.
+READ_AHEAD_BYTES: Final = 64 << 20  # The most of a file that waits in memory while room is made for it.
+
+_Result = TypeVar("_Result")
+
+
+class _MeasuredError(Exception):
+    """A file has room now, but its content must be read again."""
 
 
 class RegularSave(ClusterSave):
@@ -109,7 +116,7 @@ class IncrementalSave(RegularSave):
 
     def _save_default(self, part: Part) -> None:
         read = partial(self._changes, self._client, (WITH_MOMENT, "1"))
-        header = self._writer.save_keyspace(part, read, self._begin(part))
+        header = self._store(part, partial(self._writer.save_keyspace, part, read))
         if self._take_moment(header.moment):
             self.is_empty = header.revision == 1 and not header.has_objects
             self._parts.append(part)
@@ -123,26 +130,72 @@ class IncrementalSave(RegularSave):
         if not state.revision:
             raise NotExecuted("this member did not know it when the backup began")
         part.id = state.id
-        self._writer.save_keyspace(part, partial(self._keyspace_changes, part, state), self._begin(part))
+        read = partial(self._keyspace_changes, part, state)
+        self._store(part, partial(self._writer.save_keyspace, part, read))
         self._parts.append(part)
 
     def _save_bucket(self, bucket: Any, part: Part) -> None:
         if warning := hint_warning(self._client, bucket):
             self._reporter.warn(warning)
-        lines = bucket_lines(self._client, bucket)
-        self._writer.save_bucket(part, next(lines), lines, self._begin(part))
+
+        def write(meter: Meter) -> None:
+            lines = bucket_lines(self._client, bucket)
+            self._writer.save_bucket(part, next(lines), lines, meter)
+
+        self._store(part, write)
         self._parts.append(part)
 
-    def _begin(self, part: Part) -> OnBytes:
+    def _store(self, part: Part, write: Callable[[Meter], _Result]) -> _Result:
+        """Write a part's link. A large one that lacks room is measured first, and then written."""
+        try:
+            return write(self._meter(part, is_measured=False))
+        except _MeasuredError:
+            return write(self._meter(part, is_measured=True))
+
+    def _meter(self, part: Part, is_measured: bool) -> Meter:
         self._reporter.say(f"saving the {part.title}")
         advance = self._reporter.progress("stored", 0, "bytes")
 
-        def on_bytes(size: int) -> None:
+        def meter(pieces: Iterator[bytes]) -> Iterator[bytes]:
             if isinstance(self._location, Directory):
-                self._require_space(self._location.path, size)
-            advance(size)
+                pieces = self._with_room(self._location.path, pieces, is_measured)
+            for piece in pieces:
+                advance(len(piece))
+                yield piece
 
-        return on_bytes
+        return meter
+
+    def _with_room(self, directory: Path, pieces: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
+        """Yield each piece once it has room. Raises OSError or _MeasuredError."""
+        for piece in pieces:
+            disk = shutil.disk_usage(directory)
+            if disk.free >= len(piece) + MIN_FREE_RATIO * disk.total:
+                yield piece
+            elif is_measured:  # It has only grown by the writes since then.
+                self._require_space(directory, len(piece))
+                yield piece
+            else:
+                yield from self._make_room_for_all(directory, chain([piece], pieces))
+
+    def _make_room_for_all(self, directory: Path, pieces: Iterator[bytes]) -> list[bytes]:
+        """Make room for the rest of a file, and return it. Raises OSError or _MeasuredError.
+
+        The size of a compressed stream is known only at its end. If each piece made its own room, an import that is
+        too large for the disk would delete one backup after the other, and its save would still fail.
+        """
+        most = shutil.disk_usage(directory).free + self._retention.size()
+        held = []
+        size = 0
+        for piece in pieces:
+            size += len(piece)
+            if size <= READ_AHEAD_BYTES:
+                held.append(piece)
+            elif size > most:
+                break
+        self._require_space(directory, size)
+        if size > READ_AHEAD_BYTES:
+            raise _MeasuredError
+        return held
 
     @contextmanager
     def _keyspace_changes(

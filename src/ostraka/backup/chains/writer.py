@@ -20,7 +20,7 @@ from ostraka.backup.chains.compression import compressed
 from ostraka.backup.chains.spool import Spool, SpoolFile, spool_key
 from ostraka.backup.chains.stream import KEYS, Header, Page, frame
 from ostraka.backup.whole.links import chain_digest, chain_of, next_name, position_of
-from ostraka.backup.whole.locations import Directory, Location, OnBytes
+from ostraka.backup.whole.locations import Directory, Location
 from ostraka.backup.whole.manifest import ChainState, Manifest, Part, Upkeep
 from ostraka.backup.whole.names import backup_of, stem_of
 from ostraka.backup.whole.series_time import DAY, HOUR
@@ -37,6 +37,8 @@ SCRUB_FILE_BYTES: Final = 64 << 10  # Each link counts as at least this large.
 
 RowDigests = dict[bytes, dict[bytes, bytes]]
 """A digest of each unversioned row, by its bucket and key."""
+Meter = Callable[[Iterator[bytes]], Iterator[bytes]]
+"""Passes the pieces of a file on to the location. It may count them, or abort the upload."""
 ReadChanges = Callable[[int], AbstractContextManager[tuple[Header, Iterable[Page]]]]
 """Reads a keyspace's changes since a revision, with all its unversioned rows. The pages raise if they end early."""
 
@@ -130,22 +132,22 @@ class ChainWriter:
             memory.scrub_debt += max(self.checks.read(name), SCRUB_FILE_BYTES)
             memory.scrubbed = name
 
-    def save_keyspace(self, part: Part, read: ReadChanges, on_bytes: OnBytes) -> Header:
+    def save_keyspace(self, part: Part, read: ReadChanges, meter: Meter) -> Header:
         base = self._base(part)
         if base is not None and base.chain is not None:
             since, spooled = self.spool.changes(spool_key(part.name, part.id), base.chain.revision)
             with read(since) as (header, pages):
                 if header.has_changes_since(since):
-                    self._add_link(part, base, chain(spooled, pages), on_bytes)
+                    self._add_link(part, base, chain(spooled, pages), meter)
                     part.chain = replace(base.chain, revision=header.revision, added=part.size - base.size)
                     return header
             self.notes.append(f"the {part.title} is saved in full, since a compaction has removed unsaved changes")
         with read(0) as (header, pages):
-            self._add_link(part, None, pages, on_bytes)
+            self._add_link(part, None, pages, meter)
         part.chain = ChainState(self._time, full_size=part.size, added=part.size, revision=header.revision)
         return header
 
-    def save_bucket(self, part: Part, first_line: bytes, lines: Iterable[bytes], on_bytes: OnBytes) -> None:
+    def save_bucket(self, part: Part, first_line: bytes, lines: Iterable[bytes], meter: Meter) -> None:
         """Save a whole bucket if that is due. Its first line has its settings. The other `lines` may stay unread."""
         size = 0
 
@@ -163,7 +165,7 @@ class ChainWriter:
             part.chain = replace(last, added=0)
             return
         try:
-            self._upload(part, None, counted(), on_bytes, lambda digest: bool(base and digest == base.sha256))
+            self._upload(part, None, counted(), meter, lambda digest: bool(base and digest == base.sha256))
             part.chain = ChainState(
                 self._time, full_size=part.size, added=part.size, read_at=self._time, read_size=size, settings=settings
             )
@@ -199,7 +201,7 @@ class ChainWriter:
         is_costly = 2 * changes > state.full_size or links > max(FEW_LINKS, state.full_size // REQUEST_BYTES)
         return is_costly and end.time // HOUR != now // HOUR
 
-    def _add_link(self, part: Part, base: Part | None, pages: Iterable[Page], on_bytes: OnBytes) -> None:
+    def _add_link(self, part: Part, base: Part | None, pages: Iterable[Page], meter: Meter) -> None:
         rows: RowDigests = {}
         has_keys = False
 
@@ -214,14 +216,14 @@ class ChainWriter:
             return base is not None and not has_keys and _digest_of(rows) == self._bases[part.kind, part.id].rows
 
         try:
-            self._upload(part, base, content(), on_bytes, is_unchanged)
+            self._upload(part, base, content(), meter, is_unchanged)
         except _UnchangedError:
             assert base is not None, "only a base can be equal"
             _take_files(part, base)
         self._rows[part.file] = rows
 
     def _upload(
-        self, part: Part, base: Part | None, content: Iterator[bytes], on_bytes: OnBytes, unless: Callable[[str], bool]
+        self, part: Part, base: Part | None, content: Iterator[bytes], meter: Meter, unless: Callable[[str], bool]
     ) -> None:
         """Store a link. Raises _UnchangedError if it has no content, or `unless` is true for its SHA-256."""
         first = next(content, None)
@@ -233,14 +235,13 @@ class ChainWriter:
             for piece in compressed(chain([first], content)):
                 digest.update(piece)
                 part.size += len(piece)
-                on_bytes(len(piece))
                 yield piece
             if unless(digest.hexdigest()):
                 raise _UnchangedError
 
         part.file = next_name(stem_of(self.backup, part), base.file if base else "")
         part.size = base.size if base else 0
-        self._location.upload(part.file, pieces())
+        self._location.upload(part.file, meter(pieces()))
         stamp = self._location.stamps(part.file).get(part.file, "")
         self.checks.files[part.file] = CheckedFile(stamp, digest.hexdigest())
         part.sha256 = chain_digest(base.sha256 if base else "", digest.hexdigest())

@@ -42,7 +42,8 @@ class Retention:
         self._location: Final = location
         self._series: Final = series
         self._backup: Final = backup
-        self._rule: Final = rule
+        self._asked_period: Final = rule.period
+        self._rule: Final = _in_effect(rule, list(self.own().values()))
         self._markers: dict[str, bytes] = {}  # The content of each file `UNFINISHED`, by its backup.
         self._is_current = False  # True if the last `look` has succeeded, and `found` has all deletions.
 
@@ -198,6 +199,15 @@ class Retention:
         self._evict(chosen)
         return len(chosen)
 
+    def pending_change(self) -> str:
+        """A text for users while a shorter period waits."""
+        if self._rule.period == self._asked_period:
+            return ""
+        return (
+            f"--backup-retention is shortened from {_shown(self._rule.period)} to {_shown(self._asked_period)}, which "
+            "deletes the older backups within a day"
+        )
+
     def shortfall(self, evicted_at: int) -> str:
         """A text for users if the backups are fewer than the settings ask for.
 
@@ -217,6 +227,19 @@ class Retention:
             gap = max([after - before for before, after in pairwise(times)], default=0)
             return f"for lack of space, the backups are thinned to {len(times)}, which are up to {_shown(gap)} apart"
         return ""
+
+
+def _in_effect(rule: Rule, backups: list[Manifest]) -> Rule:
+    """The rule with the longest period that a backup of the last day has recorded.
+
+    Each member deletes by its own flags. Without this delay, one with a mistyped or outdated period would delete
+    the week as soon as it stands in for another, as in a rolling restart.
+    """
+    if not rule.period:
+        return rule
+    times = times_of(backups)
+    recent = [each.period for each, time in zip(backups, times, strict=True) if times[-1] - time < DAY]
+    return rule._replace(period=max([rule.period, *recent]))
 
 
 def _kept_by_own_settings(points: list[Point], backups: dict[str, Manifest]) -> set[Point]:

@@ -267,6 +267,8 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
         )
     if text.get("backup-retention", "0") != "0" and "backup-keep" in text:
         warnings.append("--backup-retention has no effect, because --backup-keep is given")
+    if 0 < config.backups.period < HOUR:
+        warnings.append("--backup-retention is less than an hour: m means minutes, not months; for days, use d")
     if config.backups.is_incremental and "backup-keep" in text and "backup-interval" not in text:
         warnings.append("--backup-keep alone counts hourly backups: to save each minute, add --backup-interval 1m")
 

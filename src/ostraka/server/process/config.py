@@ -33,6 +33,7 @@ FULL_BACKUP_INTERVAL: Final[Duration] = 3600 * SECOND  # The defaults of regular
 FULL_BACKUPS: Final = 24
 INCREMENTAL_BACKUP_INTERVAL: Final[Duration] = 60 * SECOND
 DAY = 86_400 * SECOND
+MAX_PERIOD: Final[Duration] = 2**64 - 1  # The largest number that a report to other nodes can hold.
 MAX_PROCESSES = 64
 MAX_LABEL_LENGTH = 200  # Characters of a zone, and of the name of a data node.
 MAX_REQUEST_BYTES = 64 << 20  # The upper limit of --max-request-bytes.
@@ -289,8 +290,7 @@ def check(config: ServerConfig) -> None:
         raise ConfigurationError("--require-users needs --client-cert-auth, since root logs in with a certificate")
     if not 4 <= config.bcrypt_cost <= 31:
         raise ConfigurationError(f"--bcrypt-cost is {config.bcrypt_cost}: give a number from 4 to 31")
-    if 0 < config.backups.period < SECOND:
-        raise ConfigurationError("--backup-retention is less than a second: give a period such as 7d")
+    _check_periods(config)
     if config.backups.interval < MIN_BACKUP_INTERVAL or config.backups.keep < 1:
         raise ConfigurationError(
             f"--backup-interval is {config.backups.interval / SECOND:g} s, and --backup-keep is {config.backups.keep}: "
@@ -310,6 +310,19 @@ def check_label(what: str, text: str) -> None:
             f"{what} {text[:MAX_LABEL_LENGTH]!r} is invalid: give at most {MAX_LABEL_LENGTH} printable characters, "
             "without spaces around them"
         )
+
+
+def _check_periods(config: ServerConfig) -> None:
+    if 0 < config.backups.period < SECOND:
+        raise ConfigurationError("--backup-retention is less than a second: give a period such as 7d")
+    periods = {
+        "backup-retention": config.backups.period,
+        "keep-history": config.retention.max_age,
+        "auto-compaction-retention": config.retention.age,
+    }
+    for flag, period in periods.items():
+        if period > MAX_PERIOD:
+            raise ConfigurationError(f"--{flag} is too long: give at most {MAX_PERIOD // DAY}d")
 
 
 def _check_paths(config: ServerConfig) -> None:

@@ -1,8 +1,10 @@
 """Regular backups in whole clusters: idle ones, failing deletions, and saves that outlast the history."""
 
+import shutil
 import time
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -107,6 +109,33 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
     cluster.start()
     cluster.run("backup", "restore", cluster.place)
     check_data(lambda command: cluster.run(*command.split()))
+
+
+def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, monkeypatch):
+    def disk_usage(path, usual=shutil.disk_usage):
+        if str(path) != str(cluster.place):
+            return usual(path)
+        return SimpleNamespace(total=0, free=room - used())
+
+    def used():
+        return sum(each.stat().st_size for each in cluster.place.iterdir())
+
+    [member] = cluster.found(1, f"--backup-dir={cluster.place}", f"--backup-interval={INTERVAL}s")
+    time.sleep(4 * INTERVAL)
+    member.stop()
+    before = settled(cluster)
+    room = 3 * used()  # On the disk of the data, backups may take only half of their room.
+    member.start("--backup-dir=")
+    until(member.is_ready)
+    cluster.run("bucket", "create", "cart", "--type=set")
+    cart = cluster.client().bucket("cart")
+    for key in range(40):
+        cart.set(str(key)).add("x" * (room // 30))
+    member.stop()
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    member.start()
+    until(lambda: "make room" in member.output())
+    assert len(before) > 2 and set(cluster.place.glob("*.manifest.json")) == before
 
 
 def test_deletions_that_fail_are_a_finding(cluster, monkeypatch):

@@ -51,6 +51,10 @@ class RegularSave(ClusterSave):
         self.deleted = 0
         self._retention: Final = retention
 
+    def _has_space(self, directory: Path, size: int) -> bool:
+        disk = shutil.disk_usage(directory)
+        return disk.free >= size + MIN_FREE_RATIO * disk.total
+
     def _require_space(self, directory: Path, size: int) -> None:
         disk = shutil.disk_usage(directory)
         needed = size + MIN_FREE_RATIO * disk.total
@@ -168,8 +172,7 @@ class IncrementalSave(RegularSave):
     def _with_room(self, directory: Path, pieces: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
         """Yield each piece once it has room. Raises OSError or _MeasuredError."""
         for piece in pieces:
-            disk = shutil.disk_usage(directory)
-            if disk.free >= len(piece) + MIN_FREE_RATIO * disk.total:
+            if self._has_space(directory, len(piece)):
                 yield piece
             elif is_measured:  # It has only grown by the writes since then.
                 self._require_space(directory, len(piece))

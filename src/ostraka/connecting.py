@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 if TYPE_CHECKING:
     from ostraka.client import AsyncClient, Client
@@ -19,6 +19,8 @@ DatabaseAddress = str | os.PathLike[str] | Sequence[str] | None
 
 directory_for_tests: Callable[[], Path] | None = None
 """Set by the pytest plugin. Its result replaces the environment's address, certificates and login."""
+TEST_VARIABLE: Final = "PYTEST_OSTRAKA_DIRECTORY"
+"""The same directory, for child processes. Empty: the tests have asked for the environment's database."""
 
 
 def connect(address: DatabaseAddress = None, **options: Any) -> Client:
@@ -68,10 +70,16 @@ def _resolve(address: DatabaseAddress, options: dict[str, Any]) -> Path | Sequen
     from ostraka.client import environment
     from ostraka.client.address import parse_address
 
+    if isinstance(address, str | os.PathLike):
+        return parse_address(address)
     if address is not None:
-        return parse_address(address) if isinstance(address, str | os.PathLike) else address
-    if directory_for_tests is not None and not options.get("config"):
-        return directory_for_tests()
+        try:
+            text = ",".join(address)
+        except TypeError:
+            raise TypeError(f"{address!r} is not an address: give a text, a Path, or a list of endpoints") from None
+        return parse_address(text)
+    if not options.get("config") and (directory := _test_directory()):
+        return directory
     given = environment.defaults(options.get("config"))
     found = parse_address(str(given["endpoints"]))
     if not isinstance(found, Path):
@@ -82,3 +90,22 @@ def _resolve(address: DatabaseAddress, options: dict[str, Any]) -> Path | Sequen
         login = environment.complete_login(given, options.get("user", ""), options.get("password", ""))
         options["user"], options["password"] = login
     return found
+
+
+def _test_directory() -> Path | None:
+    """The temporary database, in pytest and its child processes. Raises ConfigurationError."""
+    if directory_for_tests is not None:  # It also holds in a test that clears the environment.
+        return directory_for_tests()
+    inherited = os.environ.get(TEST_VARIABLE)
+    if inherited is None and "PYTEST_VERSION" in os.environ:  # pytest sets it before it imports any plugin.
+        refuse_without_plugin()
+    return Path(inherited) if inherited else None
+
+
+def refuse_without_plugin() -> NoReturn:
+    from ostraka.errors import ConfigurationError
+
+    raise ConfigurationError(
+        "connect() would use the real database, since pytest's plugin `ostraka` is disabled, has not started or has "
+        "ended: enable it, and connect from a conftest.py or a test, or give an address"
+    )

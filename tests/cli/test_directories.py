@@ -48,6 +48,18 @@ def test_the_commands_for_chores(run, program):
         assert run("get key") == "key\nvalue\n"
 
 
+@pytest.mark.process
+def test_a_restore_tells_what_to_do_after_the_empty_service_has_written(run):
+    run("put key value")
+    run("backup save saved")
+    shutil.rmtree("db")
+    run("put started yes")
+    assert f"move {Path('db').absolute()} away" in run("backup restore saved", code=1)
+    os.rename("db", "other")
+    run("backup restore saved")
+    assert run("get key") == "key\nvalue\n"
+
+
 def test_undo_by_time_keeps_the_last_write_of_a_short_script(run, virtual_processes):
     for value in ("first", "second", "mistake"):
         time.sleep(3600)

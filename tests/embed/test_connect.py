@@ -5,6 +5,7 @@ import os
 import stat
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import ostraka
 from ostraka.client.access import arguments_of
 from ostraka.client.address import parse_address
 from ostraka.embed.directory.clients import directories
+from ostraka.embed.directory.node import BlockingDirectoryNode
 from ostraka.errors import ConfigurationError
 from ostraka.server.process.config import DAY
 from ostraka.server.process.shared_directory import is_locked
@@ -24,9 +26,8 @@ from tests.timeouts import WHILE_STARTING
 
 
 @pytest.fixture(autouse=True)
-def outside_of_tests(tmp_path, monkeypatch):
+def outside_of_tests(tmp_path, monkeypatch, ostraka_environment):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("ostraka.connecting.directory_for_tests", None)
 
 
 @pytest.mark.parametrize("address", ["./a", "./a/", " ./a\r\n", "~/a", Path("a")])
@@ -61,6 +62,31 @@ def test_a_file_is_no_database():
         ostraka.connect("./a")
 
 
+@pytest.mark.parametrize("name", ["events.jsonl", "manifest.json", "default.ostraka/identity"])
+def test_no_database_is_created_among_other_files(name):
+    Path(name).parent.mkdir(exist_ok=True)
+    Path(name).write_text("text")
+    with pytest.raises(ConfigurationError, match="has no database, but other files"):
+        ostraka.connect(Path(""))
+    assert len(os.listdir()) == 1 and Path(name).read_text() == "text"
+
+
+@pytest.mark.parametrize("names", [("lost+found", ".gitkeep"), ("workers.secret",), (LOCK, "reserve")])
+def test_a_new_volume_and_an_interrupted_first_start_get_a_database(names):
+    for name in names:
+        Path(name).touch()
+    with ostraka.connect("./") as db:
+        assert db.get("key") is None
+
+
+def test_a_list_is_read_like_the_text_that_it_was_split_from():
+    with ostraka.connect(["./a"]) as listed, ostraka.connect("./a") as db:
+        assert listed.endpoints == db.endpoints
+    for address in (b"./a", 2379, [Path("a")]):
+        with pytest.raises(TypeError, match="give a text"):
+            ostraka.connect(address)
+
+
 def test_only_the_address_of_the_environment_gets_its_login(monkeypatch):
     monkeypatch.setenv("OSTRAKA_USER", "ann:secret")
     for address in ("./a", "https://127.0.0.1:1"):
@@ -83,6 +109,27 @@ def test_the_last_client_stops_the_member_which_keeps_a_day_of_history(tmp_path)
         assert directories._open[tmp_path / "a"].node._wrapped._server.config.retention.max_age == DAY
         assert asyncio.run(read_after(first)) == b"1"
     assert not is_locked(tmp_path / "a" / LOCK)
+
+
+def test_a_takeover_does_not_replace_a_lost_database_by_an_empty_one(caplog, monkeypatch):
+    monkeypatch.setattr("ostraka.embed.workers.RESTART_PAUSE", 0.01)
+    with BlockingDirectoryNode(directory=Path("a")) as first, ostraka.connect("./a", timeout=WHILE_STARTING) as db:
+        db.put("key", "1")
+        os.rename("a", "away")
+        first.close()
+        while "has disappeared" not in caplog.text:
+            assert not Path("a").exists()
+            time.sleep(0.01)
+        os.rename("away", "a")
+        assert db.get("key").value == b"1"
+
+
+def test_connecting_again_after_a_deletion_creates_a_database():
+    with ostraka.connect("./a") as old:
+        old.put("key", "1")
+        os.rename("a", "away")
+        with ostraka.connect("./a") as new:
+            assert new.get("key") is None
 
 
 def test_a_directory_tells_its_name_token_engine_and_log(tmp_path):
@@ -128,8 +175,15 @@ def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
 
 
 OTHER_TESTS = """
-import pytest, ostraka
+import atexit, os, pytest, ostraka
+from unittest import mock
 from ostraka.cli.__main__ import main
+
+atexit.register(ostraka.connect)
+
+def test_without_variables():
+    with ostraka.connect() as db, mock.patch.dict(os.environ, {"OSTRAKA_ENDPOINTS": "./real"}, clear=True):
+        assert ostraka.connect().endpoints == db.endpoints
 
 @pytest.mark.parametrize("is_first", [True, False])
 def test_keyspaces_and_buckets(ostraka_database, is_first):
@@ -143,17 +197,49 @@ def test_keyspaces_and_buckets(ostraka_database, is_first):
 """
 
 
+CHILD_TESTS = """
+import subprocess, sys, ostraka
+
+def test_a_child_is_the_first_to_connect():
+    subprocess.run([sys.executable, "-c", "import ostraka; ostraka.connect().put('key', '')"], check=True)
+
+def test_its_write_is_deleted():
+    found = ostraka.connect().get_prefix("key")
+    assert found.count == 0 and found.revision == 3
+"""
+
+
+@pytest.fixture
+def command(monkeypatch):
+    """The command for pytest, in the shell of a user who has exported a real address."""
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "./real")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    for name in ("PYTEST_ADDOPTS", "PYTEST_OSTRAKA_DIRECTORY"):
+        monkeypatch.delenv(name, raising=False)
+    return [sys.executable, "-m", "pytest", "-p", "ostraka"]
+
+
 @pytest.mark.process
-def test_each_test_of_the_readmes_service_gets_an_empty_database(monkeypatch):
+def test_the_children_of_a_test_use_its_database(command):
+    Path("test_app.py").write_text(CHILD_TESTS)
+    subprocess.run(command, check=True)
+    assert not Path("real").exists()
+
+
+@pytest.mark.process
+def test_a_plugin_that_connects_too_early_is_refused(command):
+    Path("early.py").write_text("import ostraka; ostraka.connect()")
+    result = subprocess.run([*command, "-p", "early"], capture_output=True, text=True, check=False)
+    assert "conftest.py" in result.stderr and not Path("real").exists()
+
+
+@pytest.mark.process
+def test_each_test_of_the_readmes_service_gets_an_empty_database(command):
     Path("app.py").write_text(SERVICE)
     Path("conftest.py").write_text("import app")
     Path("test_app.py").write_text(SERVICE_TESTS + OTHER_TESTS)
-    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "./real")
-    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
-    command = [sys.executable, "-m", "pytest", "-p", "ostraka"]
     subprocess.run(command, check=True)
     assert not Path("real").exists()
     subprocess.run([*command, "--ostraka-environment", "-k", "ann"], check=True)
-    with ostraka.connect() as real:
+    with ostraka.connect("./real") as real:
         assert real.get_prefix("bookings/@row/").count == 1

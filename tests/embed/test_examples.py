@@ -14,6 +14,8 @@ from fastapi import HTTPException
 from ostraka.embed.directory import clients
 from tests.embed.readme_service import SERVICE
 
+pytestmark = pytest.mark.usefixtures("ostraka_environment")
+
 
 @pytest.mark.process
 def test_the_examples_run_and_survive_a_kill():
@@ -24,7 +26,6 @@ def test_the_examples_run_and_survive_a_kill():
 def test_the_service_of_the_readme_keeps_its_bookings_when_its_first_worker_ends(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("ostraka.embed.workers.LOCK_INTERVAL", 1)  # The call comes before the takeover.
-    monkeypatch.setattr("ostraka.connecting.directory_for_tests", None)
     monkeypatch.setenv("OSTRAKA_ENDPOINTS", "./default.ostraka")
     Path("app.py").write_text(SERVICE.replace("connect()", "connect(timeout=60)"))
 

@@ -28,6 +28,7 @@ from ostraka.server.process.shared_directory import PROGRAMS_LOCK, WORKERS_LOCK
 
 LOCK_INTERVAL: Final = 0.05  # Seconds between two attempts to get the lock.
 RESTART_PAUSE = 1.0  # Seconds after a failure of the member, in which another worker can take over.
+SECRET_FILE: Final = "workers.secret"
 SECRET_BYTES: Final = 16
 _YIELD: Final = b"yield"  # In the lock file: the holder's child asks for the member.
 
@@ -51,7 +52,7 @@ class Worker:
         """`gives_way`: returns True while another process has precedence. Raises ConfigurationError."""
         self.refusal: OstrakaError | None = None
         try:
-            self._secret: Final = _secret(data_dir / "workers.secret")
+            self._secret: Final = _secret(data_dir / SECRET_FILE)
             self._lock: Final = open(data_dir / WORKERS_LOCK, "a+b", buffering=0)  # noqa: SIM115
             self._presence: Final = open(data_dir / PROGRAMS_LOCK, "ab")  # noqa: SIM115
             if not is_command:

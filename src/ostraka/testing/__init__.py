@@ -1,6 +1,6 @@
 """Clusters of real processes for tests, with faults.
 
-- `plugin`   the pytest fixtures `ostraka_database`, `ostraka_cluster`, `ostraka_shared_cluster` and `ostraka_program`
+- `plugin`   the pytest fixtures, such as `ostraka_database`, `ostraka_cluster` and `ostraka_program`
 - `database` the temporary database of `ostraka.connect()`
 - `cluster`  `ClusterUnderTest` and `ProgramUnderTest`, which the fixtures return
 - `server`   the server of these clusters

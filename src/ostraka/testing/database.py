@@ -6,6 +6,9 @@ them. A new one for each test would take the sessions and revisions away from be
 
 from __future__ import annotations
 
+import os
+import secrets
+import shutil
 import tempfile
 import threading
 from contextlib import ExitStack
@@ -18,6 +21,7 @@ if TYPE_CHECKING:
     from ostraka.client import Client
 
 CLEARING_TIMEOUT: Final = 60.0  # Seconds. A test may leave many keys.
+_access: Final = os.access  # A suite that never connects may mock the file system, so that each path exists.
 
 
 class TemporaryDatabase:
@@ -26,30 +30,36 @@ class TemporaryDatabase:
     def __init__(self) -> None:
         self._stack: Final = ExitStack()
         self._lock: Final = threading.Lock()
-        self._directory: Path | None = None
         self._client: Client | None = None
+        # Most runs never connect, so nothing is created yet. Child processes need the name in advance.
+        self.path: Final = Path(tempfile.gettempdir(), f"ostraka-{secrets.token_hex(8)}")
+        self._stack.callback(shutil.rmtree, self.path, ignore_errors=True)
 
     def directory(self) -> Path:
+        """Start the database, and return its path."""
+        self._connect()
+        return self.path
+
+    def _connect(self) -> Client:
         from ostraka.embed.directory.clients import directories
 
         with self._lock:
-            if self._directory is None:
-                directory = Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="ostraka-")))
-                self._stack.callback(directories.close, directory)  # The program may never close its client.
-                self._client = connect(directory, timeout=CLEARING_TIMEOUT)
+            if self._client is None:
+                self._stack.callback(directories.close, self.path)  # The program may never close its client.
+                self._client = connect(self.path, timeout=CLEARING_TIMEOUT)
                 self._stack.callback(self._client.close)
-                self._directory = directory
-            return self._directory
+            return self._client
 
     def clear(self) -> None:
-        """Delete the keys of all keyspaces and buckets."""
-        if (client := self._client) is None:
+        """Delete the keys of all keyspaces and buckets, also if only a child process has connected."""
+        if self._client is None and not _access(self.path, os.F_OK):
             return
         from ostraka.api import etcd
 
+        client = self._connect()
         client.delete(prefix="")
         for each in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
-            with connect(self._directory, keyspace=each.name, timeout=CLEARING_TIMEOUT) as sharded:
+            with connect(self.path, keyspace=each.name, timeout=CLEARING_TIMEOUT) as sharded:
                 sharded.delete(prefix="")
         for each in client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).buckets:
             bucket = client.bucket(each.name)

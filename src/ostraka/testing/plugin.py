@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import atexit
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Protocol
@@ -45,10 +46,24 @@ def _prepare_database(config: pytest.Config) -> None:
         return
     config.stash[_DATABASE] = database = TemporaryDatabase()
     config.add_cleanup(database.close)
-    if not getattr(config.known_args_namespace, "ostraka_environment", False):
-        patch = pytest.MonkeyPatch()
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    if getattr(config.known_args_namespace, "ostraka_environment", False):
+        _use_environment(patch)
+    else:
         patch.setattr(connecting, "directory_for_tests", database.directory)
-        config.add_cleanup(patch.undo)
+        patch.setenv(connecting.TEST_VARIABLE, str(database.path))
+        config.add_cleanup(_guard_exit_handlers)
+
+
+def _use_environment(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(connecting, "directory_for_tests", None)
+    patch.setenv(connecting.TEST_VARIABLE, "")
+
+
+def _guard_exit_handlers() -> None:
+    """Keep the tests' exit handlers from the real database. The handler that is registered last runs first."""
+    atexit.register(setattr, connecting, "directory_for_tests", connecting.refuse_without_plugin)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -65,8 +80,14 @@ def _ostraka_empty_database(pytestconfig: pytest.Config) -> None:
 
 
 @pytest.fixture
+def ostraka_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `ostraka.connect()` read the environment, in this test and its child processes."""
+    _use_environment(monkeypatch)
+
+
+@pytest.fixture
 def ostraka_database(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """A client of the temporary database of `ostraka.connect()`. Commands and child processes get its address, too."""
+    """A client of the temporary database of `ostraka.connect()`. Commands get its address, too."""
     from ostraka.client.environment import CONFIG_VARIABLE, ENDPOINTS_VARIABLE, VARIABLES
 
     directory = pytestconfig.stash[_DATABASE].directory()

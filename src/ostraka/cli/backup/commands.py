@@ -20,6 +20,7 @@ from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import DONE, NOT_DONE, Subcommand, command_parser, print_error
 from ostraka.cli.times import past_time
+from ostraka.database.mirror.steps import NOT_NEW
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
@@ -147,7 +148,16 @@ def restore(arguments: Sequence[str]) -> int:
 
     found = partial(let_found, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout)
     with open_client(options) as client:
-        backup = choose_and_restore(client, choose, found, options.incomplete, TERMINAL)
+        try:
+            backup = choose_and_restore(client, choose, found, options.incomplete, TERMINAL)
+        except Refused as error:
+            if options.directory is None or NOT_NEW.message not in str(error):
+                raise
+            # After a lost disk, a service may write at its start, as `build_indexes` does.
+            raise Refused(
+                "nothing was restored, since this database has had data or users: stop its programs, move "
+                f"{options.directory} away, and run this command again"
+            ) from error
     return _print_result(options, backup, "is restored")
 
 

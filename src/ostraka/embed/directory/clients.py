@@ -39,6 +39,8 @@ class _OpenDirectories:
         forks.reset_if_forked()
         path = Path(os.path.realpath(directory))
         with self._lock:
+            if path in self._open and self._open[path].node.is_lost:
+                self.close(path)  # As in a new process, `connect` creates a missing database.
             if path not in self._open:
                 self._open[path] = _OpenDirectory(BlockingDirectoryNode(directory=directory).start())
             opened = self._open[path]

@@ -14,7 +14,7 @@ import os
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from msgspec.structs import replace
 
@@ -23,14 +23,14 @@ from ostraka.database.features import Feature
 from ostraka.embed import blocking
 from ostraka.embed.calling.calls import CallQueue
 from ostraka.embed.node import VERSION_INTERVAL, WITNESS_FILE, Node
-from ostraka.embed.workers import LOCK_INTERVAL
+from ostraka.embed.workers import LOCK_INTERVAL, SECRET_FILE
 from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
 from ostraka.model.requests import Request
 from ostraka.server.process.adoption import has_etcd_data
 from ostraka.server.process.bootstrap import is_new
 from ostraka.server.process.config import DAY, Retention, ServerConfig
 from ostraka.server.process.server import Server
-from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, is_locked
+from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, SOCKET, is_locked
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
@@ -49,7 +49,13 @@ class DirectoryNode(Node):
         self._is_command = is_command
         self._is_deputy = is_command  # True if the member's settings are those of another process.
         self._missing = ""  # The part of the member that only its own server or program has.
+        self._has_seen_database = False
         self._check_directory(creates)
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the database was deleted, moved or unmounted after this node's start."""
+        return self._has_seen_database and is_new(self._config)
 
     def _check_directory(self, creates: bool) -> None:
         path = self.data_dir
@@ -59,10 +65,18 @@ class DirectoryNode(Node):
             raise ConfigurationError(f"{path} holds the data of an etcd: give the endpoints of its server")
         try:
             is_missing = is_new(self._config)
+            others = _other_files(path) if is_missing else []
+        except NotADirectoryError:
+            raise ConfigurationError(f"a part of {path} is not a directory: check the address") from None
         except OSError as error:
             raise ConfigurationError(f"{path} can't be read: {error.strerror}; run this as its owner") from None
         if is_missing and not creates:
             raise Unavailable(f"there is no database in {path}, and this command creates none: check the address")
+        if others:
+            raise ConfigurationError(
+                f"{path} has no database, but other files, such as {min(others)!r}: check the address, or give a new "
+                f"directory, such as {path / 'default.ostraka'}"
+            )
 
     async def start(self) -> Self:
         """Start the member, or wait for the socket of the process that runs it."""
@@ -71,6 +85,7 @@ class DirectoryNode(Node):
             with suppress(TimeoutError):  # That process may be replaying a long log. Calls report it.
                 async with asyncio.timeout(self._timeout):
                     await self._wait_for_socket()
+            self._has_seen_database = not is_new(self._config)
         except BaseException:
             await self.close()
             raise
@@ -98,6 +113,8 @@ class DirectoryNode(Node):
     async def _start_member(self, secret: bytes = b"") -> CallQueue:
         if self._missing:  # Opening the directory again would disturb an operator who repairs it.
             raise self._lacks(self._missing)
+        if self.is_lost:  # With a new database, the program's calls would go on without their data or any error.
+            raise Unavailable(f"the database in {self.data_dir} has disappeared: bring it back, or stop this program")
         if not is_new(self._config):
             self._config = self._stored_configuration()
         queue = await super()._start_member(secret)
@@ -155,6 +172,22 @@ class DirectoryNode(Node):
         )
 
 
+def _other_files(directory: Path) -> list[str]:
+    """The user's files in a directory that no node has used.
+
+    It may be a project, a backup, or the parent of the real database. A new database would hide that mistake, and
+    overwrite files that have the names of its own.
+    """
+    try:
+        names = os.listdir(directory)
+    except FileNotFoundError:
+        return []
+    # Another process may be creating the database. It begins with one of these, so look for them after the listing.
+    if any((directory / first).exists() for first in (SECRET_FILE, LOCK)):
+        return []
+    return [name for name in names if not name.startswith(".") and name not in ("lost+found", SOCKET)]
+
+
 async def _mark_times(server: Server, timeout: float) -> None:
     """Record the time of the last revisions. A script ends before the next regular mark of `tasks.time_marks`.
 
@@ -178,6 +211,10 @@ class BlockingDirectoryNode(blocking.Node):
     """A `DirectoryNode` in the background thread."""
 
     _wrapped_class = DirectoryNode
+
+    @property
+    def is_lost(self) -> bool:
+        return cast(DirectoryNode, self._wrapped).is_lost
 
     @property
     def endpoints(self) -> list[str]:

@@ -25,11 +25,13 @@ MAX_TIMEOUT: Final[Duration] = 30 * SECOND
 class Window:
     """The measured state of the way to one peer: its link, and its disk."""
 
-    __slots__ = ("_base", "_byte_time", "_queue_delay", "size")
+    __slots__ = ("_base", "_byte_time", "_queue_delay", "_queue_percent", "size")
 
-    def __init__(self, queue_delay: Duration = QUEUE_DELAY) -> None:
+    def __init__(self, queue_delay: Duration = QUEUE_DELAY, queue_percent: int = 0) -> None:
+        """A queue may add `queue_delay` to an answer, or `queue_percent` of its time without a queue, if more."""
         self.size = MIN_WINDOW_BYTES
         self._queue_delay: Final = queue_delay
+        self._queue_percent: Final = queue_percent
         self._base: Duration = 0  # The time of an answer without a queue.
         self._byte_time = FIRST_BYTE_TIME
 
@@ -44,14 +46,16 @@ class Window:
         self._byte_time = max(took // size, MIN_BYTE_TIME)
         if self.size == MIN_WINDOW_BYTES or took < self._base:  # The base can also rise, as on a disk that gets slow.
             self._base = took
+        target = self._base + max(self._queue_delay, self._base * self._queue_percent // 100)
         # The answers to one window at most double it, or halve it.
-        change = min(max(size * (self._base + self._queue_delay - took) // took, -size // 2), size)
+        change = min(max(size * (target - took) // took, -size // 2), size)
         self.size = min(max(self.size + change, MIN_WINDOW_BYTES), MAX_WINDOW_BYTES)
 
-    def grow_to(self, other: Window) -> None:
-        """Take the size of a larger window for the same way, with the time by which that one would shrink."""
-        if other.size > self.size:
-            self.size = other.size
+    def grow_to(self, other: Window, limit: int) -> None:
+        """Take the size of a larger window for the same way, up to `limit`, with the time by which it would shrink."""
+        size = min(other.size, limit)
+        if size > self.size:
+            self.size = size
             self._base = other._base
 
     def timed_out(self, size: int) -> None:

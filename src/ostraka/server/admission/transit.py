@@ -16,6 +16,17 @@ from ostraka.model.window import MIN_WINDOW_BYTES, SMALL_MESSAGE_BYTES, Window
 
 MAX_UNCOUNTED_BYTES: Final = 1 << 10  # Writes up to this size, such as those of locks, never wait for a link.
 TRANSIT_TIMEOUT: Final[Duration] = SECOND  # For a small write. Each `MIN_WINDOW_BYTES` add as much.
+SLOW_QUEUE_PERCENT: Final = 50
+"""The delay that a queue may add to a slow group's write, relative to its time without a queue.
+
+With syncs of 0.5 s, a single write takes 1.6 to 2.5 s. A fixed delay would take this variation for a queue, and the
+window would never hold a second large write. On a full link, a second write adds 100 percent, so the window shrinks.
+"""
+MAX_TAKEOVER_BYTES: Final = 2 << 20
+"""The room that a slow group gets without a measurement of its own.
+
+Its log may take only one large entry for each sync. Steps that time out there are repeated, and lengthen the queue.
+"""
 
 
 class SentWrite:
@@ -27,8 +38,8 @@ class SentWrite:
 class Transit:
     """Counts the writes in transit. One that waits for something else, such as a lock, soon counts no more."""
 
-    def __init__(self) -> None:
-        self._window: Final = Window()
+    def __init__(self, is_for_slow_groups: bool = False) -> None:
+        self._window: Final = Window(queue_percent=SLOW_QUEUE_PERCENT if is_for_slow_groups else 0)
         self._writes: Final[OrderedDict[SentWrite, None]] = OrderedDict()  # The oldest first.
         self._bytes = 0
         self._full_at: Instant = -1
@@ -44,7 +55,7 @@ class Transit:
         """
         if not self._writes and other._measured_at > self._measured_at:
             self._measured_at = other._measured_at
-            self._window.grow_to(other._window)
+            self._window.grow_to(other._window, MAX_TAKEOVER_BYTES)
 
     def has_room(self, size: int, now: Instant) -> bool:
         while size > MAX_UNCOUNTED_BYTES and self._bytes >= self._window.size:

@@ -84,7 +84,7 @@ class WriteWindow(Gate):
         self._is_for_slow_groups: Final = is_for_slow_groups
         self._round_trip: Duration = MAX_STAY  # The time of a write that no other delays.
         self._limit: Duration = WINDOW
-        self.transit: Final = Transit()
+        self.transit: Final = Transit(is_for_slow_groups)
         self._lone: Applicant | None = None  # A write that has had the window to itself so far.
 
     def admit(self, rpc: Rpc, begin: Callable[[], None]) -> bool:

@@ -163,6 +163,25 @@ def test_a_sharded_put_is_not_decided_after_its_caller_has_left(prefix, value):
     check_abandoned_puts(cluster, node, "orders", prefix, value)
 
 
+@pytest.mark.parametrize("value", [b"", LARGE], ids=["batch", "general way"])
+def test_a_sharded_put_ends_while_its_member_learns_of_changed_roles(value):
+    cluster, auth = sharded(((1,), (1,))), "/etcdserverpb.Auth/"
+    [node] = [each for each in cluster.nodes if len(cluster.members[each].host.groups) == 1]
+    Call(cluster, 1, auth + "UserAdd", name="root", password="secret").reply()
+    Call(cluster, 1, auth + "UserGrantRole", user="root", role="root").reply()
+    Call(cluster, 1, auth + "AuthEnable").reply()
+    root = [("token", Call(cluster, node, auth + "Authenticate", name="root", password="secret").reply().token)]
+    cluster.separate([node], [cluster.leader_id], 0)
+    Call(cluster, 1, auth + "RoleAdd", metadata=root, name="new").reply()
+    for way in WAYS:
+        Call(cluster, node, PUT, "orders", way, root, key=b"a/" + way.encode(), value=value)
+    patient = Call(cluster, node, PUT, "orders", metadata=root, key=b"a/patient", value=value)
+    cluster.run_for(TIMEOUT + 20 * MILLISECOND)
+    cluster.reunite()
+    found = Call(cluster, 1, RANGE, "orders", metadata=root, key=b"a", range_end=b"b", keys_only=True).reply()
+    assert patient.reply() and [pair.key for pair in found.kvs] == [b"a/patient"]
+
+
 def test_a_replica_on_another_node_holds_a_put_only_until_its_deadline():
     cluster = sharded(nodes=4)
     cluster.run_for(4 * SECOND)

@@ -67,6 +67,7 @@ class _RunningHandler(Resumable):
         self._rpc = rpc
         self._kind: type | None = None  # The class of the present step.
         self._timeout: _Timeout | None = None
+        self._committer: Rpc | None = None
 
     def advance(self, value: Any, error: Exception | None) -> None:
         super().advance(decode_reply(value) if error is None and self._kind is Propose else value, error)
@@ -107,7 +108,9 @@ class _RunningHandler(Resumable):
             work = unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work
             if isinstance(step.payer, CallPayer):
                 step.payer.timeout = self._timeout
-            rpc.sharded.run(work, done, self._abort, step.payer or CallPayer(rpc), rpc if rpc.is_held else None)
+            if rpc.is_held:  # A refused decision leaves it False, yet the next work must also end with its caller.
+                self._committer = rpc
+            rpc.sharded.run(work, done, self._abort, step.payer or CallPayer(rpc), self._committer)
         elif type(step) is ReadIndex:
             member.group.read_index(done)
         elif type(step) is Wait:

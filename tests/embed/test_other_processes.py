@@ -40,23 +40,35 @@ def test_the_files_of_a_script_of_root_belong_to_the_owner(tmp_path):
 
 
 @as_root
+def test_root_keeps_its_other_files_in_the_directory(tmp_path):
+    os.chown(tmp_path, *OWNER)
+    others = ("key.pem", "identity.pem", "wal-g.json", "secrets/identity", "fixtures/users.json")
+    (tmp_path / "fixtures").mkdir()
+    with ostraka.blocking.Node(data_dir=tmp_path, wal_dir=tmp_path / "disk" / "log"):
+        for name in others:
+            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).touch()
+    assert foreign_files(tmp_path) == {part for name in others for part in name.split("/")}
+
+
+@as_root
 def test_root_gives_away_only_new_files_inside_the_directory(tmp_path, monkeypatch):
     async def create_files():
         files = ownership.NewFiles(asyncio.get_running_loop(), [data], data)
-        (data / "link").symlink_to(tmp_path)
-        (data / "hard").hardlink_to(tmp_path / "outside")
-        (data / "new").touch()
-        while "new" in foreign_files(data):
+        (data / "table").symlink_to(tmp_path)
+        (data / "birth").hardlink_to(tmp_path / "outside")
+        (data / "identity").touch()
+        while "identity" in foreign_files(data):
             await asyncio.sleep(0)
         files.close()
 
     monkeypatch.setattr(ownership, "SEARCH_INTERVAL", 0)
     (data := tmp_path / "data").mkdir()
     os.chown(data, *OWNER)
-    (data / "key.pem").touch()
+    (data / "reserve").touch()
     (tmp_path / "outside").touch()
     asyncio.run(create_files())
-    assert foreign_files(data) == {"key.pem", "hard"} and tmp_path.stat().st_uid == 0
+    assert foreign_files(data) == {"reserve", "birth"} and tmp_path.stat().st_uid == 0
 
 
 AS_OWNER = """

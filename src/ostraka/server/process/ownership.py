@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import stat
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -19,6 +20,22 @@ from typing import Final, NamedTuple
 ROOT: Final = 0
 SEARCH_INTERVAL = 1.0  # Seconds.
 
+_OWN_PATH: Final = re.compile(
+    r"""
+    process-\d+ | (process-\d+/)? (
+        LOCK | (workers|programs|server)\.lock | workers\.secret | client\.sock
+        | identity | birth | callers | founding | joining | newcomer | rejoin-id | removed
+        | (damaged-)?wal-\d{16} | wal\.(retained|index)-\d{16} | wal\.new
+        | (new\.)?hard-state | log-end | log-directory | reserve
+        | calls | calls\.initial | events\.jsonl | evidence-[0-9a-f]+
+        | (table | table\.damaged | unfinished-table | saved-backups) (/.*)?
+        | fixtures (/(peer|client) (/(cert|key)\.pem)?)?
+    ) (\.new | \.[0-9a-f]{12}\.part)?
+    """,
+    re.VERBOSE,
+)
+"""The paths that a member creates in its directories. Root may put other files there, such as a private key."""
+
 
 class _File(NamedTuple):
     directory: int  # A descriptor, since the owner could replace a part of a path by a link.
@@ -27,7 +44,7 @@ class _File(NamedTuple):
 
 
 class NewFiles:
-    """The files that root creates in these directories from now on. Other users can't give files away."""
+    """The database's files that root creates from now on. Other users can't give files away."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, directories: Sequence[Path], model: Path) -> None:
         """`model`: the new files get its owner and group, if it exists."""
@@ -37,7 +54,7 @@ class NewFiles:
         with suppress(OSError):
             self._owner = model.stat()
             if os.geteuid() == ROOT and self._owner.st_uid != ROOT:
-                # Root may have put files there on purpose, such as a private key.
+                # A file that was there before may be root's on purpose.
                 self._earlier = {(each.name, each.inode) for each in self._files_of_root()}
                 self._timer = loop.call_later(SEARCH_INTERVAL, self._repeat)
 
@@ -60,12 +77,20 @@ class NewFiles:
         self._timer = self._loop.call_later(SEARCH_INTERVAL, self._repeat)
 
     def _files_of_root(self) -> Iterator[_File]:
-        for top in self._directories:
+        tops = [Path(os.path.realpath(each)) for each in self._directories]
+        for top in tops:
             with suppress(OSError):
-                for _, folders, files, directory in os.fwalk(os.path.realpath(top)):
-                    for name in (*folders, *files):
+                for parent, folders, files, directory in os.fwalk(top):
+                    own = [name for name in (*folders, *files) if _is_own(Path(parent, name), top, tops)]
+                    folders[:] = [name for name in folders if name in own]  # The others are not searched.
+                    for name in own:
                         with suppress(FileNotFoundError):
                             found = os.lstat(name, dir_fd=directory)
                             # A hard link may lead to a file outside of the database.
                             if found.st_uid == ROOT and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):
                                 yield _File(directory, name, found.st_ino)
+
+
+def _is_own(path: Path, top: Path, tops: Sequence[Path]) -> bool:
+    """True if a path below `top` is the database's, or leads to another of its directories, such as the log's."""
+    return bool(_OWN_PATH.fullmatch(str(path.relative_to(top)))) or any(each.is_relative_to(path) for each in tops)

@@ -124,6 +124,25 @@ def test_a_takeover_does_not_replace_a_lost_database_by_an_empty_one(caplog, mon
         assert db.get("key").value == b"1"
 
 
+@pytest.mark.parametrize("is_early", [False, True])
+def test_a_shared_node_does_not_replace_a_lost_database_either(caplog, monkeypatch, is_early):
+    monkeypatch.setattr("ostraka.embed.workers.RESTART_PAUSE", 0.01)
+    first, second = (ostraka.blocking.Node(data_dir="a", shared=True, timeout=WHILE_STARTING) for _ in range(2))
+    with first, monkeypatch.context() as early:
+        if is_early:  # Workers start together, so the first one may still be creating the database.
+            early.setattr("ostraka.embed.node.is_new", lambda config: True)
+        with second:
+            early.undo()
+            second.client().put("key", "1")
+            os.rename("a", "away")
+            first.close()
+            while "has disappeared" not in caplog.text:
+                assert not Path("a").exists()
+                time.sleep(0.01)
+            os.rename("away", "a")
+            assert second.client().get("key").value == b"1"
+
+
 def test_connecting_again_after_a_deletion_creates_a_database():
     with ostraka.connect("./a") as old:
         old.put("key", "1")

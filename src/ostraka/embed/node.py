@@ -37,7 +37,7 @@ from ostraka.embed.options import converted
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.embed.replica.witness import Witness
 from ostraka.embed.workers import Worker
-from ostraka.errors import ConfigurationError, NotExecuted
+from ostraka.errors import ConfigurationError, NotExecuted, Unavailable
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
 from ostraka.model.paths import require_local
@@ -238,6 +238,7 @@ class Node:
         self._process = 0  # The process in which the node was started.
         self._client: AsyncClient | None = None
         self._worker: Worker | None = None
+        self._has_seen_database = False
         self._witness: Witness | None = None
         self._new_files: NewFiles | None = None  # A node also has files beside those of its `Server`.
         self._queue: CallQueue | None = None
@@ -332,6 +333,7 @@ class Node:
                 await self._start_member()
             for each in self._objects:
                 each._attach(self._caller(), None if self._is_shared else asyncio.get_running_loop())
+            self._has_seen_database = not is_new(self._config)
             self._new_files.give_to_owner()
         except BaseException as error:
             await self.close()
@@ -344,6 +346,8 @@ class Node:
     async def _start_member(self, secret: bytes = b"") -> CallQueue:
         """`secret`: calls that have it come from the program's other workers."""
         forks.refuse_inherited(self.data_dir)
+        if self._is_lost() and _starts_empty(self._config):  # The calls would go on without their data or any error.
+            raise Unavailable(f"the database in {self.data_dir} has disappeared: bring it back, or stop this program")
         loop = asyncio.get_running_loop()
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
@@ -372,6 +376,13 @@ class Node:
                 "has another effect, pause its calls, and see docs/use/changing-classes.md#during-an-upgrade"
             )
         return queue
+
+    def _is_lost(self) -> bool:
+        """True if the database of a shared node was deleted, moved or unmounted after this node's start."""
+        if self._worker is None or not is_new(self._config):
+            return False
+        # A worker that has started while another one was creating the database has seen only the directory.
+        return self._has_seen_database or self._worker.has_lost_directory()
 
     def _gives_way(self, runs_member: bool) -> bool:
         """True if another process should run the shared member. A node with its own settings never gives way."""
@@ -552,6 +563,12 @@ class Node:
                 f"this node was started in process {self._process}, and this is its fork {os.getpid()}: start the node "
                 "after the fork"
             )
+
+
+def _starts_empty(config: ServerConfig) -> bool:
+    """True if a member without data would get it neither from other members nor from a backup."""
+    has_others = len(config.initial_cluster) > 1 or config.existing
+    return not has_others and not config.restores_backups
 
 
 def _waits_for_founders(config: ServerConfig) -> bool:

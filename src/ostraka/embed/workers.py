@@ -54,6 +54,7 @@ class Worker:
         try:
             self._secret: Final = _secret(data_dir / SECRET_FILE)
             self._lock: Final = open(data_dir / WORKERS_LOCK, "a+b", buffering=0)  # noqa: SIM115
+            self._lock_status: Final = os.fstat(self._lock.fileno())
             self._presence: Final = open(data_dir / PROGRAMS_LOCK, "ab")  # noqa: SIM115
             if not is_command:
                 fcntl.flock(self._presence, fcntl.LOCK_SH)
@@ -137,6 +138,13 @@ class Worker:
         return self._local if self._local is not None and self._local.refusal is None else self._remote
 
     # The lock.
+
+    def has_lost_directory(self) -> bool:
+        """True if the path no longer leads to the lock file that this worker has opened."""
+        try:
+            return not os.path.samestat(self._lock_status, os.stat(self._lock.name))
+        except OSError:
+            return True
 
     async def _watch(self) -> None:
         reported = ""

@@ -14,7 +14,7 @@ import os
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, cast
+from typing import Any, Self
 
 from msgspec.structs import replace
 
@@ -49,13 +49,7 @@ class DirectoryNode(Node):
         self._is_command = is_command
         self._is_deputy = is_command  # True if the member's settings are those of another process.
         self._missing = ""  # The part of the member that only its own server or program has.
-        self._has_seen_database = False
         self._check_directory(creates)
-
-    @property
-    def is_lost(self) -> bool:
-        """True if the database was deleted, moved or unmounted after this node's start."""
-        return self._has_seen_database and is_new(self._config)
 
     def _check_directory(self, creates: bool) -> None:
         path = self.data_dir
@@ -85,7 +79,6 @@ class DirectoryNode(Node):
             with suppress(TimeoutError):  # That process may be replaying a long log. Calls report it.
                 async with asyncio.timeout(self._timeout):
                     await self._wait_for_socket()
-            self._has_seen_database = not is_new(self._config)
         except BaseException:
             await self.close()
             raise
@@ -113,8 +106,6 @@ class DirectoryNode(Node):
     async def _start_member(self, secret: bytes = b"") -> CallQueue:
         if self._missing:  # Opening the directory again would disturb an operator who repairs it.
             raise self._lacks(self._missing)
-        if self.is_lost:  # With a new database, the program's calls would go on without their data or any error.
-            raise Unavailable(f"the database in {self.data_dir} has disappeared: bring it back, or stop this program")
         if not is_new(self._config):
             self._config = self._stored_configuration()
         queue = await super()._start_member(secret)
@@ -214,7 +205,7 @@ class BlockingDirectoryNode(blocking.Node):
 
     @property
     def is_lost(self) -> bool:
-        return cast(DirectoryNode, self._wrapped).is_lost
+        return self._wrapped._is_lost()
 
     @property
     def endpoints(self) -> list[str]:

@@ -225,6 +225,12 @@ def test_a_child_is_the_first_to_connect():
 def test_its_write_is_deleted():
     found = ostraka.connect().get_prefix("key")
     assert found.count == 0 and found.revision == 3
+
+def test_pytest_does_not_rewrite_what_threads_import():
+    import ostraka.testing.engine_cluster
+    assert "@pytest_ar" in vars(ostraka.testing.engine_cluster)
+    loaded = [each for name, each in list(sys.modules.items()) if name.startswith(("ostraka.server", "ostraka.client"))]
+    assert loaded and not [each for each in loaded if "@pytest_ar" in vars(each)]
 """
 
 

@@ -2,6 +2,7 @@
 
 - `plugin`   the pytest fixtures, such as `ostraka_database`, `ostraka_cluster` and `ostraka_program`
 - `database` the temporary database of `ostraka.connect()`
+- `plain_imports`  keeps pytest from rewriting the modules that threads import
 - `cluster`  `ClusterUnderTest` and `ProgramUnderTest`, which the fixtures return
 - `server`   the server of these clusters
 - `program`  runs a user's program as a member

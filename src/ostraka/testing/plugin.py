@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Protocol
 import pytest
 
 from ostraka import connecting
+from ostraka.testing import plain_imports
 from ostraka.testing.database import TemporaryDatabase
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 def _prepare_database(config: pytest.Config) -> None:
     if _DATABASE in config.stash:
         return
+    plain_imports.install(config)
     config.stash[_DATABASE] = database = TemporaryDatabase()
     config.add_cleanup(database.close)
     patch = pytest.MonkeyPatch()

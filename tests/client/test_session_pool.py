@@ -1,10 +1,11 @@
-"""A burst of writes in sessions that are not yet registered."""
+"""The sessions of a shared node's client: a burst of writes before their registration, and closing."""
 
 import asyncio
 from collections import Counter
 
 from ostraka.api import etcd
-from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool
+from ostraka.client.kv import TXN
+from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool, WriteSessions
 
 
 class CountedCalls:
@@ -34,3 +35,24 @@ def test_the_writes_that_have_waited_for_a_registration_are_sent_together():
     calls = CountedCalls()
     asyncio.run(burst())
     assert calls.writes_by_turn.total() == 2 * REQUEST_WINDOW and len(calls.writes_by_turn) <= 2
+
+
+def test_closing_does_not_wait_for_a_silent_member(monkeypatch):
+    class SilentCalls(CountedCalls):
+        async def unary(self, path, *arguments, **options):
+            paths.append(path)
+            if path == TXN:
+                await asyncio.Event().wait()
+            if path == REGISTER:
+                return etcd.RegisterResponse(client=1)
+            return etcd.PutResponse(prev_kv={"value": bytes(10_000)})
+
+    async def write_and_close():
+        sessions = WriteSessions(SilentCalls())
+        await sessions.write("put", etcd.PutRequest(key=b"key"), None)
+        await sessions.acknowledge_large_replies()
+
+    paths = []
+    monkeypatch.setattr("ostraka.client.session.ACKNOWLEDGE_TIMEOUT", 0.01)
+    asyncio.run(write_and_close())
+    assert paths == [REGISTER, "put", TXN]

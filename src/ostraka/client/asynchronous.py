@@ -27,7 +27,7 @@ from ostraka.client.locks import AsyncElection, AsyncLock
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.running_work import RunningWork
-from ostraka.client.session import AsyncSession, InlineSession, SessionPool
+from ostraka.client.session import AsyncSession, WriteSessions
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import (
     Answer,
@@ -66,7 +66,7 @@ class AsyncClient(AsyncKV):
     the cluster executes it once.
     """
 
-    _write_session: InlineSession | None = None  # See `_expect_restarts`.
+    _write_session: WriteSessions | None = None  # See `_expect_restarts`.
 
     def __init__(
         self,
@@ -151,6 +151,8 @@ class AsyncClient(AsyncKV):
             return
         try:
             await self._work.stop()
+            if self._write_session is not None:
+                await self._write_session.acknowledge_large_replies()
         finally:
             await self._calls.close()
 
@@ -172,7 +174,7 @@ class AsyncClient(AsyncKV):
     def _expect_restarts(self) -> None:
         """Let calls wait while another worker takes over a shared node. Writes are repeated, and executed once."""
         self._calls.endpoints.expects_restart = True
-        self._write_session = InlineSession(self._calls, SessionPool(self._calls).write)
+        self._write_session = WriteSessions(self._calls)
 
     def _begin(self) -> None:
         if self._sync_every > 0:

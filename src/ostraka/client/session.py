@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Self
@@ -22,14 +22,16 @@ from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, Calls, secrets
 from ostraka.client.connections.inline import is_inline, loop_time, to_loop
 from ostraka.client.connections.shared_member import describe_process
 from ostraka.client.durations import Seconds
-from ostraka.client.kv import AsyncKV
+from ostraka.client.kv import TXN, AsyncKV
 from ostraka.client.levels import Level
-from ostraka.errors import NotSupported, OutcomeUnknown, SessionExpired, Unavailable
+from ostraka.errors import NotSupported, OstrakaError, OutcomeUnknown, SessionExpired, Unavailable
 from ostraka.model.consistency import SessionToken
 
 REGISTER: Final = "/ostraka.v1.Sessions/Register"
 REQUEST_WINDOW: Final = 128
 """Maximum difference between the numbers of the oldest and the newest pending request."""
+LARGE_REPLY_BYTES: Final = 4 << 10  # Larger replies are acknowledged when a shared node's client is closed.
+ACKNOWLEDGE_TIMEOUT: Final = 0.5  # Seconds by which that may delay the closing.
 
 
 class ClusterSession:
@@ -37,6 +39,7 @@ class ClusterSession:
 
     def __init__(self, client: int) -> None:
         self.client: Final = client
+        self.key_of_large_reply = b""  # A key of the last write with a large reply; empty: there was none.
         self._last = 0
         self._open: dict[int, None] = {}  # Numbers of pending requests, ascending.
         self._room = asyncio.Event()
@@ -163,11 +166,23 @@ class AsyncSession(AsyncKV):
                     reply = await self._calls.unary(
                         path, request, timeout, repeatable=True, metadata=metadata, retries_overloaded=False
                     )
+                    if reply.ByteSize() > LARGE_REPLY_BYTES:
+                        session.key_of_large_reply = next(_written_keys(request), b"")
                     return self._record(reply)
                 except SessionExpired as error:
                     if error.__cause__ is not None:
                         raise  # An earlier attempt may have been executed.
             session = await self._ensure_session(session, timeout)
+
+
+def _written_keys(request: Any) -> Iterator[bytes]:
+    """The keys of a request's puts and deletions, in all branches."""
+    if isinstance(request, etcd.TxnRequest):
+        for each in (*request.success, *request.failure):
+            if kind := each.WhichOneof("request"):
+                yield from _written_keys(getattr(each, kind))
+    elif isinstance(request, etcd.PutRequest | etcd.DeleteRangeRequest):
+        yield request.key
 
 
 class InlineSession:
@@ -250,3 +265,27 @@ class SessionPool:
             advice = describe_process(self._calls.endpoints.each[0].name) or "; see `ostraka status`"
             raise Unavailable(f"the write was not sent: no member has answered in time{advice}") from error
         return max(deadline - loop_time(), FIRST_RETRY_PAUSE)
+
+
+class WriteSessions(InlineSession):
+    """All sessions for the writes of a shared node's client."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._pool: Final = SessionPool(calls)
+        super().__init__(calls, self._pool.write)
+
+    async def acknowledge_large_replies(self) -> None:
+        """Let the cluster discard large replies, if it answers soon. The client is closed afterwards.
+
+        Only a session's next write acknowledges a reply. So this sends a deletion in a branch that is never taken.
+        It names a key that the user has written, since permissions are checked for both branches.
+        """
+        forks.reset_if_forked()
+        for_loop = [each.session for each in self._pool._sessions]
+        deadline = loop_time() + ACKNOWLEDGE_TIMEOUT
+        with suppress(OstrakaError, TimeoutError):
+            for each in filter(None, (self._borrow(), *for_loop)):
+                if each._session is not None and (key := each._session.key_of_large_reply):
+                    request = etcd.TxnRequest(failure=[{"request_delete_range": {"key": key}}])
+                    async with asyncio.timeout_at(deadline):
+                        await each._write(TXN, request, ACKNOWLEDGE_TIMEOUT)

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from ostraka.embed import Node
-from ostraka.errors import Compacted
+from ostraka.errors import Compacted, Corruption
 from ostraka.files import directory_size
 from ostraka.server.monitoring.checks import largest_snapshot, snapshot_room
 from ostraka.server.process.config import DAY, Retention
@@ -211,8 +211,41 @@ def test_overwrites_leave_room_for_a_snapshot(cluster, keyspace):
     for revision in write_on_a_small_disk(cluster, client, keys=40, megabytes=52):
         revisions.append(revision)
         assert node.call(snapshot_room, member) > node.call(largest_snapshot, member)
-    assert has(client, revisions[-5]) and not has(client, revisions[0])
+    assert has(client, revisions[-11]) and not has(client, revisions[0])
     assert "so that a lagging node has room" in cluster.run("events")
+
+
+@in_soak
+@pytest.mark.parametrize("keyspace", ["", "orders"])
+def test_the_last_five_seconds_stay_although_the_values_leave_little_room(cluster, keyspace):
+    found_on_a_small_disk(cluster)
+    client = client_of(cluster, keyspace, "--groups=1")
+    revisions = []
+    for revision in write_on_a_small_disk(cluster, client, keys=60, megabytes=44):
+        revisions.append(revision)
+        assert has(client, min(revisions[-11:]))
+    assert not has(client, revisions[0])
+
+
+@in_soak
+def test_no_history_goes_for_a_snapshot_that_would_not_fit_anyway(cluster):
+    node = found_on_a_small_disk(cluster)
+    client, member = cluster.client(), node.server.member
+    list(write_on_a_small_disk(cluster, client, keys=80, megabytes=47))
+    assert "so that a lagging node has room" not in cluster.run("events")  # The guard against a full disk may compact.
+    assert node.call(snapshot_room, member) < node.call(largest_snapshot, member)
+
+
+@in_soak
+def test_a_node_stops_if_it_finds_damage_while_it_measures_its_history(cluster, monkeypatch):
+    def read_damaged_rows(*_):
+        raise Corruption("a damaged block")
+
+    monkeypatch.setattr("ostraka.server.tasks.snapshot_room.obsolete_rows", read_damaged_rows)
+    node = found_on_a_small_disk(cluster)
+    host = node.server.host
+    writes = write_on_a_small_disk(cluster, cluster.client(), keys=40, megabytes=40)
+    assert any(isinstance(host.failed, Corruption) for _ in writes)
 
 
 @in_soak

@@ -49,7 +49,7 @@ class EarlyCompaction:
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
         self._keeps_snapshot_room: Final = keeps_snapshot_room
-        self._snapshot_room: Final = SnapshotRoom(member, disk, self._report)
+        self._snapshot_room: Final = SnapshotRoom(member, disk, FULL_RETENTION, self._report)
         self._lowest = member.capacity_in_use()  # The lowest size since the last compaction.
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0

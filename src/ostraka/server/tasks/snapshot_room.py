@@ -3,17 +3,19 @@
 A lagging member keeps its old state until the new one is complete, and both include their history. It can't compact
 while it lags, so the room must be there beforehand. The *limit* is the size of the data up to which it is.
 
-Near the limit, a node measures its history, and drops the oldest part. If the present values alone exceed the limit,
-that would gain nothing, so the history stays: `early_compaction` still guards the disk, and `doctor` reports the room.
+Near the limit, a node measures its history, and drops the oldest part. It spares the last seconds, as a full node does:
+paged lists and resuming watches need them. If those and the present values exceed the limit, no compaction gains the
+room, so the history stays: `early_compaction` still guards the disk, and `doctor` reports the room.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
-from ostraka.errors import OstrakaError
+from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task, rest
 from ostraka.node.tasks.steps import Pause, Wait, Waits, within
@@ -29,21 +31,30 @@ MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow be
 RETRY_INTERVAL: Final[Duration] = 600 * SECOND  # Without growth, since a deletion frees much and adds little.
 RETRY_FACTOR: Final = 100  # That pause is also this many times as long as the last attempt.
 SETTLING_TIME: Final[Duration] = SECOND  # The time between two checks whether space has returned.
+SAMPLE_INTERVAL: Final[Duration] = SECOND // 2  # Minimum time between two samples of the revisions.
+
+
+class _Sample(NamedTuple):
+    time: Instant
+    revisions: dict[ServedKeyspace, int]
 
 
 class SnapshotRoom:
-    """Keeps that room on one node."""
+    """Keeps that room on one node. History that is younger than `spared` always stays."""
 
-    def __init__(self, member: Member, disk: DiskSpaceMonitor, report: Callable[[str], None]) -> None:
+    def __init__(self, member: Member, disk: DiskSpaceMonitor, spared: Duration, report: Callable[[str], None]) -> None:
         self._member: Final = member
         self._disk: Final = disk
+        self._spared: Final = spared
         self._report: Final = report
         self._task: Final = Task(member.host, self._shrink)
+        self._recent: Final[deque[_Sample]] = deque()  # Those that are younger than `spared`.
+        self._old_enough: dict[ServedKeyspace, int] = {}  # The revisions up to which it may compact.
         self._limit = 0
         self._lowest = 0  # The lowest size since the last attempt.
         self._retry_at: Instant = 0
-        self._tried_revisions = 0  # The sum of all keyspaces' revisions at the last attempt.
-        self._is_futile = False  # True if the last attempt has found the present values above the limit.
+        self._tried_revisions = 0  # The sum of `_old_enough` at the last attempt.
+        self._is_futile = False  # True if the last attempt has found that no compaction gains the room.
 
     def room_for_writes(self) -> int | None:
         """The bytes that writers may add until space returns. None: they need not wait for that."""
@@ -55,7 +66,10 @@ class SnapshotRoom:
         member = self._member
         used = member.state_size()
         self._lowest = min(self._lowest, used)
-        if self._task.is_running or used <= max(SHRINK_AT * (used + member.disk_headroom) / 2, self._disk.min_free):
+        if used <= self._disk.min_free:
+            return
+        self._sample_revisions()
+        if self._task.is_running or not self._old_enough or used <= SHRINK_AT * (used + member.disk_headroom) / 2:
             return
         if not (snapshot := largest_snapshot(member)):
             return
@@ -65,8 +79,18 @@ class SnapshotRoom:
         if used > SHRINK_AT * self._limit and (has_grown or may_retry):
             self._task.start()
 
+    def _sample_revisions(self) -> None:
+        """Note the revisions in advance. If an attempt waited for them to age, writers would use up the room."""
+        now = self._member.host.clock.now()
+        if self._recent and now - self._recent[-1].time < SAMPLE_INTERVAL:
+            return
+        revisions = {each: history.revision for each in self._member.served.all() if (history := each.history())}
+        self._recent.append(_Sample(now, revisions))
+        while self._recent and now - self._recent[0].time >= self._spared:
+            self._old_enough = self._recent.popleft().revisions
+
     def _revisions(self) -> int:
-        return sum([history.revision for each in self._member.served.all() if (history := each.history())])
+        return sum(self._old_enough.values())
 
     def _shrink(self) -> Waits[None]:
         member, clock = self._member, self._member.host.clock
@@ -74,10 +98,14 @@ class SnapshotRoom:
         self._tried_revisions = self._revisions()
         yield from self._return_space()  # History that is compacted already may be enough.
         try:
+            # The next attempt needs a growth of MIN_GROWTH. If this one ended just below SHRINK_AT, the next would
+            # begin well above it, with too little room left for writes.
             if member.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
                 yield from self._compact()
                 yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
                 yield from self._return_space()
+        except StorageError:  # The runner stops the node.
+            raise
         except OstrakaError:  # For example, the leader has changed. The next check tries again.
             yield Pause(member.request_timeout)
             self._retry_at = self._tried_revisions = 0
@@ -97,14 +125,15 @@ class SnapshotRoom:
         yield Wait(member.host.flusher.flush)  # Only files have a known size.
         size = member.live_size()
         compression = size / max(member.host.store.uncompressed_size(member.live_size), 1)
-        found = yield from self._measure()
+        found = yield from self._measure(self._old_enough)
         freeable = compression * sum([each.size for pieces in found.values() for each in pieces])
         self._is_futile = size - freeable >= self._limit
         is_worthwhile = freeable > MIN_GROWTH * self._limit or size > self._limit
         if self._is_futile or not is_worthwhile or size <= SHRINK_TO * self._limit:
             return
         share = min((size - SHRINK_TO * self._limit) / freeable, 1)
-        self._report(f"it drops the oldest {share:.0%} of its history, so that a lagging node has room for a snapshot")
+        dropped = f"{share:.0%} of the history before the last {self._spared // SECOND} s"
+        self._report(f"it drops {dropped}, so that a lagging node has room for a snapshot")
         failure = None
         for keyspace, pieces in found.items():
             revision = _revision_that_frees(share, pieces)
@@ -118,12 +147,14 @@ class SnapshotRoom:
         if failure is not None:
             raise failure
 
-    def _measure(self) -> Waits[dict[ServedKeyspace, list[Obsolete]]]:
-        histories = {each: history for each in self._member.served.all() if (history := each.history())}
+    def _measure(self, newest: Mapping[ServedKeyspace, int]) -> Waits[dict[ServedKeyspace, list[Obsolete]]]:
+        """Find the rows that compactions up to these revisions would free."""
+        keyspaces = [each for each in self._member.served.all() if each in newest]
+        histories = {each: history for each in keyspaces if (history := each.history())}
         found: dict[ServedKeyspace, list[Obsolete]] = {each: [] for each in histories}
         for keyspace, history in histories.items():
             for group in keyspace.replicas():
-                for piece in obsolete_rows(group, history.compacted, history.revision):
+                for piece in obsolete_rows(group, history.compacted, newest[keyspace]):
                     found[keyspace].append(piece)
                     yield from rest(self._member.host)
         return found

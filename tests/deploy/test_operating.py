@@ -352,7 +352,8 @@ def use_etcdutl(manual):
     folder = new_cluster(manual, "converted")
     directory = "/var/lib/restored", f"{folder}/data"
     manual.tool("snapshots: etcdutl --data-dir", directory, also=etcd_flags(folder))
-    manual.serve(folder, "snapshots: serve --data-dir /var/lib/restored", directory)
+    history = manual.text("disks: serve --keep-history").removeprefix("serve ")
+    manual.serve(folder, "snapshots: serve --data-dir /var/lib/restored", directory, also=history)
     manual.nodes.wait(folder)
     saved = json.loads(manual.do("snapshot status backup.db -o json"))["revision"]
     with root_at(folder) as client:

@@ -210,4 +210,4 @@ def test_an_invalid_endpoints_variable_is_reported_unless_the_flag_is_given(
         command_parser("get", "").parse_args([])
     assert "OSTRAKA_ENDPOINTS is no%where: 'no%where' is not an endpoint" in capsys.readouterr().err
     assert command_parser("get", "").parse_args(["--endpoints", "a:1"]).endpoints == ["a:1"]
-    assert "now no%where" in command_parser("get", "").format_help()
+    assert "now no%where" in " ".join(command_parser("get", "").format_help().split())

@@ -170,7 +170,8 @@ def test_the_documentation_lists_all_metrics(ours, theirs):
         return {re.sub("_(bucket|count|sum)$", "", name) for name in found}
 
     page = (Path(__file__).parents[3] / "docs/reference/metrics.md").read_text()
-    given, rest = page.split("Not given, because", 1)
+    by_hand = re.sub(r"(?s)<!-- `make reference`.*<!-- end of the list -->", "", page)
+    given, rest = by_hand.split("Not given, because", 1)
     missing = [name.replace("*", ".*") for name in re.findall(r"`([a-z_*\d]+)`", rest.split("## ")[0])]
     told = {
         name for name in re.findall(r"`([a-z_\d]+)`", given) if name.startswith(("etcd_", "grpc_", "process_", "ostr"))

@@ -1,7 +1,7 @@
 """The ages of a keyspace's revisions, across restarts and wrong clocks.
 
-A running node measures ages with its monotonic clock. For the time before its start, it has the keyspace's `time_map`,
-whose marks have two times:
+A running node measures ages with the clock of its loop. For the time before its start, it has the keyspace's
+`time_map`, whose marks have two times:
 
 - Cluster time never jumps. But a new leader continues from the last entry, so idle time before a change of leader is
   lost, and so is downtime. For a program that runs a minute each day, a day would take four years.

@@ -230,7 +230,7 @@ image:
 	buildah build $(OPTIONS) --file deploy/Containerfile --tag docker-archive:$(IMAGE):ostraka:$(VERSION) .
 
 # Tests of all layers on each installed wheel, or others: TESTS=tests
-WHEEL_TESTS := tests/test_compiled.py tests/storage tests/node tests/embed tests/client/test_guide.py \
+WHEEL_TESTS := tests/test_compiled.py tests/storage tests/node tests/embed tests/client/manual/test_guide.py \
 	tests/client/test_blocking.py tests/cli/test_main.py tests/process/test_serve.py tests/process/test_fixtures.py
 
 test-wheels: install wheels
@@ -242,8 +242,8 @@ test-wheels: install wheels
 # conda-forge's Python is built for an old glibc, so it lacks some functions of others. Its newest and its free-threaded
 # build have no rocksdict, and must run all but the server.
 CONDA ?= micromamba
-CONDA_TESTS := tests/transport tests/server tests/storage tests/client/test_tls.py tests/process/test_tls.py \
-	tests/process/test_serve.py
+CONDA_TESTS := tests/transport tests/server tests/storage tests/client/connections/test_tls.py \
+	tests/process/security/test_tls.py tests/process/test_serve.py
 
 test-conda:
 	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/conda --channel conda-forge python=3.14 'pip>=25.1'

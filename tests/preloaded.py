@@ -35,9 +35,9 @@ MODULES = (
     "ostraka.consensus.pbft",
     "ostraka.consensus.raft",
     "ostraka.server.auth.signed_calls",
-    "ostraka.server.process.discovery",
-    "ostraka.transport.certificate_flaws",
-    "ostraka.transport.pem",
+    "ostraka.server.process.membership.discovery",
+    "ostraka.transport.certificates.certificate_flaws",
+    "ostraka.transport.certificates.pem",
     "encodings.idna",
     "yaml",
 )

@@ -15,9 +15,10 @@ from tests import versions
 ROOT = Path(__file__).parent.parent
 QUICK = [ROOT / line for line in (ROOT / "tests/quick.txt").read_text().split()]
 TEST_THE_TESTS = {"mutants", "soak"}  # These folders belong to no part of the product.
+COUNTED_WHOLE = [ROOT / "tests" / name for name in ("client", "database", "process", "server/process", "simulation")]
+"""Folders that need quick tests in only one of their subfolders: others have only slow tests."""
 TESTED_BY = {
     "cli/tpcc": "tests/cli/test_bench.py",
-    "client/bft": "tests/client/test_quorum_calls.py",
     "embed/deploying": "tests/embed/test_node.py",
     "embed/upgrading": "tests/embed/test_node.py",
     "labs/page": "tests/labs/test_labs.py",
@@ -29,11 +30,15 @@ TESTED_BY = {
 """Folders of the source, and quick tests that use them without naming them."""
 
 
+def folder_of(file):
+    return next((folder for folder in COUNTED_WHOLE if folder in file.parents), file.parent)
+
+
 def test_the_quick_suite_has_tests_of_every_folder_of_tests():
     assert [path for path in QUICK if not path.exists()] == []
     files = list((ROOT / "tests").rglob("test_*.py"))
-    covered = {file.parent for file in files if {file, *file.parents}.intersection(QUICK)}
-    assert {file.parent.name for file in files if file.parent not in covered} <= TEST_THE_TESTS
+    covered = {folder_of(file) for file in files if {file, *file.parents}.intersection(QUICK)}
+    assert {file.parent.name for file in files if folder_of(file) not in covered} <= TEST_THE_TESTS
 
 
 def test_the_quick_suite_tests_every_package_of_the_source_and_its_folders():

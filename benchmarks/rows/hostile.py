@@ -35,10 +35,10 @@ from benchmarks.harness.usage import cpu_us, memory_kib
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.harness.cluster import HOST, MemberProcess
-from ostraka.transport import wire
 from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f
 from ostraka.transport.http2.headers import literal
+from ostraka.transport.peers import wire
 
 GREETING = PREFACE + f.settings({})
 CALLERS = 8

@@ -17,8 +17,8 @@ from ostraka.sharding.groups import range_copy
 from ostraka.sharding.reads import fresh_snapshot
 from tests.backup.chain_saver import ChainSaver, file_of
 from tests.backup.random_databases import EVERYTHING, restored
+from tests.database.deletions.large_deletions import filled, use_small_steps
 from tests.database.dict_table import DictTable
-from tests.database.large_deletions import filled, use_small_steps
 from tests.seeds import IS_SOAK
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 

@@ -13,8 +13,8 @@ from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.data_directories import write
 from tests.backup.random_databases import restored
+from tests.database.deletions.large_deletions import filled, use_small_steps
 from tests.database.dict_table import DictTable
-from tests.database.large_deletions import filled, use_small_steps
 from tests.database.local_database import LocalDatabase
 
 

@@ -46,9 +46,9 @@ from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.data_directories import NEWEST, values, write
 from tests.backup.random_databases import answers, random_database, restored
-from tests.database.change_rows import change_row, original_of
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
+from tests.database.rows.change_rows import change_row, original_of
 
 
 def test_history_leases_and_users_are_kept_if_no_write_can_be_missing(tmp_path, capsys):

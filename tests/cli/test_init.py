@@ -15,7 +15,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.client import AsyncClient
 from ostraka.client.environment import defaults
 from ostraka.errors import ConfigurationError, NotExecuted
-from ostraka.transport.revoked_keys import read_revoked
+from ostraka.transport.certificates.revoked_keys import read_revoked
 from tests.deploy.shipped import image_variables
 
 ADMIN = "cluster/admin/client.yaml"

@@ -27,12 +27,12 @@ ELSEWHERE = {
     **{f"docs/operate/{page.name}": r"" for page in ROOT.glob("docs/operate/*.md")},  # tests/deploy/test_operating.py
     "README.md": r"make |pip |ostraka (serve|status)",  # CI, and tests/process/test_serve.py
     "docs/reference/commands.md": r"",  # The texts of --help, whose examples assume the reader's own data.
-    "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
+    "docs/use/buckets.md": r"",  # tests/process/features/test_buckets.py
     "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py
     "docs/use/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py
-    "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
+    "docs/use/keyspaces.md": r"",  # tests/process/features/test_keyspaces.py
     "docs/use/languages.md": r"",  # tests/soak/languages.py
-    "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
+    "docs/internals/protocols/pbft.md": r"",  # tests/process/pbft/test_pbft.py
     "docs/internals/where_the_time_goes.md": r"make bench ROWS=regressions",  # `make release-check`
     "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py
     "docs/start/consistency.md": r"ostraka check ",  # tests/labs/test_lessons.py

@@ -15,7 +15,7 @@ from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import HardStates, Kept
 from ostraka.storage.log.wal import Wal, segment_name
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 ME = Identity(0xC1, 0xA1, 0xD1)
 GROUP = 1

@@ -1,4 +1,4 @@
-"""The client's objects for buckets, without a server. `tests/process/test_buckets.py` uses them with a cluster."""
+"""The client's objects for buckets, without a server. `tests/process/features/test_buckets.py` has a cluster."""
 
 from __future__ import annotations
 

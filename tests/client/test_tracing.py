@@ -9,8 +9,8 @@ from opentelemetry import baggage, context, propagate, trace
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import Undone
 from ostraka.recipes import AsyncQueue, Queue
+from tests.client.recipes.recipe_steps import saga_of
 
-from .recipe_steps import saga_of
 from .workers import member as member
 
 pytestmark = pytest.mark.process

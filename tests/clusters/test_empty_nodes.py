@@ -12,11 +12,11 @@ from ostraka.admin import Catalog
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.server.process import founding
+from ostraka.server.process.membership import founding
 from ostraka.server.waiting.rule import Search
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
-from tests.process.secured import Nodes, address, client_at, init, run
+from tests.process.security.secured import Nodes, address, client_at, init, run
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.skipif(CONSENSUS != "raft", reason="`init` sets up the default engine")

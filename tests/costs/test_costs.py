@@ -14,7 +14,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.database.ranges import key_counts
 from ostraka.simulation.cluster.client_process import Connection
 from ostraka.storage.table.table import Table
-from tests.simulation.transaction_programs import User
+from tests.simulation.programs.transaction_programs import User
 
 from .one_member import simulate
 from .requests import REQUESTS, Data

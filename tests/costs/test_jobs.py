@@ -14,7 +14,7 @@ from ostraka.model.ids import SECOND
 from ostraka.node.snapshots.transfer import HeldSnapshot
 from ostraka.sharding.commands import BeginMove, Holding, ListHeldRanges, Split
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.backup.random_databases import APPLIED
 from tests.conftest import replaces_compiled_code
 from tests.database.local_database import LocalDatabase

@@ -10,7 +10,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from ostraka.harness.cluster import SERVE
-from tests.process.secured import Nodes, address, init, run
+from tests.process.security.secured import Nodes, address, init, run
 
 pytestmark = pytest.mark.process
 

@@ -11,10 +11,10 @@ from ostraka.database.digest import digest_of
 from ostraka.database.machine import Database
 from ostraka.model.pieces import decode_pieces, digest_of_sum, row_hash
 from ostraka.model.requests import Request
+from tests.database.execution.random_entries import ALICE, BOB, random_entries
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
-from .random_entries import ALICE, BOB, random_entries
 
 
 @pytest.mark.parametrize("every", [1, 7])

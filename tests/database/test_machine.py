@@ -23,11 +23,11 @@ from ostraka.database.state import STATE_KEY, DatabaseState
 from ostraka.errors import NewerFormat
 from ostraka.model.buckets import BucketBasics, Ring, RingMember, ValueType
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, unpack
+from tests.database.execution.random_entries import ALICE, BOB, random_entries, run
 from tests.seeds import share
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase, entry
-from .random_entries import ALICE, BOB, random_entries, run
 
 
 @pytest.mark.parametrize("seed", range(share(20)))

@@ -10,7 +10,7 @@ from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import SERVE
 from tests.backup.etcd_tools import TOOLS
 from tests.process.recorder import until
-from tests.process.secured import url_of
+from tests.process.security.secured import url_of
 from tests.timeouts import WHILE_STARTING
 
 PAGES = Path(__file__).parents[2] / "docs/operate"

@@ -16,7 +16,7 @@ from tests.conftest import CONSENSUS
 from tests.deploy.manual import PAGES, Manual, commands_of, shell
 from tests.deploy.shipped import ROOT
 from tests.process.recorder import until
-from tests.process.secured import Nodes, address, client_at, url_of
+from tests.process.security.secured import Nodes, address, client_at, url_of
 from tests.timeouts import WHILE_STARTING
 
 

@@ -31,9 +31,9 @@ from tests.backup.etcd_tools import ETCD
 from tests.client.proxy import Proxy
 from tests.conftest import CONSENSUS
 from tests.deploy.manual import PAGES, Manual, shell
-from tests.process.organisations import FOUNDING_SECTIONS, commands_of
+from tests.process.pbft.organisations import FOUNDING_SECTIONS, commands_of
 from tests.process.recorder import until
-from tests.process.secured import Nodes, address, auth_status, client_at, init, port_pair, url_of
+from tests.process.security.secured import Nodes, address, auth_status, client_at, init, port_pair, url_of
 from tests.releases import BLOCK
 from tests.timeouts import WHILE_STARTING
 
@@ -140,7 +140,7 @@ def test_the_commands_of_the_manual_work_on_the_defaults_of_init(tmp_path, monke
         if IS_SOAK:
             start_an_open_cluster(manual)
 
-    # `init` does not set up PBFT. tests/process/test_pbft_founding.py runs each line of these sections.
+    # `init` does not set up PBFT. tests/process/pbft/test_pbft_founding.py runs each line of these sections.
     signing = [line for section in FOUNDING_SECTIONS for block in commands_of(section) for line in block]
     assert len(manual.texts("signing:")) == len(signing)
     assert not [each for each in manual.left if not re.match("|".join((*ELSEWHERE, *LONG * (not IS_SOAK))), each)]

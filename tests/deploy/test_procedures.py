@@ -31,7 +31,7 @@ from tests.certificates import Authority
 from tests.deploy.shipped import ROOT, documented_commands, image_command, image_instructions, image_variables
 from tests.process.conftest import FAST
 from tests.process.recorder import until
-from tests.process.tls_settings import ETCDCTL
+from tests.process.security.tls_settings import ETCDCTL
 from tests.timeouts import WHILE_STARTING
 
 BIN = Path(sys.executable).parent

@@ -14,7 +14,7 @@ PROGRAM = """
 import asyncio, os, socket, sys
 import uvloop
 import ostraka
-from ostraka.transport.dialing import dial
+from ostraka.transport.peers.dialing import dial
 
 def kept():
     paths = [os.path.realpath(f"/dev/fd/{each}") for each in os.listdir("/dev/fd")]

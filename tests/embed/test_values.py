@@ -14,7 +14,7 @@ import pytest
 
 import ostraka
 from ostraka.database.features import Feature
-from tests.client.records import TWICE, Price
+from tests.client.typed_json.records import TWICE, Price
 from tests.embed.addresses import free_addresses
 from tests.releases import ROOT, check_out, needs_history
 

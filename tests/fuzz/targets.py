@@ -26,9 +26,9 @@ from ostraka.storage.birth_record import read_birth
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.segment import HEADER_SIZE, read_segment
-from ostraka.transport import wire
 from ostraka.transport.http2 import PREFACE, ClientConnection
 from ostraka.transport.http2.server import ServerConnection
+from ostraka.transport.peers import wire
 from tests.fuzz import replicas
 from tests.node.scripted import MEMBERS, Scene
 from tests.server.scripted import World

@@ -11,7 +11,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.simulation.cluster.world import World
-from tests.simulation.thin_links import no_clients
+from tests.simulation.faults.thin_links import no_clients
 
 each_engine = pytest.mark.parametrize("engine", sorted(ENGINES))
 MISSED = 150  # More entries than any engine keeps here.

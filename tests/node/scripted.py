@@ -17,9 +17,9 @@ from ostraka.node.host import Host
 from ostraka.storage.disk import Loaded
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.transport import wire
-from ostraka.transport.network import Channel, Receiver
-from ostraka.transport.peer_traffic import PeerTraffic
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.network import Channel, Receiver
+from ostraka.transport.peers.peer_traffic import PeerTraffic
 
 MEMBERS = Members((1, 2, 3))
 

@@ -17,8 +17,8 @@ from ostraka.node.flush_policy import FlushPolicy
 from ostraka.server.assembly.platform import Platform
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.transport import wire
-from ostraka.transport.network import Channel
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.network import Channel
 from tests.node.in_memory import PatchableStore, make_node
 from tests.node.scripted import ManualDisk, ManualFile, ManualNetwork
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ostraka.model import effects
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import SnapshotMeta
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.node.scripted import MEMBERS, Scene, entry
 
 META = SnapshotMeta(1, 5, 50, MEMBERS)

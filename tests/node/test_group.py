@@ -26,8 +26,8 @@ from ostraka.node.snapshots.transfer import HeldSnapshot
 from ostraka.server.process.config import MAX_REQUEST_BYTES
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.transport import wire
-from ostraka.transport.network import Channel
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.network import Channel
 from tests.node.scripted import MEMBERS, Note, Scene, Word, entry
 
 

@@ -15,7 +15,7 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.divergence import clones
 from ostraka.node.placement import placer
 from ostraka.node.placement.findings import problems
-from ostraka.transport.wire import Objection
+from ostraka.transport.peers.wire import Objection
 from tests.node.small_cluster import Cluster
 
 GROUP = 2

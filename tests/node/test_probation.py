@@ -7,7 +7,7 @@ from ostraka.errors import WrongIdentity
 from ostraka.model import events
 from ostraka.model.requests import Members
 from ostraka.node.divergence.probation import Probation
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.node.scripted import Scene, Word
 
 FIVE = Members((1, 2, 3, 4, 5))

@@ -12,7 +12,7 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Members, Request
 from ostraka.node.divergence.rollback import OLDER_COPY
 from ostraka.storage.log.hard_state import FILE
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.node.interventions import copy_of, roll_back
 from tests.node.small_cluster import Cluster, Network
 

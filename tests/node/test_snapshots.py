@@ -17,7 +17,7 @@ from ostraka.model.requests import SnapshotMeta
 from ostraka.node.snapshots.state_location import APPLIED
 from ostraka.node.snapshots.transfer import MAX_CHUNK_ROWS, HeldSnapshot
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.conftest import replaces_compiled_code
 from tests.database.local_database import LocalDatabase
 from tests.node.scripted import MEMBERS, Scene, entry

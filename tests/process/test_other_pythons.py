@@ -11,7 +11,7 @@ from ostraka.server.tasks.disk_space import RESERVE_BYTES, RESERVE_FILE
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.recorder import until
-from tests.process.tls_settings import context, flags
+from tests.process.security.tls_settings import context, flags
 
 # With `env`, it is no fork of a Python that has all functions (see tests/preloaded.py).
 SERVER = ("env", sys.executable, "-P", str(Path(__file__).with_name("bare_server.py")), "serve")

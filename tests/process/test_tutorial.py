@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import CONSENSUS
-from tests.process.secured import port_pair
+from tests.process.security.secured import port_pair
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine")]
 ROOT = Path(__file__).parents[2]

@@ -25,12 +25,20 @@ import pytest
 
 HERE = Path(__file__).parent
 FOLDERS = ("tests/client", "tests/embed")
-COVERED = ("tests/client/test_guide.py", "tests/embed/test_examples.py")  # The present tests run these programs.
+COVERED = ("tests/client/test_guide.py", "tests/client/manual/test_guide.py", "tests/embed/test_examples.py")
+"""The present tests run the programs of these files."""
+ROOMS = {
+    "ostraka.server.process.membership": ("bootstrap", "discovery", "join_answers"),
+    "ostraka.transport.certificates": ("certificate_flaws", "pem"),
+    "ostraka.transport.peers": ("dialing", "network", "peer_connection", "peer_traffic", "tcp", "wire"),
+}
+"""Packages, with their modules that a release has one folder higher."""
 MOVED = {
     "ostraka.cli.cluster": "ostraka.harness.cluster",
     "ostraka.cli.proxies": "ostraka.harness.proxies",
     "ostraka.cli.kv": "ostraka.cli.commands.data.kv",
     "ostraka.recipes.saga_calls": "ostraka.recipes.user_calls",
+    **{f"{room.rpartition('.')[0]}.{name}": f"{room}.{name}" for room, names in ROOMS.items() for name in names},
 }
 """Internal modules with which the tests start their servers, and their present names."""
 VIRTUAL_TIME = "cd0c7f91:tests/virtual_time.py"
@@ -50,6 +58,7 @@ def main(arguments):
             for file in ("own_tests.py", "own_tests.toml", f"{release}.txt"):
                 shutil.copy(HERE / file, place)
             (place / "tests/virtual_time.py").write_bytes(git("show", VIRTUAL_TIME))
+            rename_preloaded_modules(place / "tests/preloaded.py")
             (place / ".git").write_bytes(b"gitdir: " + git("rev-parse", "--absolute-git-dir"))  # For earlier releases.
             command = [sys.executable, "-m", "pytest", "-p", "own_tests", "--release", release, "-rfEsx"]
             command += [f"--ignore={path}" for path in COVERED]
@@ -57,6 +66,12 @@ def main(arguments):
             if subprocess.run(command, cwd=place, env=os.environ | {"CI": ""}, check=False).returncode:
                 failed.append(release)
     return f"The tests of {', '.join(failed)} have failed." if failed else 0
+
+
+def rename_preloaded_modules(file):
+    """The process from which a release's tests fork their servers loads modules by name, without this plugin."""
+    if file.exists():
+        file.write_text(re.sub(r'(?<=")ostraka[\w.]+(?=")', lambda name: MOVED.get(name[0], name[0]), file.read_text()))
 
 
 class Gone:

@@ -1,6 +1,6 @@
 """The examples of each release, and the programs in its manual, run on the present code.
 
-tests/client/test_guide.py runs those that need only a server.
+tests/client/manual/test_guide.py runs those that need only a server.
 """
 
 import os
@@ -15,7 +15,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
-from tests.client.guide_pages import PAGES
+from tests.client.manual.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 from tests.seeds import IS_SOAK
 

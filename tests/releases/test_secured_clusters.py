@@ -16,7 +16,7 @@ from ostraka.client import Client
 from ostraka.errors import PermissionDenied, Unauthenticated
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.recorder import until
-from tests.process.secured import ADMIN, has_users, port_pair
+from tests.process.security.secured import ADMIN, has_users, port_pair
 from tests.releases import check_out, needs_history, since
 from tests.timeouts import WHILE_STARTING
 

@@ -9,7 +9,7 @@ from ostraka.cli.serve.command import build
 from ostraka.cli.serve.join import join
 from ostraka.cli.serve.settings import read_settings
 from ostraka.server.data_nodes import forwarding
-from ostraka.server.process import bootstrap
+from ostraka.server.process.membership import bootstrap
 
 
 @pytest.fixture(autouse=True)

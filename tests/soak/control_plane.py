@@ -22,7 +22,7 @@ from tests.backup.etcd_tools import ETCD
 from tests.certificates import Authority
 from tests.deploy.manual import Manual
 from tests.process.recorder import until
-from tests.process.secured import ADMIN, Nodes, address, client_at, url_of
+from tests.process.security.secured import ADMIN, Nodes, address, client_at, url_of
 from tests.soak.kubernetes import ApiServer, Churn
 
 PAGE = "control-plane: "

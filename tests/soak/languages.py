@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.secured import Nodes, init, port_pair, run, url_of
+from tests.process.security.secured import Nodes, init, port_pair, run, url_of
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
 

@@ -30,7 +30,7 @@ from ostraka.database.rows.table import MvccTable
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.node.snapshots.state_location import DESCRIPTORS, Descriptor
 from ostraka.storage.table.rocks_store import RocksStore
-from tests.database.change_rows import change_row, original_of
+from tests.database.rows.change_rows import change_row, original_of
 
 GROUPS = 0, 7
 KEYS = 20

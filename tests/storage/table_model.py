@@ -14,7 +14,7 @@ from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.table.backing import Pinned
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Store, Table
-from tests.database.change_rows import change_row, present_key
+from tests.database.rows.change_rows import change_row, present_key
 from tests.storage.table_steps import LOOPS, Loop, compact, flush
 
 Rows = dict[bytes, bytes]
@@ -145,7 +145,7 @@ class Compared:
         assert compact(self.store) is None
 
     def use_newest_format(self, prefix: bytes) -> None:
-        self.store.use_newest_format(with_stubs=False)  # tests/database/test_stubs.py has the same with stubs.
+        self.store.use_newest_format(with_stubs=False)  # tests/database/rows/test_stubs.py has the same with stubs.
 
     def reopen(self, prefix: bytes) -> None:
         self.end_scans(prefix)

@@ -17,8 +17,8 @@ from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import RocksStore
-from tests.database.indexed_histories import MISSES, IndexedHistory, visible_rows
-from tests.database.table_histories import KEYS
+from tests.database.rows.indexed_histories import MISSES, IndexedHistory, visible_rows
+from tests.database.rows.table_histories import KEYS
 from tests.storage.open_files import LINUX
 from tests.storage.table_steps import LOOPS, P, flush
 

@@ -23,8 +23,8 @@ from ostraka.storage.table import deleted_rows
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import MAX_PENDING_BYTES, MAX_PENDING_ROWS, Store, Table
-from tests.database.change_rows import change_row, original_of
 from tests.database.large_results import MB, at_most
+from tests.database.rows.change_rows import change_row, original_of
 from tests.seeds import share
 from tests.storage.table_steps import LOOPS, Loop, P, compact, flush
 

@@ -26,8 +26,8 @@ from tests.certificates import Authority
 
 from ostraka.client.connections.tls import Tls, tls_fault
 from ostraka.errors import ConfigurationError
-from ostraka.transport import pem
-from ostraka.transport.self_signed import with_generated_certificate
+from ostraka.transport.certificates import pem
+from ostraka.transport.certificates.self_signed import with_generated_certificate
 from ostraka.transport.tls import Credentials, TlsConfig, check, is_valid_for, openssl_name
 from ostraka.transport.tls_acceptor import explain
 

@@ -9,7 +9,7 @@ background, so a forgotten one would stay held as long as its process lives. Eac
   release. Only the loop knows how far the call has come, so the thread leaves the cleanup to it.
 - `guarded_exit`: the handler can even raise at the first instruction of `__exit__`, which no `try` covers.
 
-Evidence: tests/client/test_handles.py.
+Evidence: tests/client/leases/test_handles.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Follows:  Gray and Cheriton, "Leases", SOSP '89: for its holder, a lease must en
           received it, which is later.
 Departs:  each renewal is a call of its own, not a message of a long stream, so that it is retried like other calls.
           A renewal without an answer is not given up: further ones are sent beside it, and each answer counts.
-Evidence: tests/client/test_lease.py.
+Evidence: tests/client/leases/test_lease.py.
 
 Time during which the machine is suspended counts, too, if the system has a clock for that.
 """

@@ -8,7 +8,7 @@ Follows:  etcd's Go client (`clientv3/concurrency`), so that locks of both exclu
           distributed locking")
 Departs:  an owner is notified of the loss, if its lease is lost or if another client deletes the key. The queue
           of `a` does not include the keys of `a/b`. Two locks with the same name and lease exclude each other.
-Evidence: tests/client/test_locks.py.
+Evidence: tests/client/leases/test_locks.py.
 """
 
 from __future__ import annotations

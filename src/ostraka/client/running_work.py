@@ -1,6 +1,6 @@
 """Work that must end before its client or queue closes, because it holds a lock or an item.
 
-Evidence: tests/client/test_stopping.py.
+Evidence: tests/client/recipes/test_stopping.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ request, with all keys and ranges that were read. The cluster commits the transa
 the snapshot.
 
 Follows:  the service `ostraka.v1.Transactions` in api/protocols/keyspaces.proto.
-Evidence: tests/client/test_transactions.py, which compares random transactions with a dict.
+Evidence: tests/client/transactions/test_transactions.py, which compares random transactions with a dict.
 """
 
 from __future__ import annotations

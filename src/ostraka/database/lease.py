@@ -5,7 +5,8 @@ Follows:  Gray and Cheriton, SOSP '89, "Leases: An Efficient Fault-Tolerant Mech
 Departs:  etcd's leader keeps renewals in memory, and a new leader must estimate them. Here a renewal is a command (one
           command has many renewals), and the deadline is replicated state, so a new leader changes no deadline. The
           time is that of the log entry, so the log alone decides whether a lease is due, even if a command comes late.
-Evidence: tests/database/test_lease.py, tests/simulation/test_locks.py; docs/decisions/0007-leases.md has the argument.
+Evidence: tests/database/test_lease.py, tests/simulation/workloads/test_locks.py;
+          docs/decisions/0007-leases.md has the argument.
 
 A lease's deadline is in cluster time. A renewal moves it to one TTL from now. A lease is due from its deadline until it
 is revoked.

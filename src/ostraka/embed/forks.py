@@ -28,7 +28,7 @@ from ostraka.server.connections.sockets import ALL_ADDRESSES, listening_addresse
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.wal import SEGMENT_NAME
 from ostraka.storage.table.table import TABLE_DIRECTORY
-from ostraka.transport.dialing import dialed
+from ostraka.transport.peers.dialing import dialed
 
 _inherited: Final[set[Path]] = set()  # The directories whose members were running when this process was forked.
 

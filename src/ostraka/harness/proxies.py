@@ -20,11 +20,11 @@ from pathlib import Path
 
 from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, MemberProcess, PortTaken, free_ports
 from ostraka.model.ids import NodeId
-from ostraka.server.process.identity import member_id
+from ostraka.server.process.membership.identity import member_id
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
-from ostraka.transport import wire
-from ostraka.transport.peer_connection import FRAME_HEADER
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.peer_connection import FRAME_HEADER
 
 SLOW_DELAY = 0.05
 """Seconds by which a proxy delays the bytes of a slow node."""

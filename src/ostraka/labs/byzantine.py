@@ -19,7 +19,7 @@ from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.faults.signed_lies import signed
 from ostraka.simulation.tools.trace import Sink
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 replace: Final = msgspec.structs.replace
 

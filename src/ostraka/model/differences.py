@@ -5,7 +5,7 @@ type, such as 1 for a float: it may be converted to that type, if this loses not
 to refuse a difference, or to store a correction for it.
 
 Follows:  docs/decisions/0044-values-return-as-they-were.md.
-Evidence: tests/client/test_codec.py.
+Evidence: tests/client/typed_json/test_codec.py.
 """
 
 from __future__ import annotations

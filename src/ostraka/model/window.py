@@ -2,7 +2,7 @@
 
 Follows:  LEDBAT, RFC 6817: the window follows the delay in queues, so that heartbeats behind the data arrive in time.
           RFC 6298: a timeout is a multiple of the measured time, and doubles with each repetition.
-Evidence: tests/simulation/test_thin_links.py.
+Evidence: tests/simulation/faults/test_thin_links.py.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from ostraka.node.recovery.log_damage import open_log
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import HardStates, Kept
 from ostraka.storage.log.log_end import LogEnd, LogEndWriter
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 MAX_SEGMENTS: Final = 8
 """Segments of the log that are kept for groups with few writes. Each has 64 MiB."""

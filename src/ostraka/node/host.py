@@ -35,7 +35,7 @@ from ostraka.sharding.read_memory import ReadMemory
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.table import Store
-from ostraka.transport.network import Network
+from ostraka.transport.peers.network import Network
 
 
 class Host(HostCore):

@@ -22,7 +22,7 @@ from ostraka.node.tasks.backlog import Backlogs
 from ostraka.node.timeline import Timeline
 from ostraka.storage.disk import Disk
 from ostraka.storage.table.table import Store
-from ostraka.transport.network import Network
+from ostraka.transport.peers.network import Network
 
 
 class Problem(NamedTuple):

@@ -23,7 +23,7 @@ from ostraka.node.sharding.calls import PeerCalls
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.storage.identity import Identity
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 LEAVE_DELAY: Final[Duration] = 3 * SECOND
 """A removed member stops if no group of a keyspace has needed it for this time."""

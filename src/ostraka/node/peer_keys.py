@@ -1,4 +1,4 @@
-"""The keys by which members that may lie recognize each other: see `transport.key_proof`."""
+"""The keys by which members that may lie recognize each other: see `transport.peers.key_proof`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ostraka.node.group import Group
 
 
 class MemberKeys:
-    """Implements `transport.network.PeerKeys` with the certified configuration of the default group."""
+    """Implements `transport.peers.network.PeerKeys` with the certified configuration of the default group."""
 
     def __init__(self, group: Group) -> None:
         self._group: Final = group

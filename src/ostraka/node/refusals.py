@@ -4,7 +4,7 @@ A running member learns of its removal from its own log. One that was down can't
 A correct member signs such a refusal only under a certified configuration without the caller. Ids and disks are never
 accepted again, so a signature stays true, and may be replayed.
 
-Evidence: tests/server/process/test_refusals.py.
+Evidence: tests/server/process/membership/test_refusals.py.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ostraka.node.group import Group
 
 
 class SignedRefusals:
-    """Implements `transport.network.Refusals` with the keys of the default group."""
+    """Implements `transport.peers.network.Refusals` with the keys of the default group."""
 
     def __init__(self, group: Group) -> None:
         self._group: Final = group

@@ -4,7 +4,7 @@ Follows:  `recipe.Barrier` and `recipe.DoubleBarrier` of etcd's Go client, with 
           take part.
 Departs:  a client that arrives while others still leave waits for the next round, and a round whose last client has
           died is cleaned up by the others. In Go, both can block a double barrier forever.
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A forked child inherits asyncio's handling of signals: a handler that does nothi
 which a signal wakes the parent's loop. So the SIGTERM that a pool sends to its children would end the worker, and not
 them. While a user's function runs, children get the default handling instead.
 
-Evidence: tests/client/test_recipes_in_services.py.
+Evidence: tests/client/recipes/test_recipes_in_services.py.
 """
 
 from __future__ import annotations

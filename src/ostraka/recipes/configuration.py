@@ -1,6 +1,6 @@
 """Configurations: settings in the database, which programs read from memory, with callbacks for changes.
 
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A change is a transaction that compares the revision of the counter, so only one of its attempts can be executed. It
 also writes a random id. If a reply is lost, the history shows if the next change has this id.
 
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Follows:  etcd's Go client: `concurrency.Mutex`, `concurrency.Election` and `rec
           A released write lock wakes all readers that follow it, because all of them get the lock.
 Departs:  etcd has no semaphore. Here, the first client in a queue waits for a free slot, and the others for the client
           before them. A token of a semaphore fences only its slot, since other slots have owners, too.
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

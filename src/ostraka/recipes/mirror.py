@@ -3,7 +3,7 @@
 After a lost connection, the watch continues from the last revision. If its next events were compacted, the copy is read
 again. Then the callback gets the differences, and each of them says that changes in between are unknown.
 
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

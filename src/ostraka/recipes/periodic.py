@@ -5,7 +5,7 @@ transaction that compares this key's revision. So each time becomes one item, wi
 gives it to one worker, and repeats it after a failure. A time moves only into an empty queue, so runs keep their order,
 and missed times take no space.
 
-Evidence: tests/client/test_periodic.py.
+Evidence: tests/client/recipes/test_periodic.py.
 """
 
 from __future__ import annotations

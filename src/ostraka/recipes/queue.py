@@ -12,7 +12,7 @@ Follows:  `recipe.Queue` of etcd's Go client, with the same keys, so that Go pro
           item is lost if its worker dies.
 Departs:  items are ordered by the clock of the program that has added them, so that a returned item keeps its place. If
           the queue is empty, only one worker waits for its next item, and the others for the worker before them.
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Follows:  `naming/endpoints` of etcd's Go client, with the same keys and values, so that gRPC's resolver in Go finds the
           instances, and instances in Go can be found.
-Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
+Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ the database has the saga's progress. If the process dies, another one continues
 Follows:  Garcia-Molina and Salem, "Sagas", SIGMOD '87, with backward recovery.
 Departs:  a step that has failed is undone, too, since another system may have executed it. It is repeated first.
 Reasons:  docs/decisions/0045-a-run-records-its-steps.md.
-Evidence: tests/client/test_saga.py, test_saga_attempts.py and test_saga_versions.py.
+Evidence: tests/client/recipes/test_saga.py, test_saga_attempts.py and test_saga_versions.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The due times of a periodic job. These are pure rules; `periodic` stores and follows them.
 
-Evidence: tests/client/test_periodic.py.
+Evidence: tests/client/recipes/test_periodic.py.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Transport: the network between members with its frames, and HTTP/2 for clients."""
+"""Transport: the network between nodes, HTTP/2 for clients, and the TLS, keys and addresses that both use."""

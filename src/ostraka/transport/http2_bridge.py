@@ -4,7 +4,7 @@ A reverse proxy sends them on the same connection as gRPC calls. Each becomes an
 request. So both versions of HTTP have the same pages, limits and timeouts.
 
 Follows:  RFC 9113 §8.2.2, §8.3 (the fields of both versions).
-Evidence: tests/server/connections/test_http2_bridge.py, tests/process/test_go_proxy.py.
+Evidence: tests/server/connections/test_http2_bridge.py, tests/process/clients/test_go_proxy.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Follows:  etcd's flags and rules, with OpenSSL in place of Go's TLS.
 Departs:  a member's certificate must be valid for the host in the member's own peer URL. etcd compares it with the
           source address of the connection, and needs DNS for that. The CA's certificates are also reloaded when their
           file changes. A certificate may have any position in its file.
-Evidence: tests/transport/test_tls.py, tests/process/test_tls.py
+Evidence: tests/transport/test_tls.py, tests/process/security/test_tls.py
 """
 
 from __future__ import annotations
@@ -310,7 +310,7 @@ class Credentials:
         is_client = (config.is_peer and config.files) or config.client_cert_file
         client = self._make_client_context(own if config.is_peer else None) if is_client else None
         if self._loaded and not config.auto:
-            from ostraka.transport.certificate_flaws import find_validity
+            from ostraka.transport.certificates.certificate_flaws import find_validity
 
             self._validity = find_validity(self._loaded, config.flag("trusted-ca-file"))
         self._in_use = dict(self._loaded)
@@ -319,7 +319,7 @@ class Credentials:
     def _read_revoked(self) -> frozenset[tuple[str, int]]:
         if self.config.crl_file is None:
             return frozenset()
-        from ostraka.transport import pem
+        from ostraka.transport.certificates import pem
 
         return pem.read_revoked(self.config.flag("crl-file"), self.config.crl_file)
 
@@ -371,7 +371,7 @@ class Credentials:
         if path is None:
             context.load_default_certs(purpose)
         else:
-            from ostraka.transport import certificate_flaws, pem
+            from ostraka.transport.certificates import certificate_flaws, pem
 
             flag = self.config.flag("trusted-ca-file")
             certificates = self._loaded[flag] = pem.read_certificates(flag, path)
@@ -382,7 +382,7 @@ class Credentials:
         self, context: ssl.SSLContext, prefix: str, cert_file: Path | None, key_file: Path | None
     ) -> Certificate:
         """Load a certificate with its key, and return its names."""
-        from ostraka.transport import certificate_flaws, pem
+        from ostraka.transport.certificates import certificate_flaws, pem
 
         assert cert_file is not None and key_file is not None, "`check` requires both"
         cert_flag, key_flag = self.config.flag(f"{prefix}cert-file"), self.config.flag(f"{prefix}key-file")
@@ -466,7 +466,7 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 def _verified_chain(connection: Any) -> list[tuple[str, int]]:
     """Issuer and serial number of each certificate between the other side and its CA."""
-    from ostraka.transport import pem
+    from ostraka.transport.certificates import pem
 
     source = connection if hasattr(connection, "get_verified_chain") else connection._sslobj  # Before Python 3.13.
     chain = source.get_verified_chain() or ()

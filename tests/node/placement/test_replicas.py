@@ -17,7 +17,7 @@ from ostraka.node.placement.findings import problems
 from ostraka.node.snapshots import group_snapshots
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.server.tasks.member_lifecycle import was_removed
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.node.interventions import change_default_group
 from tests.node.placement.five_members import EVERYONE, GROUP, Five
 from tests.node.small_cluster import Cluster, Network

@@ -5,7 +5,7 @@ from functools import partial
 from ostraka.database import commands as c
 from ostraka.model.ids import MILLISECOND
 from ostraka.sharding.remote_steps import decode_step
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.node.placement.five_members import Five
 
 LEDGER, MIDDLE, RIGHT = 2, 3, 4

@@ -13,7 +13,7 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.sharding.calls import NO_REPLICA, WINDOW_BYTES, PeerCalls
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.node.small_cluster import Disk, Loop
 
 

@@ -7,7 +7,7 @@ from ostraka.database.etcd_enums import SortOrder
 from ostraka.database.ranges import key_counts
 from ostraka.node.placement import placer
 from ostraka.storage.table.table import Table
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 from .spread import Spread
 

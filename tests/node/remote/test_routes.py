@@ -27,7 +27,7 @@ from ostraka.sharding.remote_steps import QUERIES, Action, decode_result
 from ostraka.sharding.reservations import wait_in_order
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step

@@ -1,4 +1,4 @@
-"""Makes a small data directory with the installed version of Ostraka, for tests/process/test_stored_data.py.
+"""Makes a small data directory with the installed version of Ostraka, for tests/process/releases/test_stored_data.py.
 
     python -m tests.process.stored.make raft DIRECTORY
 
@@ -20,7 +20,7 @@ from typing import Any
 from ostraka.cli.__main__ import main as ostraka
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess
-from tests.process.lying_server import BEGINS_INDEX, COMPACTS
+from tests.process.disks.lying_server import BEGINS_INDEX, COMPACTS
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
 NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new", "*.sock")

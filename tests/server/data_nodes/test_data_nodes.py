@@ -19,16 +19,16 @@ from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.node.tasks.steps import Wait
 from ostraka.server.data_nodes import forwarding
-from ostraka.server.process import bootstrap
+from ostraka.server.process.membership import bootstrap
 from ostraka.server.process.server import Server
 from ostraka.server.rpc import commands
 from ostraka.server.services import auth
 from ostraka.server.services.cluster import joining
-from ostraka.transport import wire
-from ostraka.transport.join_query import call_node
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.join_query import call_node
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
-from tests.process.secured import ADMIN, address, init
+from tests.process.security.secured import ADMIN, address, init
 from tests.server.forwarded_calls import call, prepare
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
 from tests.server.machines import until

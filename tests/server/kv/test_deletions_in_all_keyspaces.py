@@ -13,7 +13,7 @@ from ostraka.server.monitoring.changes import Changes
 from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT
 from ostraka.storage.table.backing import Pinned
-from tests.database.large_deletions import use_small_steps
+from tests.database.deletions.large_deletions import use_small_steps
 from tests.server.sharded import ORDERS, ShardedWorld
 from tests.server.users import enable
 

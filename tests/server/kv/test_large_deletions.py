@@ -15,7 +15,7 @@ from ostraka.server.tasks.key_count import KeyCount
 from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.translation.elections import OBSERVE
 from ostraka.translation.refusals import TIMED_OUT
-from tests.database.large_deletions import use_small_steps
+from tests.database.deletions.large_deletions import use_small_steps
 from tests.node.in_memory import PatchableStore
 from tests.server.kv.direct_calls import KV, do
 from tests.server.scripted import REQUEST_TIMEOUT, World

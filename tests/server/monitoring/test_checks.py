@@ -25,7 +25,7 @@ from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.systemd import SystemdNotifier
-from ostraka.transport.renewals import Renewals
+from ostraka.transport.certificates.renewals import Renewals
 from ostraka.transport.tls import Credentials, TlsConfig
 from tests.certificates import DAY, Authority
 from tests.server.machines import Machines, keyspace_on, until

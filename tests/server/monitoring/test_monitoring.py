@@ -17,7 +17,7 @@ from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.sampling import Sampler, Threshold
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.sharding.commands import OwnedRange
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from tests.server.ports import in_loop
 from tests.server.running import Run, configuration
 from tests.server.scripted import World

@@ -24,13 +24,13 @@ from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.server.process import main
 from ostraka.server.process import server as server_module
-from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.membership.bootstrap import JoinInfo
 from ostraka.server.process.resources import connections_allowed, raise_file_limit
 from ostraka.server.process.server import Server, full_disk_advice
 from ostraka.storage.table.table import TABLE_DIRECTORY
-from ostraka.transport import wire
 from ostraka.transport.http2.client import Outcome
+from ostraka.transport.peers import wire
 from tests.server.ports import TEST_TIMEOUT, Grpc, Port, in_loop
 from tests.server.running import Run, configuration
 from tests.storage.open_files import few_files, write_many_files

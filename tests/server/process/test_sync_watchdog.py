@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.server.process.sync_watchdog import FULL_SOCKET_BYTES, STALL_CHECKS, SyncWatchdog, Watched
-from ostraka.transport.peer_traffic import unread_bytes
+from ostraka.transport.peers.peer_traffic import unread_bytes
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,11 @@ from ostraka.client import AsyncClient
 from ostraka.client.diagnosis import fetch
 from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process import founding
-from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import BackupSettings
-from ostraka.server.process.discovery import EmptyMember
 from ostraka.server.process.main import find_cluster
+from ostraka.server.process.membership import founding
+from ostraka.server.process.membership.bootstrap import JoinInfo
+from ostraka.server.process.membership.discovery import EmptyMember
 from ostraka.server.process.server import hello_of
 from ostraka.server.waiting import connection, ports
 from ostraka.server.waiting.ports import WaitingPorts

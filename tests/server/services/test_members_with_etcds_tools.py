@@ -20,7 +20,9 @@ from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 pytestmark = [
     pytest.mark.process,
     pytest.mark.timeout(150),
-    pytest.mark.skipif("pbft" in OURS, reason="etcdctl has no keys to give: see tests/process/test_pbft_members.py"),
+    pytest.mark.skipif(
+        "pbft" in OURS, reason="etcdctl has no keys to give: see tests/process/pbft/test_pbft_members.py"
+    ),
 ]
 
 FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")

@@ -11,7 +11,7 @@ from ostraka.database.commands import Put
 from ostraka.database.watches.unsynced import PAGES_PER_CYCLE, UnsyncedWatchers
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.server.services.watch import service
-from tests.database.watched_database import WatchedDatabase, events_of
+from tests.database.watches.watched_database import WatchedDatabase, events_of
 from tests.server.scripted import World
 from tests.server.sharded import KeyspaceWorld
 

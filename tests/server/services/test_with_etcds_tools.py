@@ -22,7 +22,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process.identity import cluster_id, member_id
+from ostraka.server.process.membership.identity import cluster_id, member_id
 from ostraka.server.process.version import SERVER_VERSION
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.process.secured import Nodes
+from tests.process.security.secured import Nodes
 from tests.soak.repairs.kit import Application
 
 

@@ -13,7 +13,7 @@ import pytest
 from ostraka.admin import Catalog
 from ostraka.cli.__main__ import main
 from tests.process.recorder import until
-from tests.process.secured import ADMIN, address, client_at, init, run
+from tests.process.security.secured import ADMIN, address, client_at, init, run
 from tests.soak.repairs.kit import await_ready, found, lose, unready
 from tests.timeouts import WHILE_STARTING
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
 from tests.process.recorder import until
-from tests.process.secured import address, init, run, url_of
+from tests.process.security.secured import address, init, run, url_of
 from tests.timeouts import DURING_FAULTS
 
 DEFAULT, SHARDED, BUCKET = PLACES = "default", "orders", "cart"

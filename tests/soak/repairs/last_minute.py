@@ -16,7 +16,7 @@ from ostraka.backup.whole.names import UNFINISHED, WHOLE
 from ostraka.client import Client, Put
 from ostraka.errors import OstrakaError
 from tests.backup.minio import running_minio
-from tests.process.secured import run
+from tests.process.security.secured import run
 from tests.soak.repairs.kit import DEFAULT, SHARDED, await_ready, found, lose
 from tests.timeouts import DURING_FAULTS
 

@@ -15,7 +15,7 @@ from ostraka.cli.__main__ import main
 from ostraka.errors import Refused
 from tests.backup.minio import running_minio
 from tests.process.recorder import until
-from tests.process.secured import address, client_at, init, run
+from tests.process.security.secured import address, client_at, init, run
 from tests.soak.repairs.kit import Application, await_ready, found, lose
 
 OFTEN = "--backup-interval=5s", "--backup-keep=2"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.recorder import until
-from tests.process.secured import run
+from tests.process.security.secured import run
 from tests.server.machines import ostraka
 from tests.soak.repairs.kit import BUCKET, PLACES, SHARDED, await_ready, found, lose, unready
 

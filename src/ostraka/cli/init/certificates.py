@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ostraka.errors import ConfigurationError
-from ostraka.transport import pem
-from ostraka.transport.self_signed import CLOCK_TOLERANCE, general_name
+from ostraka.transport.certificates import pem
+from ostraka.transport.certificates.self_signed import CLOCK_TOLERANCE, general_name
 
 AUTHORITY_DAYS: Final = 3650
 SERVER: Final = ExtendedKeyUsageOID.SERVER_AUTH

@@ -43,8 +43,8 @@ from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, s3_place
-from ostraka.server.process import members_file
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.membership import members_file
 from ostraka.text import printable
 from ostraka.transport.urls import endpoint, ip_address
 

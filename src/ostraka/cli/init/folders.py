@@ -19,7 +19,7 @@ from ostraka.database.access.auth import ROOT
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
 from ostraka.model.paths import CONFIG_DIR
-from ostraka.transport.revoked_keys import REVOKED_FILE, content_of, merge_revoked, read_revoked
+from ostraka.transport.certificates.revoked_keys import REVOKED_FILE, content_of, merge_revoked, read_revoked
 from ostraka.transport.urls import endpoint, listen_url
 
 ADMIN: Final = "admin"  # The administrator's folder.

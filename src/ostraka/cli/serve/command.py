@@ -103,7 +103,7 @@ def _in_image(config: ServerConfig, settings: Mapping[str, Setting], environment
 
 def _refuse_nested_data(config: ServerConfig, nested: Path) -> None:
     """Don't start empty if the image's volume was mounted at the data directory, or its folder was moved there."""
-    from ostraka.server.process.bootstrap import is_new
+    from ostraka.server.process.membership.bootstrap import is_new
 
     with suppress(OSError):  # The server reports an unreadable directory, with advice.
         if is_new(config) and not is_new(msgspec.structs.replace(config, data_dir=nested)):
@@ -117,7 +117,8 @@ def _with_earlier_data(config: ServerConfig, settings: Mapping[str, Setting], de
     """Keep using the image's data directory if it has the data. Up to 0.5.0, it outranked a file and ETCD_DATA_DIR."""
     if settings["data-dir"].source in ("--data-dir", "OSTRAKA_DATA_DIR"):
         return config
-    from ostraka.server.process.bootstrap import is_new  # Wrong settings are reported without loading the server.
+    # Wrong settings are reported without loading the server.
+    from ostraka.server.process.membership.bootstrap import is_new
 
     earlier = msgspec.structs.replace(config, data_dir=Path(default), unused_data_dir=config.data_dir)
     try:

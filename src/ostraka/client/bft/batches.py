@@ -1,6 +1,6 @@
 """Concurrent commands of a client share one signed request, and so one signature of each member.
 
-Evidence: tests/simulation/test_verifying.py.
+Evidence: tests/simulation/workloads/test_verifying.py.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The gateway is ready if f + 1 members confirm a read. It is alive without them, since a restart would not help.
 
-Evidence: tests/client/test_gateway_probes.py.
+Evidence: tests/client/bft/test_gateway_probes.py.
 """
 
 from __future__ import annotations

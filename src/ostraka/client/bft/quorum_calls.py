@@ -4,7 +4,7 @@ A call becomes a command (`translations`), which joins a batch (`batches`), and 
 (`signed_session`). `replies` compares the answers, with the keys of `trusted_members`. Reads go through consensus, like
 writes. Watches are in `quorum_watches`. Nobody can confirm the reply to a method about a single member.
 
-Evidence: tests/client/test_quorum_calls.py, with faulty members; tests/simulation/test_verifying.py.
+Evidence: tests/client/bft/test_quorum_calls.py, with faulty members; tests/simulation/workloads/test_verifying.py.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Watches of a PBFT cluster. An event is delivered when f + 1 members have reported it.
 
 Departs:  a requested progress notification goes to each watch under its own id, not once to all watches of a stream.
-Evidence: tests/client/test_quorum_watches.py, which uses checkers.watch; tests/process/test_pbft_watches.py.
+Evidence: tests/client/bft/test_quorum_watches.py, which uses checkers.watch; tests/process/pbft/test_pbft_watches.py.
 
 A `QuorumWatch` opens the same watch at all members. Each member signs its messages, and may report an event later than
 others. A report of the next event also states that there is no other event before it. So if a faulty member omits an

@@ -3,7 +3,7 @@
 Follows:  Castro and Liskov, "Practical Byzantine Fault Tolerance" (OSDI '99), §4.1 "The Client".
 Departs:  one member proposes the request, and f others only report its result. If they are slow or disagree, the
           other members propose it, too. The next request then goes to all, to find the fastest ones.
-Evidence: tests/client/test_quorum_calls.py, with faulty members.
+Evidence: tests/client/bft/test_quorum_calls.py, with faulty members.
 """
 
 from __future__ import annotations

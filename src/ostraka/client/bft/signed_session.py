@@ -1,6 +1,6 @@
 """The session of a client that signs its requests: the cluster executes each command once.
 
-Evidence: tests/client/test_quorum_calls.py, tests/simulation/test_verifying.py.
+Evidence: tests/client/bft/test_quorum_calls.py, tests/simulation/workloads/test_verifying.py.
 """
 
 from __future__ import annotations

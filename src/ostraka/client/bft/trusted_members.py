@@ -4,7 +4,7 @@ Any member can prove all changes (`transport.voters`). But it could leave out th
 to removed keys. A client therefore adopts members only when 2f + 1 of them have confirmed, with its random number, that
 they are the present ones. This includes the members of a founding file, which may all be gone.
 
-Evidence: tests/client/test_trusted_members.py, tests/process/test_pbft_members.py.
+Evidence: tests/client/bft/test_trusted_members.py, tests/process/pbft/test_pbft_members.py.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 One batch is in memory, and batches are stored in order. So after an error, one number tells which rows are stored.
 
-Evidence: tests/client/test_collection_bulk.py.
+Evidence: tests/client/collections/test_collection_bulk.py.
 """
 
 from __future__ import annotations

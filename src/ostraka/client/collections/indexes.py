@@ -4,7 +4,7 @@ Each transaction that writes a row reads the schema, and updates all indexes in 
 also updates indexes that it has not declared, and a write that has missed a new index has a conflict.
 
 Follows:  Chrysafis et al., SIGMOD '19, "FoundationDB Record Layer", §6, for building an index online.
-Evidence: tests/client/test_collections.py, tests/simulation/transaction_programs.py.
+Evidence: tests/client/collections/test_collections.py, tests/simulation/programs/transaction_programs.py.
 """
 
 from __future__ import annotations

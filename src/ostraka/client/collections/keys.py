@@ -3,7 +3,7 @@
 No encoded value is the beginning of another one. So joined values have the order of tuples.
 
 Follows:  docs/use/collections.md, "Encoding of keys".
-Evidence: tests/client/test_collection_keys.py.
+Evidence: tests/client/collections/test_collection_keys.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ An endpoint that gets many such calls has a second connection for them, which on
 can spoil only that connection. There are no rules for retries here: unless the attempt succeeds soon, `Calls` continues
 with it in the loop, as with any other first attempt.
 
-Evidence: tests/client/test_direct.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
+Evidence: tests/client/connections/test_direct.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
 """
 
 from __future__ import annotations

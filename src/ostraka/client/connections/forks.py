@@ -3,7 +3,7 @@
 Each object with such state registers here, and resets itself in the child. It must not close or cancel anything there:
 both processes share the sockets, so that would end the calls of the parent.
 
-Evidence: tests/client/test_forks.py.
+Evidence: tests/client/connections/test_forks.py.
 """
 
 from __future__ import annotations

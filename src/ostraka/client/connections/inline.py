@@ -4,7 +4,7 @@ Inline code runs beside the loop, and a signal's handler may pause or end it at 
 objects that its caller uses alone, and hints for which a lost update does no harm. Before it changes anything else, or
 awaits anything of asyncio, it must call `await to_loop()`.
 
-Evidence: tests/client/test_inline.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
+Evidence: tests/client/connections/test_inline.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Follows:  etcd's Go client. The token is sent as metadata, and a call that is refused because of its token was not
           executed, and is repeated with a new token.
 Departs:  the first call logs in, not the creation of the client. Parallel calls share one login.
-Evidence: tests/client/test_login.py.
+Evidence: tests/client/connections/test_login.py.
 """
 
 from __future__ import annotations

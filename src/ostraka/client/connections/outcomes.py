@@ -2,7 +2,7 @@
 
 Follows:  etcd's `rpctypes` for the messages. gRPC's status codes are not sufficient: etcd answers UNAVAILABLE both if a
           request was never proposed, and if its reply did not come in time.
-Evidence: tests/client/test_outcomes.py.
+Evidence: tests/client/connections/test_outcomes.py.
 """
 
 from __future__ import annotations

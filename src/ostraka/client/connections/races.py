@@ -5,7 +5,7 @@ goes to its endpoint and to two others. Endpoints that are much slower than the 
 they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes,
 except on a connection with watches that is silent for seconds. A sole endpoint races against `spares`.
 
-Evidence: tests/client/test_races.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
+Evidence: tests/client/connections/test_races.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
 """
 
 from __future__ import annotations

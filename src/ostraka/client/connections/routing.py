@@ -3,7 +3,7 @@
 Each endpoint tells only its own keys, so the client never learns or needs another address. The answers are hints: any
 node serves any key.
 
-Evidence: tests/client/test_routing.py. Reasons: docs/decisions/0056-requests-go-to-their-owner.md.
+Evidence: tests/client/connections/test_routing.py. Reasons: docs/decisions/0056-requests-go-to-their-owner.md.
 """
 
 from __future__ import annotations

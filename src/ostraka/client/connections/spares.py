@@ -3,7 +3,7 @@
 Such a client has no other endpoints for a race. So if its connection fails a check, it opens further ones to the same
 address. The first one that passes the check replaces it. Until then, they carry no user's call.
 
-Evidence: tests/client/test_one_address.py. Reasons: docs/decisions/0077-one-address-is-enough.md.
+Evidence: tests/client/connections/test_one_address.py. Reasons: docs/decisions/0077-one-address-is-enough.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """TLS of a client: the `ssl` context of its connections, and the causes of failed handshakes.
 
 Renewed files are read at the next connection.
-Evidence: tests/client/test_tls.py.
+Evidence: tests/client/connections/test_tls.py.
 """
 
 from __future__ import annotations

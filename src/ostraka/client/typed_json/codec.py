@@ -1,7 +1,7 @@
 """`Codec`: the JSON of rows, and of the data and results of sagas.
 
 Follows:  docs/use/collections.md, "Values"; docs/decisions/0058-one-rule-for-values.md.
-Evidence: tests/client/test_codec.py, tests/releases/values.
+Evidence: tests/client/typed_json/test_codec.py, tests/releases/values.
 """
 
 from __future__ import annotations

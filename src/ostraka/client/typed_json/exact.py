@@ -1,7 +1,7 @@
 """`ExactCodec`: values whose fields return as they were given, whatever code their class runs.
 
 Follows:  docs/use/collections.md, "Values"; docs/decisions/0058-one-rule-for-values.md.
-Evidence: tests/client/test_value_rules.py.
+Evidence: tests/client/typed_json/test_value_rules.py.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """`RecomputedCodec`: values whose class decides its derived fields, even if a program has assigned them.
 
 Follows:  docs/use/collections.md, "Values"; docs/decisions/0058-one-rule-for-values.md.
-Evidence: tests/client/test_value_rules.py.
+Evidence: tests/client/typed_json/test_value_rules.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Types still count. Constraints don't, and the exceptions of `__post_init__` are ignored. msgspec can't skip either, so
 this module builds the records and containers, and leaves only single values to it.
 
-Evidence: tests/client/test_outdated_values.py.
+Evidence: tests/client/typed_json/test_outdated_values.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 `model_construct` parses nothing, so this module validates with a copy of the model's core schema. The copy has no
 constraints. Its validators still run, since they may parse what a serializer has written. One that raises is skipped.
 
-Evidence: tests/client/test_outdated_values.py.
+Evidence: tests/client/typed_json/test_outdated_values.py.
 """
 
 from __future__ import annotations

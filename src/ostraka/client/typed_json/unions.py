@@ -3,7 +3,7 @@
 pydantic takes a member whose checks pass, and that may be another one at a later read. So a field's key for
 `corrections` lists the checksum of each such part, which includes its class. A correction begins with such a checksum.
 
-Evidence: tests/client/test_outdated_values.py.
+Evidence: tests/client/typed_json/test_outdated_values.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Follows:  Ongaro's thesis §10.2.1: a leader may commit entries that are not on its own disk.
 Departs:  in the thesis, a leader with a stalled disk continues to lead, so its own clients wait for ever. A busy disk
           must not count as stalled, because a change of the leader fails all pending requests.
-Evidence: tests/consensus/test_disk_stall.py, tests/simulation/test_stalled_disks.py.
+Evidence: tests/consensus/test_disk_stall.py, tests/simulation/faults/test_stalled_disks.py.
 """
 
 from __future__ import annotations

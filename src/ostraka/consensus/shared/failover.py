@@ -4,7 +4,7 @@ Follows:  Ongaro's thesis §9.6 (PreVote): a replica asks whether it could win, 
 Departs:  the paper's followers wait for an election timeout. Ours forget a leader that has closed its connection and
           refuses a new one, and ask for pre-votes in the order of their ids. This is only a suspicion: followers that
           still hear the leader refuse, and a leader behind a failed proxy has time to call them. See decision 0030.
-Evidence: tests/stories/test_failover.py, tests/simulation/test_failover.py.
+Evidence: tests/stories/test_failover.py, tests/simulation/cluster/test_failover.py.
 
 Multi-Paxos canvasses instead of asking for pre-votes, with the same effect. The election timer runs on, so a failover
 that fails costs no time.

@@ -4,7 +4,7 @@ Follows:  Ongaro's thesis §9.6 (PreVote): a replica asks whether it could win, 
 Departs:  the paper's servers wait for a whole election timeout after a restart. But if all members were restarted,
           there is no leader. So ours wait for a shorter time. If there is a leader, it sends a heartbeat over each new
           connection, which prevents the election. If the heartbeat is late, the other followers refuse the pre-vote.
-Evidence: tests/simulation/test_first_election.py.
+Evidence: tests/simulation/cluster/test_first_election.py.
 
 Multi-Paxos canvasses instead of asking for pre-votes, with the same effect.
 """

@@ -1,6 +1,6 @@
 """A transfer of entries to one peer, in parts. A part is sent again only if the peer makes no progress.
 
-Evidence: tests/simulation/test_thin_links.py.
+Evidence: tests/simulation/faults/test_thin_links.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Follows:  etcd's `server/auth/store.go` and `server/etcdserver/apply/auth.go`: the same rules, errors and revisions.
 Departs:  tokens are replicated (`tokens`). A command without a user name is refused even if its member didn't know yet
           that auth was enabled.
-Evidence: tests/database/test_auth.py, tests/simulation/test_permissions.py;
+Evidence: tests/database/access/test_auth.py, tests/simulation/workloads/test_permissions.py;
           docs/decisions/0014-users-and-permissions.md.
 
 Each member checks a command's permissions when it applies the command. So a change of permissions affects all later

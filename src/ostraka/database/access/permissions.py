@@ -1,7 +1,7 @@
 """The set of keys that a user may access, as disjoint ranges.
 
 Follows:  etcd's `server/auth/range_perm_cache.go`: a user has the union of the permissions of all its roles.
-Evidence: tests/simulation/test_permissions.py.
+Evidence: tests/simulation/workloads/test_permissions.py.
 """
 
 from __future__ import annotations

@@ -3,14 +3,14 @@
 Minimums only grow, and each holder merges those that it meets. The holders are:
 
 - the cluster, its mirrors and its backups, in the names of empty roles;
-- the folders of nodes and of the administrator, in a file: see `transport.revoked_keys`;
+- the folders of nodes and of the administrator, in a file: see `transport.certificates.revoked_keys`;
 - a key, which names the minimum at the time when it was issued.
 
 A rotation issues a key above the minimum, and raises the minimum later. The holders record that generation in the same
 way, under the name `newest(owner)`.
 
 Design:   docs/decisions/0065-the-authority-outlives-a-cluster.md.
-Evidence: tests/process/test_authority.py.
+Evidence: tests/process/security/test_authority.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Departs:  etcd keeps tokens in the memory of each member. A restart loses them, and a renewal affects only one member.
           Here they are replicated, and expire by commands in the log. As for leases, the time is that of the log's
           entries.
-Evidence: tests/database/test_auth.py.
+Evidence: tests/database/access/test_auth.py.
 
 Rows: `ut` and the digest of a token's letters hold a `Token`. The letters themselves are not stored.
 """

@@ -4,7 +4,7 @@ A voter states something by submitting a command in a batch that it has signed. 
 with their keys, and a row `zw` and an id the latest statements of that voter. Both exist since command version 13.
 Since version 14, a row `zw`, the id and a statement's digest has the end and the subject of a consent, for lists.
 
-Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
+Evidence: tests/database/cluster/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
 """
 
 from __future__ import annotations

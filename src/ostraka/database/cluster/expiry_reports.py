@@ -3,7 +3,7 @@
 The primary writes the time into the entries, so that time proves nothing. Each voter measures the TTL with its own
 clock instead (`server.tasks.lease_timers`). A row `zx` and a lease's id hold its last `Renewal`.
 
-Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
+Evidence: tests/database/cluster/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
 """
 
 from __future__ import annotations

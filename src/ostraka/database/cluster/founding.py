@@ -2,7 +2,7 @@
 
 Each member writes these rows by itself, so they must be the same in all future releases.
 
-Evidence: tests/database/test_member_changes.py. Design: docs/decisions/0060-membership-is-signed-state.md.
+Evidence: tests/database/cluster/test_member_changes.py. Design: docs/decisions/0060-membership-is-signed-state.md.
 """
 
 from __future__ import annotations

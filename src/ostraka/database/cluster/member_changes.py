@@ -4,7 +4,7 @@ A voter's consent to a change is an entry of the log: see `consent`. With f + 1 
 stays in the row `zca` until it is made, or has become impossible. Each voter requests it from its engine as long
 (`server.tasks.agreed_changes`). A new member's address is recorded only then, so one voter alone records none.
 
-Evidence: tests/database/test_member_changes.py. Design: docs/decisions/0060-membership-is-signed-state.md.
+Evidence: tests/database/cluster/test_member_changes.py. Design: docs/decisions/0060-membership-is-signed-state.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Replies are stored and compared between members, so the text of an error must not change.
 
-Evidence: tests/database/test_settings.py, tests/backup/test_settings.py.
+Evidence: tests/database/cluster/test_settings.py, tests/backup/test_settings.py.
 """
 
 from __future__ import annotations

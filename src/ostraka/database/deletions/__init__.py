@@ -9,5 +9,5 @@ Rows, by their first byte:
     x id    the number of keys that a finished deletion has removed, for its reply
     e key   a copy of a present row that was put in the range of a deletion, so that scans need not skip hidden keys
 
-Evidence: tests/database/test_deletions.py. Reasons: docs/decisions/0036-long-work-is-done-in-steps.md.
+Evidence: tests/database/deletions/test_deletions.py. Reasons: docs/decisions/0036-long-work-is-done-in-steps.md.
 """

@@ -13,7 +13,7 @@
 
 Before version 13, all replies are those of older members, which check only the commands about members and the version.
 
-Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
+Evidence: tests/database/cluster/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
 """
 
 from __future__ import annotations

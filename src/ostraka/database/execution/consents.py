@@ -1,6 +1,6 @@
 """The commands about PBFT's consents since command version 14: to membership changes, their list, and withdrawals.
 
-Evidence: tests/database/test_member_changes.py. Design: docs/decisions/0060-membership-is-signed-state.md.
+Evidence: tests/database/cluster/test_member_changes.py. Design: docs/decisions/0060-membership-is-signed-state.md.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 No argument has a default, and this module can't be imported while a command lacks its declaration. `handlers` applies
 the declarations.
 
-Evidence: tests/database/test_declarations.py.
+Evidence: tests/database/execution/test_declarations.py.
 """
 
 from __future__ import annotations

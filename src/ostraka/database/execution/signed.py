@@ -3,7 +3,7 @@
 The request's key decides. A user's key has the permissions of the user's roles. A voter's key stands for its
 organisation, and f + 1 of these change users and roles together.
 
-Evidence: tests/database/test_signed_users.py. Design: docs/decisions/0052-users-are-keys.md.
+Evidence: tests/database/access/test_signed_users.py. Design: docs/decisions/0052-users-are-keys.md.
 """
 
 from __future__ import annotations

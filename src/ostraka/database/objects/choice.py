@@ -8,7 +8,7 @@ not depend on a minority for that reason. So such parts become *excluded*, which
 edit must never be excluded, since members would then execute calls differently: see `_is_excluded`. The module
 `values` has the rule for loaded values.
 
-Evidence: tests/database/test_code_choice.py.
+Evidence: tests/database/objects/test_code_choice.py.
 """
 
 from __future__ import annotations

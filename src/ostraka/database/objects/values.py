@@ -5,7 +5,7 @@ and never the same name. So a value in which members differ is excluded (see `ch
 Members may agree by chance, as on the second of their start. So an agreement ends when its last member has left it.
 
 Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
-Evidence: tests/database/test_code_values.py, tests/embed/test_changed_values.py.
+Evidence: tests/database/objects/test_code_values.py, tests/embed/test_changed_values.py.
 """
 
 from __future__ import annotations

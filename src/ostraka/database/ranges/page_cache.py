@@ -3,7 +3,7 @@
 A cached page has exactly the present keys between its bounds, and any change between them drops it. So it is valid from
 the revision at which it was read. Pages don't overlap, and a list may use any part of one.
 
-Evidence: tests/database/test_page_cache.py.
+Evidence: tests/database/ranges/test_page_cache.py.
 """
 
 from __future__ import annotations

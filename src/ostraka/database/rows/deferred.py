@@ -4,7 +4,7 @@ Those releases kept changed present rows in memory for a while, and stored only 
 So the history from there on has the missing rows. This relies on a compaction to keep a key's deletion as long as it
 keeps an earlier change of that key.
 
-Evidence: tests/database/test_deferred.py.
+Evidence: tests/database/rows/test_deferred.py.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ All other changes update the index when they are committed.
 Reads of an indexed key return the original row. A scan needs a lookup for each outdated copy, so the next commit
 refreshes these copies: it overwrites them with their current rows. The store always has exactly the existing keys.
 
-Evidence: tests/database/test_indexed.py; docs/decisions/0020-large-tables-have-an-index.md.
+Evidence: tests/database/rows/test_indexed.py; docs/decisions/0020-large-tables-have-an-index.md.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A compaction never removes the last change of an existing key, so a stub stays valid. It depends on nothing outside its
 table, so a snapshot copies it as it is.
 
-Evidence: tests/database/test_stubs.py; docs/decisions/0068-a-large-value-is-stored-once.md.
+Evidence: tests/database/rows/test_stubs.py; docs/decisions/0068-a-large-value-is-stored-once.md.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Departs:  etcd sends a response for each revision, and stores responses that a f
           changes that happen during a round are sent as one response in the next round, so under load each change costs
           less. Slow watchers read missed changes from the history, so no changes are stored for them. Progress is sent
           between rounds, when all synced watchers have received the same revisions.
-Evidence: tests/database/test_watch.py, tests/simulation/test_watches.py (judged by checkers.watch).
+Evidence: tests/database/watches/test_watch.py, tests/simulation/workloads/test_watches.py (judged by checkers.watch).
 
 A watcher belongs to a sink: the client's stream, which has many watchers. As in etcd, a watcher is *synced* or
 *unsynced*. A synced one receives changes from memory, an unsynced one reads them from the history. A watcher is

@@ -71,7 +71,7 @@ from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Waits, proposal
-from ostraka.transport.wire import MAX_FRAME
+from ostraka.transport.peers.wire import MAX_FRAME
 
 MAX_WAITING_CALLS: Final = 100_000  # Above this, calls are refused.
 MAX_OPEN_REQUESTS: Final = 16  # Unanswered requests. The cluster keeps more replies of a session.

@@ -24,7 +24,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait, Waits, within
-from ostraka.transport.wire import MAX_FRAME
+from ostraka.transport.peers.wire import MAX_FRAME
 
 FIRST_TIMEOUT: Final[Duration] = 200 * MILLISECOND  # For an answer. It doubles with each repetition of the question.
 MAX_SILENCE: Final[Duration] = SECOND  # Without an answer for this time, the active code may not run anywhere.

@@ -26,9 +26,9 @@ from ostraka.embed.node import VERSION_INTERVAL, WITNESS_FILE, Node
 from ostraka.embed.workers import LOCK_INTERVAL, SECRET_FILE
 from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
 from ostraka.model.requests import Request
-from ostraka.server.process.adoption import has_etcd_data
-from ostraka.server.process.bootstrap import is_new
 from ostraka.server.process.config import DAY, Retention, ServerConfig
+from ostraka.server.process.membership.adoption import has_etcd_data
+from ostraka.server.process.membership.bootstrap import is_new
 from ostraka.server.process.server import Server
 from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, SOCKET, is_locked
 from ostraka.storage.birth_record import read_birth

@@ -7,7 +7,7 @@ source is silent, or knows no leader, the next voter takes its place.
 A member may have started from an older copy, and then uses its versions again. So the first answer of each of its
 processes has all rows, and counts only if they continue the lineage of the copy.
 
-Evidence: tests/node/test_data_nodes.py, tests/simulation/test_data_nodes.py.
+Evidence: tests/node/test_data_nodes.py, tests/simulation/cluster/test_data_nodes.py.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from ostraka.model.requests import Members, Request, SnapshotMeta
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait, Waits
-from ostraka.transport.wire import AskCatalog, CatalogRows, RequestEnded, encode
+from ostraka.transport.peers.wire import AskCatalog, CatalogRows, RequestEnded, encode
 
 ROLE: Final = "data node"
 QUESTIONS_PER_TIMEOUT: Final = 3  # Questions to the source in an election timeout.

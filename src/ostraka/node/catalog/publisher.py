@@ -21,7 +21,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.transport.wire import AskCatalog, CatalogRows, RequestEnded, encode
+from ostraka.transport.peers.wire import AskCatalog, CatalogRows, RequestEnded, encode
 
 MAX_CHANGES = 10_000
 """Maximum number of changes that a member remembers."""

@@ -4,7 +4,7 @@ A new process that calls while its node still has a link may simply have been re
 linked process is probed. An answer proves that both run. Each then calls its own peer URL, and the one that reaches
 itself stays. If both or neither do, the older one stays. So all peers choose the same process.
 
-Evidence: tests/node/test_lineages.py, tests/server/process/test_lineages.py.
+Evidence: tests/node/test_lineages.py, tests/server/process/membership/test_lineages.py.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.transport.wire import Greeting, Objection, Probe, encode
+from ostraka.transport.peers.wire import Greeting, Objection, Probe, encode
 
 PROBE_TIMEOUT: Final[Duration] = 2 * SECOND
 """The time without an answer after which the new process replaces the linked one."""

@@ -22,7 +22,7 @@ import msgspec
 from ostraka.model.ids import DEFAULT_GROUP, Epoch, GroupId, Index, NodeId
 from ostraka.model.machine import Table
 from ostraka.model.requests import Entry
-from ostraka.transport.wire import ConsensusMessage, Era
+from ostraka.transport.peers.wire import ConsensusMessage, Era
 
 MAX_ERAS: Final = 32
 """Number of the last eras that a replica remembers."""

@@ -26,11 +26,11 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
-from ostraka.transport.wire import MAX_NAME_LENGTH, Greeting, Objection
+from ostraka.transport.peers.wire import MAX_NAME_LENGTH, Greeting, Objection
 
 
 class PeerGate:
-    """Decides which peers get a link. Implements `transport.network.Gate`."""
+    """Decides which peers get a link. Implements `transport.peers.network.Gate`."""
 
     def __init__(self, host: Host, catalog: Group, name: str, life: int) -> None:
         """Call this before `host.start`. `life` tells this process from all others of its node. Raises StorageError."""

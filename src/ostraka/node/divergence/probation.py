@@ -14,7 +14,7 @@ from typing import Final
 
 from ostraka.consensus.quorum import Quorum
 from ostraka.model.ids import NodeId
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 
 class Probation:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.model.ids import DEFAULT_GROUP, NodeId
-from ostraka.transport.wire import ConsensusMessage, Witnessed
+from ostraka.transport.peers.wire import ConsensusMessage, Witnessed
 
 OLDER_COPY: Final = "the data directory is an older copy"
 """The beginning of `Driver.log_damage` after a rollback."""

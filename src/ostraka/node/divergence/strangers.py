@@ -7,7 +7,7 @@
 | has forked from this lineage | sharded keyspaces and buckets | it is removed, or fits again |
 | any other | nothing | |
 
-Evidence: tests/node/test_lineages.py, tests/server/process/test_lineages.py.
+Evidence: tests/node/test_lineages.py, tests/server/process/membership/test_lineages.py.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
-from ostraka.transport.wire import Greeting, Objection
+from ostraka.transport.peers.wire import Greeting, Objection
 
 STRANGER_TIMEOUT: Final[Duration] = 10 * SECOND
 """The time without a handshake after which a stranger counts as stopped."""

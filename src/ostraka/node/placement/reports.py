@@ -22,7 +22,7 @@ from ostraka.node.placement.overview import (
     Overview,
     present_nodes,
 )
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 MISSED_REPORTS: Final = 5
 MISSED_WITHOUT_LINK: Final = 2

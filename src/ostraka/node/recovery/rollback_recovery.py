@@ -14,7 +14,7 @@ from ostraka.node.durable_log import DurableLog
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.log_damage import RECOVERS, has_quorum_without
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 
 class RollbackRecovery:

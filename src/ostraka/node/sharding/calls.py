@@ -22,7 +22,7 @@ from ostraka.model.requesters import Requester, has_left
 from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 WINDOW_BYTES: Final = 4 << 20
 """Size of the unanswered calls to a node, or of the unconfirmed answers to it, above which further ones wait."""

@@ -26,7 +26,7 @@ from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.sharding.commands import encode
 from ostraka.sharding.remote_steps import Action, Fate, RemoteStep, decode_result
-from ostraka.transport.wire import Era
+from ostraka.transport.peers.wire import Era
 
 CALL_TIMEOUT: Final[Duration] = SECOND
 RETRY_PAUSE: Final[Duration] = SECOND // 10

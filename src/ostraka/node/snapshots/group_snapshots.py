@@ -26,8 +26,8 @@ from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_de
 from ostraka.node.snapshots.transfer import PULL_TIMEOUT, CertifiedPull, HeldSnapshot, SnapshotPull
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
-from ostraka.transport import wire
-from ostraka.transport.network import Channel
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.network import Channel
 
 if TYPE_CHECKING:
     from ostraka.storage.table.table import Table

@@ -16,7 +16,7 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, Index, Instant, N
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore, Problem
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 MIN_ROOM_WAIT: Final[Duration] = 10 * SECOND  # Without room, a replica asks again after this time: data may shrink.
 ROOM_WAIT_FACTOR: Final = 10  # After an abandoned pull, it waits at least this multiple of the pull's time.

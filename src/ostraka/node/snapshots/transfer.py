@@ -31,8 +31,8 @@ from ostraka.model.requests import SnapshotMeta
 from ostraka.model.window import MIN_WINDOW_BYTES, SMALL_MESSAGE_BYTES, Window
 from ostraka.node.snapshots.state_location import APPLIED
 from ostraka.node.tasks.steps import Pause, Wait, Waits
-from ostraka.transport import wire
-from ostraka.transport.network import Channel
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.network import Channel
 
 if TYPE_CHECKING:
     from ostraka.node.host_core import HostCore

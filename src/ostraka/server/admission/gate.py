@@ -4,7 +4,7 @@ All gates have the order of a `FairQueue`, and refuse a call only at its own dea
 call just before its deadline, and finish none. So calls that would probably end too late let all others go first.
 
 Follows:  Kubernetes' API Priority and Fairness (KEP-1040): seats, and fair queues before them.
-Evidence: tests/server/rpc/test_admission.py, tests/simulation/test_overload.py.
+Evidence: tests/server/rpc/test_admission.py, tests/simulation/workloads/test_overload.py.
 """
 
 from __future__ import annotations

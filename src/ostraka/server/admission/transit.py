@@ -3,7 +3,7 @@
 A write that is quick to apply can still take long to cross a thin link, and renewals would queue behind it there. So
 the window of writes is also full when more bytes would only add delay.
 
-Evidence: tests/simulation/test_writes_on_thin_links.py, tests/server/rpc/test_transit.py.
+Evidence: tests/simulation/faults/test_writes_on_thin_links.py, tests/server/rpc/test_transit.py.
 """
 
 from __future__ import annotations

@@ -46,9 +46,9 @@ from ostraka.server.backup.auto_restore import AutoRestore
 from ostraka.server.backup.schedule import BackupSchedule
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.monitoring.monitor import Monitor
-from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Traffic
+from ostraka.server.process.membership import bootstrap
 from ostraka.server.process.resources import row_cache_scale
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
@@ -75,9 +75,9 @@ from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.table import Store
-from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
-from ostraka.transport.peer_network import PeerNetwork
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.peer_network import PeerNetwork
 
 TICK_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two checks of the health and the calls' deadlines.
 VOTE_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND

@@ -17,7 +17,7 @@ from ostraka.model.ids import DEFAULT_GROUP, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 
 class Announcements:

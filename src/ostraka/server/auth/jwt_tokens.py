@@ -29,7 +29,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import JwtSettings
 from ostraka.text import decode_text
-from ostraka.transport.pem import parse_certificates
+from ostraka.transport.certificates.pem import parse_certificates
 
 MAX_CACHED_TOKENS: Final = 10_000
 """Maximum number of verified tokens in the cache. Above it, the oldest one is evicted."""

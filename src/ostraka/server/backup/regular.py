@@ -37,8 +37,8 @@ from ostraka.server.backup.process import BackupProcess
 from ostraka.server.backup.surveys import Surveyor
 from ostraka.server.connections.detector import ProtocolDetector
 from ostraka.server.connections.listener import Listener
-from ostraka.server.process import founding
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.membership import founding
 from ostraka.server.services.cluster.service import known_members
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth

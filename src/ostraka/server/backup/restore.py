@@ -23,8 +23,8 @@ from ostraka.database.commands import ReadStatus
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
-from ostraka.server.process.bootstrap import as_founder, founding_file, read_keys
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.membership.bootstrap import as_founder, founding_file, read_keys
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 

@@ -28,8 +28,8 @@ from ostraka.server.connections.wrong_scheme import TLS_UNSUPPORTED, Only, Refus
 from ostraka.server.monitoring.status import waiting_finding
 from ostraka.transport.http2.frames import PREFACE
 from ostraka.transport.http2.server import Router
+from ostraka.transport.peers.wire import ClientHello
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, address_text
-from ostraka.transport.wire import ClientHello
 
 if TYPE_CHECKING:
     from ostraka.server.connections.listener import Listener

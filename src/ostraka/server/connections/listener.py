@@ -39,9 +39,9 @@ from ostraka.server.rpc.router import port_router
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.server import MAX_STREAMS, Router
+from ostraka.transport.peers.wire import ClientHello
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TlsAcceptor
-from ostraka.transport.wire import ClientHello
 
 if TYPE_CHECKING:
     from ostraka.server.connections.http import Http1Server

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from ostraka import __version__
 from ostraka.server.process import logs
-from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.main import serve
+from ostraka.server.process.membership.bootstrap import JoinInfo
 
 
 def main() -> int:

@@ -26,7 +26,7 @@ from ostraka.translation.refusals import CONNECTION_LOST, NO_LEADER, SERVER_STOP
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
-from ostraka.transport.peer_network import PeerNetwork
+from ostraka.transport.peers.peer_network import PeerNetwork
 from ostraka.transport.resets import discard_unsent_at_close
 
 CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two checks of a connection to a member.

@@ -19,7 +19,7 @@ from ostraka.files import WholeFile
 from ostraka.model.ids import NodeId
 from ostraka.server.connections.sockets import bind
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.identity import added_member_id
+from ostraka.server.process.membership.identity import added_member_id
 from ostraka.storage.disk import make_directories
 from ostraka.transport.urls import endpoint
 

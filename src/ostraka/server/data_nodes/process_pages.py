@@ -8,7 +8,7 @@ from typing import Final
 from ostraka.database.commands import ListNodes, NodeState
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.peers.tcp import TcpNetwork
 
 TIMEOUT: Final = 10.0  # Seconds.
 

@@ -5,7 +5,7 @@ to the cluster itself, so they need no credentials. Each gets its configuration 
 when that closes. So none outlives the first one. Its event loop sends heartbeats back, and it is killed if they end:
 the kernel would go on giving it a share of all new connections.
 
-Evidence: tests/process/test_data_nodes.py.
+Evidence: tests/process/features/test_data_nodes.py.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.process_pages import fetch_page
-from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, ServerConfig
+from ostraka.server.process.membership.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.server.rpc.member import Member
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.peers.tcp import TcpNetwork
+from ostraka.transport.peers.wire import RosterMember
 from ostraka.transport.urls import endpoint, same_endpoints
-from ostraka.transport.wire import RosterMember
 
 MIN_RESTART_DELAY: Final = 0.5  # Seconds. Doubled while a process ends again within `MAX_RESTART_DELAY`.
 MAX_RESTART_DELAY: Final = 30.0

@@ -1,7 +1,7 @@
 """The health check: a node measures its delays, compares them with those of its peers, and acts on the result.
 
 Follows:  Huang et al., "Gray Failure" (HotOS '17): a node is judged by its delays, and not by whether it answers.
-Evidence: tests/simulation/test_lasting_faults.py. Reasons: docs/decisions/0061.
+Evidence: tests/simulation/faults/test_lasting_faults.py. Reasons: docs/decisions/0061.
 
 A node whose delay lasts asks its peers whether they are much faster. It is sick only if its groups have quorums of such
 peers. Their regular reports would not do: when all disks hang at once, the last report of each peer still looks well.

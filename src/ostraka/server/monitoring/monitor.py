@@ -35,7 +35,7 @@ from ostraka.server.monitoring.status import node_statuses, own_health, own_prob
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
-from ostraka.transport.peer_network import PeerNetwork
+from ostraka.transport.peers.peer_network import PeerNetwork
 
 MAX_REMOVED: Final = 16  # Removed nodes whose records are kept.
 

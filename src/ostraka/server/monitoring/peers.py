@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Instant, NodeId
 from ostraka.server.monitoring.records import Report
 from ostraka.server.rpc.member import Member
-from ostraka.transport import wire
-from ostraka.transport.peer_network import PeerNetwork
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.peer_network import PeerNetwork
 
 MAX_SILENT_TICKS: Final = 4  # Ticks and not seconds, so that a node does not blame others for its own pause.
 PAUSE_TICKS: Final = 2  # A connected node that is silent for this many ticks is avoided as a leader.

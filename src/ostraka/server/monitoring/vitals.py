@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ostraka.model.certificates import ClientCertificate
-from ostraka.transport.renewals import Renewals
+from ostraka.transport.certificates.renewals import Renewals
 
 
 @dataclass

@@ -19,11 +19,11 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
 from ostraka.model.paths import NEEDS_BOTO3, require_local, s3_place
 from ostraka.model.placement import REPAIR_AFTER
-from ostraka.server.process import identity
+from ostraka.server.process.membership import identity
 from ostraka.transport import tls
+from ostraka.transport.peers.wire import MAX_FRAME
 from ostraka.transport.tls import TlsConfig
 from ostraka.transport.urls import UNIX, endpoint
-from ostraka.transport.wire import MAX_FRAME
 
 DEFAULT_TOKEN = "etcd-cluster"  # etcd's default, so that the ids are etcd's too.
 WATCH_PROGRESS_INTERVAL: Duration = 600 * SECOND  # As in etcd.

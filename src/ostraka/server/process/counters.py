@@ -10,7 +10,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.metrics import Histogram
 from ostraka.server.rpc.member import Member
-from ostraka.transport.peer_traffic import PeerTraffic
+from ostraka.transport.peers.peer_traffic import PeerTraffic
 
 
 class Traffic:

@@ -26,10 +26,10 @@ from ostraka.errors import (
     OstrakaError,
     Removed,
 )
-from ostraka.server.process import bootstrap
 from ostraka.server.process.allocator import release_unused_memory
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.rejoining import set_aside_if_wanted_back
+from ostraka.server.process.membership import bootstrap
+from ostraka.server.process.membership.rejoining import set_aside_if_wanted_back
 from ostraka.server.process.server import MakeDashboard, Server, full_disk_advice, hello_of
 from ostraka.server.process.shared_directory import SharedDirectory
 from ostraka.server.process.systemd import SystemdNotifier
@@ -156,7 +156,7 @@ async def find_cluster(config: ServerConfig, join: Join | None = None) -> bootst
     if join is not None:
         return await _join_visibly(config, join(), "--join")
     if config.asks_before_start:
-        from ostraka.server.process.discovery import discover  # Only the first start needs it.
+        from ostraka.server.process.membership.discovery import discover  # Only the first start needs it.
 
         return await discover(config, hello_of(config))
     if bootstrap.must_join(config):

@@ -40,7 +40,7 @@ from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.key_count import KeyCount
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.peer_traffic import PeerTraffic
+from ostraka.transport.peers.peer_traffic import PeerTraffic
 
 WAL_SYNC_PREFIX: Final = "wal."  # The names of the write-ahead log's sync points begin with it.
 TABLE_SYNC_PREFIX: Final = "table."  # The names of the table's sync points begin with it.

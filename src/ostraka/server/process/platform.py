@@ -29,10 +29,10 @@ from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.backup.process import start_export
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
-from ostraka.server.process import bootstrap, founding
-from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.loop_clock import LoopClock
+from ostraka.server.process.membership import bootstrap, founding
+from ostraka.server.process.membership.adoption import adopt_etcd_data
 from ostraka.server.process.resources import (
     background_threads,
     block_cache_bytes,
@@ -54,7 +54,7 @@ from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY, Store
 from ostraka.transport import clocks
-from ostraka.transport.revoked_keys import merge_revoked, read_revoked
+from ostraka.transport.certificates.revoked_keys import merge_revoked, read_revoked
 
 NEWCOMER_FILE: Final = "newcomer"  # In the data directory, from joining a cluster until the node is first ready.
 

@@ -29,17 +29,17 @@ from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
 from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.data_nodes.joining import JOINING_FILE
-from ostraka.server.process import bootstrap
 from ostraka.server.process.allocator import reuse_large_blocks
-from ostraka.server.process.auto_join import AutoJoin, record_members
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity
-from ostraka.server.process.growth import Growth, warn_beside_default
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
+from ostraka.server.process.membership import bootstrap
+from ostraka.server.process.membership.auto_join import AutoJoin, record_members
+from ostraka.server.process.membership.growth import Growth, warn_beside_default
+from ostraka.server.process.membership.rejoining import record_rejoin_id
 from ostraka.server.process.ownership import NewFiles
 from ostraka.server.process.platform import ServerPlatform
-from ostraka.server.process.rejoining import record_rejoin_id
 from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.sync_watchdog import Watched
 from ostraka.server.process.systemd import SystemdNotifier
@@ -47,10 +47,10 @@ from ostraka.server.rpc.member import Member
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.table.rocks_library import require_rocksdict
-from ostraka.transport import wire
+from ostraka.transport.certificates.renewals import Renewals
 from ostraka.transport.http2.server import Router
-from ostraka.transport.renewals import Renewals
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.tcp import TcpNetwork
 from ostraka.transport.tls import Credentials
 
 if TYPE_CHECKING:

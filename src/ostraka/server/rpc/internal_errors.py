@@ -7,7 +7,7 @@ that continues a call must be wrapped in `ServerCall.guarded`.
 All other errors stop the member (`Server.unexpected`): those of the engines, of `apply` and of background tasks. After
 such an error, the state in memory may be wrong. So everything that enters the log is checked and bounded before.
 
-Evidence: tests/server/rpc/test_internal_errors.py, tests/process/test_any_request.py.
+Evidence: tests/server/rpc/test_internal_errors.py, tests/process/clients/test_any_request.py.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ from ostraka.database.commands import encode
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.steps import ReadIndex, Result, Steps
 from ostraka.translation.refusals import Refusal
-from ostraka.transport import wire
 from ostraka.transport.http2.errors import Status
+from ostraka.transport.peers import wire
 
 _RELEASED: Final[Refusal] = (Status.UNAVAILABLE, "ostraka: this member does not hold that checkpoint: try again")
 

@@ -4,7 +4,7 @@ A client compares the replies of several members, but only one of them proposes 
 request before or after they execute it. Sessions store no results of reads, so these are kept here for a short time.
 If too many members have dropped one, the client reads again.
 
-Evidence: tests/simulation/test_verifying.py.
+Evidence: tests/simulation/workloads/test_verifying.py.
 """
 
 from __future__ import annotations

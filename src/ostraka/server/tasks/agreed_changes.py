@@ -3,7 +3,7 @@
 Each voter requests the next agreed change from its engine, also after a restart, until it is made. So all correct
 voters replace a primary that withholds it.
 
-Evidence: tests/simulation/test_membership_of_pbft.py.
+Evidence: tests/simulation/workloads/test_membership_of_pbft.py.
 """
 
 from __future__ import annotations

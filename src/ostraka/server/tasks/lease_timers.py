@@ -3,7 +3,7 @@
 A timer begins when this member has applied the renewal, which is after the owner has sent it. So a correct member never
 reports a lease early, whatever the primary does. `database.cluster.expiry_reports` counts the reports.
 
-Evidence: tests/server/tasks/test_lease_timers.py, tests/simulation/test_faulty_nodes.py.
+Evidence: tests/server/tasks/test_lease_timers.py, tests/simulation/faults/test_faulty_nodes.py.
 """
 
 from __future__ import annotations

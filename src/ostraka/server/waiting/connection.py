@@ -19,11 +19,11 @@ from ostraka.server.connections.first_request import FirstRequest
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, RefusingRouter
 from ostraka.server.process.loop_clock import now
 from ostraka.server.waiting import page
-from ostraka.transport import wire
+from ostraka.transport.certificates.revoked_keys import read_revoked
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
 from ostraka.transport.http2_bridge import Http2Bridge
-from ostraka.transport.revoked_keys import read_revoked
+from ostraka.transport.peers import wire
 
 if TYPE_CHECKING:
     from ostraka.server.waiting.ports import WaitingPorts

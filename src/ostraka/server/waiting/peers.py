@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 
-from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.membership import bootstrap
 from ostraka.server.waiting.rule import Notice, Peer
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 MAX_ASKED_URLS: Final = 64  # Further members count as silent.
 

@@ -17,8 +17,8 @@ import msgspec
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import CONSENT_LIFETIME, Consent, waits_for
 from ostraka.server.connections.ports import Ports
-from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.membership import bootstrap
 from ostraka.text import printable
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import TlsAcceptor

@@ -19,11 +19,11 @@ from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, Instant, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
-from ostraka.transport import wire
-from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
-from ostraka.transport.peer_network import TellRoster, TunnelOpened
-from ostraka.transport.peer_traffic import PeerTraffic
-from ostraka.transport.wire import refusal_statement
+from ostraka.transport.peers import wire
+from ostraka.transport.peers.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.peers.peer_network import TellRoster, TunnelOpened
+from ostraka.transport.peers.peer_traffic import PeerTraffic
+from ostraka.transport.peers.wire import refusal_statement
 
 Link = tuple[NodeId, NodeId]
 """One direction between two nodes: (sender, receiver). A traitor's twin has the negative id of the traitor."""

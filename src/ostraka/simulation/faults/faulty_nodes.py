@@ -26,7 +26,7 @@ from ostraka.simulation.faults.arbitrary import arbitrary
 from ostraka.simulation.faults.false_replies import FalseWatch, answer_falsely
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.simulation.faults.traitors import traitors_of
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 _OF_CLIENTS: Final = (*get_args(commands.ClientCommand), commands.LeaseRenew, commands.Calls)
 """Without users, every client may send these commands."""

@@ -25,7 +25,7 @@ from ostraka.simulation.cluster.member import Image
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 Lie = Callable[[Any, NodeId, Dice], Sequence[Any]]
 """A function that returns the messages that a traitor sends instead of a correct one.

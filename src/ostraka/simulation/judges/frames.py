@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 M = TypeVar("M")
 

@@ -4,7 +4,7 @@ With one sick node, clients are back within twice their usual latency after `REA
 slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
 crosses a thin link about once, at nearly its full speed.
 
-Evidence: tests/simulation/test_lasting_faults.py.
+Evidence: tests/simulation/faults/test_lasting_faults.py.
 """
 
 from __future__ import annotations

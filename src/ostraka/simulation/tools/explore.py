@@ -6,7 +6,7 @@ violation within the limits, and a shortest trace to it.
 Follows:  Yu, Manolios and Lamport, "Model Checking TLA+ Specifications" (1999); Ip and Dill, "Better Verification
           Through Symmetry" (1996).
 Departs:  it keeps whole states instead of fingerprints, so it misses no state because of a hash collision.
-Evidence: tests/simulation/test_explore.py finds the same number of distinct states as TLC.
+Evidence: tests/simulation/tools/test_explore.py finds the same number of distinct states as TLC.
 """
 
 from __future__ import annotations

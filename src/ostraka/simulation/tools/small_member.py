@@ -2,7 +2,7 @@
 
 Departs:  instants and member ids are very large numbers, so they can't be confused with other numbers in a replica's
           state. Two states can therefore be compared even if they differ by time, or by the names of members.
-Evidence: tests/simulation/test_small_world.py.
+Evidence: tests/simulation/tools/test_small_world.py.
 """
 
 from __future__ import annotations

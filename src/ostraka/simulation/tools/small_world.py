@@ -11,7 +11,7 @@ Follows:  Lamport's specifications of Paxos: the set of sent messages only grows
 Departs:  a timeout may happen at any time, because clocks are never compared. A crashed replica restarts at once: a
           long absence has the same effect as the loss of all messages. The state machine is never durable, so a
           restarted replica begins with entry 1, and there are no snapshots.
-Evidence: tests/simulation/test_small_world.py.
+Evidence: tests/simulation/tools/test_small_world.py.
 """
 
 from __future__ import annotations

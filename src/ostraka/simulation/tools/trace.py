@@ -18,7 +18,7 @@ from ostraka.buckets.messages import AnyMessage as BucketMessage
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import BUCKETS, SECOND, Epoch, Index, Instant, NodeId
 from ostraka.model.requests import Entry, Request, unpack
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 Link = tuple[NodeId, NodeId]
 

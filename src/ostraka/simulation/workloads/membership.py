@@ -4,7 +4,7 @@ Half of the clusters have a founding file. In the others, the traitor first trie
 from before users were enabled. As primary, it withholds its own replacement. At last it answers the new member's
 question for the list of members, with a cluster of its own.
 
-Evidence: tests/simulation/test_membership_of_pbft.py.
+Evidence: tests/simulation/workloads/test_membership_of_pbft.py.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ostraka.database.features import Feature
 from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members, SnapshotMeta
-from ostraka.server.process.join_answers import JoinAnswers, JoinInfo
+from ostraka.server.process.membership.join_answers import JoinAnswers, JoinInfo
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED, MemberReplace
 from ostraka.simulation.cluster.keys import is_valid, key_of
 from ostraka.simulation.cluster.member import CLUSTER, peer_url
@@ -38,7 +38,7 @@ from ostraka.simulation.faults.signed_lies import signed
 from ostraka.simulation.judges.frames import decode_message
 from ostraka.simulation.workloads.verifying import Verifying
 from ostraka.translation.refusals import Refusal
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 from ostraka.transport.voters import Voters
 
 SECOND_SEAT: Final = 20  # The number of the key with which the traitor wants to replace a correct member.

@@ -3,7 +3,7 @@
 The first program acts for the organisations: it enables users, and keeps changing their roles. The others read, write
 and watch, also where they may not. One member tries to do all this alone, and replays the requests of others.
 
-Evidence: tests/simulation/test_verifying.py.
+Evidence: tests/simulation/workloads/test_verifying.py.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.rpc.member import Member
-from ostraka.transport import wire
+from ostraka.transport.peers import wire
 
 CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 

@@ -9,7 +9,7 @@ from ostraka.database.commands import AddNode, Failure, ListNodes, Node, ReadSta
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
 from ostraka.server.process.config import check_label, parse_urls
-from ostraka.server.process.identity import added_member_id
+from ostraka.server.process.membership.identity import added_member_id
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member

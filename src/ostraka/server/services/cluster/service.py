@@ -11,8 +11,8 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS, SICK
 from ostraka.database.commands import MemberInfo
 from ostraka.errors import ConfigurationError
-from ostraka.server.process import identity
 from ostraka.server.process.config import parse_urls
+from ostraka.server.process.membership import identity
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods

@@ -9,7 +9,7 @@ Token:    the create revision of a caller's key is its fencing token. Later owne
 Departs:  nothing polls, and no task runs: a caller waits until the key just before its own is deleted, which this
           member sees when it applies the log. Before ownership is granted, a read index confirms that the applied
           state is recent. So a member that lags behind can't grant a name to a caller that has already lost it.
-Evidence: tests/server/services/test_lock_queue.py, tests/simulation/test_locks.py.
+Evidence: tests/server/services/test_lock_queue.py, tests/simulation/workloads/test_locks.py.
 """
 
 from __future__ import annotations

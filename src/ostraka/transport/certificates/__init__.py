@@ -1,0 +1,1 @@
+"""TLS certificates: their files, their flaws, and their renewal and revocation."""

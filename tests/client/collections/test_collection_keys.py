@@ -1,0 +1,61 @@
+"""Encoded keys have the order of their values, and the form that docs/use/collections.md specifies."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta, timezone
+from decimal import Decimal
+from itertools import product
+from pathlib import Path
+from random import Random
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from ostraka.client.collections.keys import KeyField, encode_key
+
+
+def encoded(kind, *values):
+    return encode_key([KeyField("field", kind)] * len(values), msgspec.to_builtins(values))
+
+
+def time(dice):
+    moment = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(hours=dice.randrange(5), microseconds=dice.randrange(2))
+    return moment.astimezone(timezone(timedelta(hours=dice.randrange(-9, 9))))
+
+
+VALUES = {
+    "strings": ("json", lambda dice: "".join(dice.choices("\0 #$%&/2aé\uffff😀", k=dice.randrange(4)))),
+    "integers": ("json", lambda dice: dice.randrange(-12, 12) * 10 ** dice.choice((0, 1, 40)) + dice.randrange(2)),
+    "floats": ("number", lambda dice: dice.choice((1, -1)) * dice.choice((0.0, 5e-324, 1e308, 2, 2.0, dice.random()))),
+    "decimals": ("number", lambda dice: Decimal(dice.randrange(-120, 120)).scaleb(dice.randrange(-2, 2))),
+    "times": ("time", time),
+    "uuids": ("json", lambda dice: UUID(int=dice.getrandbits(dice.choice((4, 128))))),
+}
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_tuples_keep_their_order(name):
+    (kind, draw), dice = VALUES[name], Random(1)
+    tuples = [tuple(draw(dice) for _ in range(dice.randrange(1, 3))) for _ in range(200)]
+    for (one, first), (other, second) in product([(each, encoded(kind, *each)) for each in tuples], repeat=2):
+        assert (one < other, one == other[: len(one)]) == (first < second, second.startswith(first)), (one, other)
+
+
+def test_the_examples_of_the_specification():
+    page = (Path(__file__).parents[3] / "docs/use/collections.md").read_text()
+    examples = re.findall(r"^\| `(.+)` \| (json|number|time) \| `(.+)` \|$", page, re.MULTILINE)
+    assert len(examples) >= 8
+    for value, kind, key in examples:
+        assert encoded(kind, msgspec.json.decode(value)).decode() == key
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [("number", float("nan")), ("number", "x"), ("number", "1e999"), ("time", 1), ("json", [1]), ("json", "x" * 2048)],
+    ids=range(6),
+)
+def test_a_value_that_can_not_be_a_key_is_refused(kind, value):
+    with pytest.raises(ValueError, match=r"^field is "):
+        encoded(kind, value)

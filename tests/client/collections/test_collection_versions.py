@@ -1,0 +1,198 @@
+"""Two generated versions of a class write one collection. Each read is compared with a dict."""
+
+import os
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from random import Random
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from ostraka.client import Client
+from tests.client.both_keyspaces import client, keyspace, pytestmark  # noqa: F401
+from tests.client.typed_json.records import BERLIN, KINDS, record
+from tests.releases.values import programs
+
+ROWS = 12  # The fixture `keyspace` reduces pages and steps to 3 rows.
+GENERATED = object()  # In the model: a default factory chooses this value, and nobody has read it yet.
+Size = Enum("Size", {"small": 1, "large": 10})
+
+SCALARS = {
+    int: lambda dice: dice.choice((-3, 0, 2, 10, 10**20)),
+    float: lambda dice: dice.choice((-0.5, 0.1, 2.0, 1e30)),
+    Decimal: lambda dice: Decimal(dice.choice(("-1", "9.50", "9.5", "10"))),
+    str: lambda dice: dice.choice(("", "a", "a#", "ab", "é/")),
+    bool: lambda dice: dice.random() < 0.5,
+    Size: lambda dice: dice.choice(list(Size)),
+    UUID: lambda dice: UUID(int=dice.getrandbits(128)),
+    date: lambda dice: date(2026, dice.randint(1, 12), 1),
+    datetime: lambda dice: (datetime(2026, 10, 25, tzinfo=UTC) + timedelta(hours=dice.randrange(4))).astimezone(
+        dice.choice((UTC, BERLIN))
+    ),
+}
+
+
+class Column:
+    """A generated field that an index can have."""
+
+    def __init__(self, dice):
+        self.dice, self.kind, self.is_optional = dice, dice.choice(list(SCALARS)), dice.random() < 0.5
+        self.hint = self.kind | None if self.is_optional else self.kind
+
+    def value(self):
+        return SCALARS[self.kind](self.dice)
+
+    def draw(self):
+        return None if self.is_optional and self.dice.random() < 0.3 else self.value()
+
+    def default(self):
+        """An index stores its default without a zone."""
+        value = self.draw()
+        return value.astimezone(UTC) if isinstance(value, datetime) else value
+
+
+def rank(value):
+    if isinstance(value, datetime):
+        return 1, value.timestamp()
+    return (0,) if value is None else (1, getattr(value, "value", value))
+
+
+def exact(value):
+    """A text that shows types and zones. Pydantic has its own class for UTC."""
+    return repr(value.astimezone(UTC) if isinstance(value, datetime) and not value.utcoffset() else value)
+
+
+class Version:
+    """A program. Its rows have some of the columns, a value of any type, and a list of records."""
+
+    def __init__(self, trial, defaults, indexes, item_fields):
+        kind = trial.dice.choice(KINDS)
+        self.names, self.indexes, self.item_fields = ["shared", *defaults], indexes, item_fields
+        self.item = record(kind, "Item", sku=int, **dict.fromkeys(item_fields, (int, 0)))
+        fields = {name: (trial.columns[name].hint, default) for name, default in defaults.items()}
+        self.row = record(kind, id=int, shared=trial.columns["shared"].hint, any=Any, items=list[self.item], **fields)
+        self.rows = trial.client.collection("orders", self.row, key="id", indexes=indexes)
+
+
+class Trial:
+    def __init__(self, connected, seed):
+        self.client, self.dice, self.model = connected, Random(seed), {}
+        self.columns = {name: Column(self.dice) for name in ("shared", "removed", "added", "generated")}
+        self.defaults = {name: self.columns[name].default() for name in ("removed", "added")}
+        self.old = Version(self, {"removed": self.defaults["removed"]}, [("shared",), ("removed",)], ["count"])
+        self.new_indexes = [("added",), self.dice.choice([("generated",), ("shared", "generated")])]
+
+    def new_version(self, default):
+        defaults = {"added": default, "generated": self.columns["generated"].value}
+        return Version(self, defaults, self.new_indexes, ["count", "discount"])
+
+    def put(self, version, key):
+        dice = self.dice
+        values = {name: self.columns[name].draw() for name in version.names}
+        values["any"] = dice.choice((None, (1, "a"), {2: [Decimal("1.0")]}, [self.columns["shared"].kind.__name__]))
+        stored = self.model.setdefault(key, self.defaults | {"generated": GENERATED, "items": {}})
+        skus = dice.sample(range(count := dice.randrange(4)), count)
+        items = {sku: {name: dice.randrange(3) for name in version.item_fields} for sku in skus}
+        version.rows.put(version.row(id=key, items=[version.item(sku=sku, **items[sku]) for sku in skus], **values))
+        stored |= values | {"items": {sku: stored["items"].get(sku, {"discount": 0}) | items[sku] for sku in skus}}
+
+    def delete(self, version, key):
+        self.check_row(version, key, version.rows.delete(key))
+        self.model.pop(key, None)
+
+    def get(self, version, key):
+        self.check_row(version, key, version.rows.get(key))
+
+    def check_row(self, version, key, row):
+        assert (row is None) == (key not in self.model)
+        if row is not None:
+            stored = self.model[key]
+            for name in (*version.names, "any"):
+                if stored[name] is GENERATED:
+                    stored[name] = getattr(row, name)
+                assert exact(getattr(row, name)) == exact(stored[name]), (key, name)
+            assert row.items == [
+                version.item(sku=sku, **{name: item[name] for name in version.item_fields})
+                for sku, item in stored["items"].items()
+            ]
+
+    def check_rows(self, version, rows, index, is_selected, reverse=False):
+        for row in (*rows, *version.rows.scan()):  # The scan shows the generated values of the other rows.
+            self.check_row(version, row.id, row)
+        selected = [key for key, stored in self.model.items() if is_selected(stored[index[0]])]
+        selected.sort(key=lambda key: ([rank(self.model[key][name]) for name in index], key), reverse=reverse)
+        assert [row.id for row in rows] == selected
+
+    def find(self, version, key):
+        index = self.dice.choice(version.indexes)
+        wanted = self.model.get(key, {}).get(index[0], GENERATED)
+        wanted = self.columns[index[0]].draw() if wanted is GENERATED else wanted
+        self.check_rows(
+            version, version.rows.find(**{index[0]: wanted}), index, lambda each: rank(each) == rank(wanted)
+        )
+
+    def select(self, version, key, is_paged=False):
+        index, reverse = self.dice.choice(version.indexes), self.dice.random() < 0.5
+        start, end = (self.dice.choice((None, self.columns[index[0]].value())) for _ in range(2))
+        selection = {"index": index, "start": start, "end": end, "reverse": reverse}
+        if is_paged:
+            pages = [version.rows.page(1 + key, **selection)]
+            while pages[-1].cursor:
+                pages.append(version.rows.page(1 + key, cursor=pages[-1].cursor, **selection))
+        rows = [row for page in pages for row in page.items] if is_paged else list(version.rows.scan(**selection))
+
+        def is_selected(value):
+            return rank(start) <= rank(value) and (end is None or rank(None) < rank(value) < rank(end))
+
+        self.check_rows(version, rows, index, is_selected, reverse)
+
+    def retype(self, before):
+        """Give the field `shared` another type and new values. Returns the version that has them."""
+        self.columns["shared"] = column = Column(self.dice)
+        after = self.new_version(self.defaults["added"])
+        for stored in self.model.values():
+            stored["shared"] = column.draw()
+
+        def convert(row):
+            stored = self.model[row.id]
+            items = [after.item(sku=sku, **item) for sku, item in stored["items"].items()]
+            return after.row(id=row.id, any=row.any, items=items, **{name: stored[name] for name in after.names})
+
+        for index in ("shared", ("shared", "generated")):
+            after.rows.drop_index(index)
+        after.rows.rewrite("retype", convert, old_class=before.row)
+        return after
+
+    def run(self, *versions):
+        page = partial(self.select, is_paged=True)
+        for _ in range(20):
+            action = self.dice.choice([self.put] * 4 + [self.delete, self.get, self.find, self.select, page])
+            action(self.dice.choice(versions), self.dice.randrange(ROWS))
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("OSTRAKA_SEEDS", "50")) // 12))
+def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace, seed):  # noqa: F811
+    trial = Trial(client, f"{keyspace} {seed}")
+    for key in range(0, ROWS, 2):
+        trial.put(trial.old, key)
+    second = trial.new_version(trial.defaults["added"])
+    trial.run(trial.old, second)
+    second.rows.build_indexes()
+    third = trial.new_version(trial.columns["added"].default())  # Rows keep the default that their index has.
+    trial.run(trial.old, third)
+    assert third.rows.rewrite("all") == len(trial.model)
+    for key in range(ROWS):
+        trial.get(trial.old, key)
+        trial.get(third, key)
+    trial.run(trial.retype(third))
+
+
+def test_generated_programs_get_what_their_authors_expect(endpoint):
+    """`make soak` runs more of them, and compares the results with those of the releases."""
+    with Client(endpoint) as connected:
+        for seed in range(int(os.environ.get("OSTRAKA_SEEDS", "50")) // 2):
+            for step in programs.results(connected, seed, "run", "present"):
+                assert all(step.values()), (seed, step, programs.Program(seed).source)

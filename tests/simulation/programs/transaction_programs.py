@@ -1,0 +1,105 @@
+"""Programs that use transactions and collections of the default keyspace in simulated clusters.
+
+ostraka simulate --workload tests.simulation.programs.transaction_programs:Indexing --seeds 100
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+from dataclasses import dataclass
+
+from ostraka.client import unique
+from ostraka.errors import AlreadyExists, NotExecuted
+
+from .recipe_programs import Committing
+
+
+class Paying(Committing):
+    """Each snapshot has all money. A payment is counted once, and its error tells the truth."""
+
+    def __init__(self, world, dice):
+        super().__init__(world, dice)
+        self.names = (b"paid/%d" % number for number in itertools.count())
+        self.paid, self.refused = set(), set()
+
+    async def program(self, client, number):
+        while True:
+            name = next(self.names)
+            try:
+                await client.transactional(self.pay)(name, self.dice.getrandbits(2))
+            except NotExecuted:
+                self.refused.add(name)
+                raise
+            self.paid.add(name)
+            self.results += 1
+            await asyncio.sleep(self.dice.random() / 20)
+
+    async def pay(self, t, name, amount):
+        await t.add(name, 1)
+        if amount:  # Otherwise it reads nothing, so no conflict could prevent a second execution.
+            money = {pair.key: int(pair.value) async for pair in t.scan(prefix="money/", page=3)}
+            assert sum(money.values()) == 0, money
+            await asyncio.sleep(0.01)
+            for change in (amount, -amount):
+                key = b"money/%d" % self.dice.getrandbits(2)
+                money[key] = money.get(key, 0) + change
+                await (t.put(key, str(money[key])) if money[key] else t.delete(key))
+
+    def check(self):
+        super().check()
+        stored = self.pairs(b"paid/")
+        assert {pair.value for pair in stored.values()} <= {b"1"}, "a payment was executed twice"
+        assert self.paid <= stored.keys() and not self.refused & stored.keys()
+        assert sum(int(pair.value) for pair in self.pairs(b"money/").values()) == 0
+
+
+@dataclass
+class User:
+    id: int
+    city: str
+    email: str
+
+
+class Indexing(Committing):
+    """Program 1 builds and drops an index, which the others don't know. Each state in the log is checked."""
+
+    def __init__(self, world, dice):
+        super().__init__(world, dice)
+        self.state = {}
+
+    async def program(self, client, number):
+        declared = [unique("email"), "city"] if number == 1 else [unique("email")]
+        users, bits = client.collection("users", User, key="id", indexes=declared), self.dice.getrandbits
+        for _ in range(4):
+            with contextlib.suppress(AlreadyExists):
+                await (users.put(User(bits(3), str(bits(1)), str(bits(3)))) if bits(2) else users.delete(bits(3)))
+            await asyncio.sleep(self.dice.random() / 20)
+        if number == 1:
+            async with client.transaction() as t:
+                found = await users.within(t).find(city="0")
+                assert found == [user async for user in users.within(t).scan() if user.city == "0"]
+            await users.drop_index("city")
+
+    def applied(self, outcome):
+        for change in outcome.changes:
+            self.state[change.key.decode()] = change.new and change.new.value.decode()
+        rows = {key: json.loads(value) for key, value in self.below("users/@row/").items()}
+        assert len({row["email"] for row in rows.values()}) == len(rows), f"an email is not unique: {rows}"
+        schema = json.loads(self.state.get("users/@schema", "{}")).get("indexes", {})
+        for name, expected in (
+            ("email:unique", {f"s:{row['email']}#": key for key, row in rows.items()}),
+            ("city", {f"s:{row['city']}#{key}": key for key, row in rows.items()}),
+        ):
+            entries, state = self.below(f"users/@index/{name}/"), schema.get(name, {}).get("state")
+            holds = {None: not entries, "building": entries.items() <= expected.items(), "ready": entries == expected}
+            assert holds.get(state, True), f"the index {name} is {state}, with {entries} for {rows}"
+            self.world.counts[f"an index that is {state}"] += 1
+        self.results += bool(outcome.changes)
+
+    def below(self, prefix):
+        return {
+            key.removeprefix(prefix): value for key, value in self.state.items() if value and key.startswith(prefix)
+        }

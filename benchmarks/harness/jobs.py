@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from subprocess import PIPE, Popen
 
 import msgspec
@@ -21,6 +21,9 @@ class Job:
     list            the keys of the prefix;
     list-in-stream  the same, after the first part of a stream of these keys;
     page            `limit` keys of the prefix, from a random one on;
+    walk            the next `limit` keys of the prefix, at each node in turn. `connections` is a multiple of the nodes;
+    connect         a get on a new connection, which it then closes;
+    reconnect       the same, but the connection stays open until this call of the job's next run;
     import          a Txn that puts the next `batch` keys;
     scatter         a Txn that puts `batch` random keys;
     update          the Txn with which Kubernetes changes a key;
@@ -46,6 +49,8 @@ class Job:
     client: str = ""  # Jobs with the same name here share their connections.
     address: int = 9  # It calls from 127.0.0.ADDRESS.
     spread: bool = False  # Each connection has its own address.
+    traced: bool = False  # Each call has another `traceparent` header, as with OpenTelemetry.
+    unordered: bool = False  # An import jumps between the keys.
 
 
 class JobResult(msgspec.Struct, frozen=True):
@@ -69,16 +74,17 @@ def run_jobs(driver: Driver, nodes: Sequence[MemberProcess], jobs: Sequence[Job]
 
 
 @contextmanager
-def repeatable(driver: Driver, nodes: Sequence[MemberProcess], job: Job) -> Iterator[Callable[[], None]]:
+def repeatable(driver: Driver, nodes: Sequence[MemberProcess], job: Job) -> Iterator[Callable[[], JobResult]]:
     """A function that runs the job, each time on the same connections. It raises LoadFailed if a call fails."""
 
-    def run() -> None:
+    def run() -> JobResult:
         print(file=load.stdin, flush=True)
         if not (line := load.stdout.readline()):
             raise LoadFailed(f"{job.name}: the load program has ended")
         [result] = msgspec.json.decode(line, type=list[JobResult])
         if result.errors:
             raise LoadFailed(f"{job.name}: {result}")
+        return result
 
     command = driver.command(nodes, "repeat", f"-jobs={msgspec.json.encode([job]).decode()}")
     with Popen(command, stdin=PIPE, stdout=PIPE, text=True) as load:
@@ -95,10 +101,11 @@ class Data:
     prefix: str
     keys: int
     size: int  # Bytes in a value.
+    unordered: bool = False  # False: they are written in ascending order.
 
     def store(self, driver: Driver, nodes: Sequence[MemberProcess]) -> None:
         """Raises LoadFailed."""
         job = Job("fill", "import", self.keys // Job.batch, self.prefix, self.keys, self.size, callers=6)
-        result = run_jobs(driver, nodes, [job])[job.name]
+        result = run_jobs(driver, nodes, [replace(job, unordered=self.unordered)])[job.name]
         if result.errors:
             raise LoadFailed(f"the keys of {self.prefix} were not stored: {result}")

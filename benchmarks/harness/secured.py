@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.harness.cluster import Cluster, System
+from benchmarks.harness.cluster import NODES, Cluster, System
 from benchmarks.harness.driver import Driver
 from benchmarks.harness.systems import find_etcdctl
 from ostraka.harness import cluster as local
@@ -27,8 +28,8 @@ USER_COMMANDS = (
 class SecuredCluster(Cluster):
     """etcd or Ostraka with mutual TLS for clients and peers. The user `app` may use the keys below `/`."""
 
-    def __init__(self, system: System) -> None:
-        super().__init__(replace(system, tls=True))
+    def __init__(self, system: System, size: int = NODES, *, flags: Sequence[str] = ()) -> None:
+        super().__init__(replace(system, tls=True), size, flags=flags)
         self._folders = self.directory / "init"
 
     def start(self) -> None:

@@ -21,23 +21,28 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/metadata"
 	grpcstatus "google.golang.org/grpc/status"
 )
 
 const maxJobsDuration = 2 * time.Minute // Then all calls are cancelled, and count as failed.
+
+const unorderedStep = 7919 // A prime: its multiples visit each key once, far from the last one.
 
 type job struct {
 	Name, Call, Prefix, Client               string
 	Count, Callers, Connections, Observers   int
 	Keys, Size, Batch, Limit, Address, Watch int
 	Rate, Timeout, Delay                     float64
-	Spread, Abandons                         bool
+	Spread, Abandons, Traced, Unordered      bool
 
-	clients []*clientv3.Client
-	events  atomic.Int64 // Those that the observers have received in this run.
-	mutex   sync.Mutex
-	took    []float64
-	errors  map[string]int
+	endpoints []string
+	clients   []*clientv3.Client
+	kept      []*clientv3.Client // For reconnect: the connection of each call of the last run.
+	events    atomic.Int64       // Those that the observers have received in this run.
+	mutex     sync.Mutex
+	took      []float64
+	errors    map[string]int
 }
 
 type jobReport struct {
@@ -84,10 +89,12 @@ func connectJobs(ctx context.Context, endpoints []string, list string) ([]*job, 
 	}
 	shared := map[string][]*clientv3.Client{}
 	for _, j := range jobs {
+		j.endpoints = endpoints
+		j.kept = make([]*clientv3.Client, j.Count)
 		if j.Client != "" {
 			j.clients = shared[j.Client]
 		}
-		if err := j.connect(ctx, endpoints); err != nil {
+		if err := j.connect(ctx); err != nil {
 			return nil, err
 		}
 		shared[j.Client] = j.clients
@@ -105,23 +112,32 @@ func runSideBySide(ctx context.Context, jobs []*job) []jobReport {
 	return reports
 }
 
-// connect opens the job's missing connections, to the endpoints in turn, and its watches.
-func (j *job) connect(ctx context.Context, endpoints []string) error {
+// dial begins to open the job's connection number n. The endpoints get them in turn.
+func (j *job) dial(n int) (*clientv3.Client, error) {
+	from := net.IPv4(127, 0, 0, byte(j.Address))
+	if j.Spread {
+		from = net.IPv4(127, 0, byte(n), byte(j.Address))
+	}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}
+	dial := func(ctx context.Context, to string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", to) }
+	clients, err := connect(j.endpoints[n%len(j.endpoints):], 1, grpc.WithContextDialer(dial))
+	if err != nil {
+		return nil, err
+	}
+	return clients[0], nil
+}
+
+// connect opens the job's missing connections, and its watches.
+func (j *job) connect(ctx context.Context) error {
 	for n := len(j.clients); n < j.Connections; n++ {
-		from := net.IPv4(127, 0, 0, byte(j.Address))
-		if j.Spread {
-			from = net.IPv4(127, 0, byte(n), byte(j.Address))
-		}
-		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}
-		dial := func(ctx context.Context, to string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", to) }
-		clients, err := connect(endpoints[n%len(endpoints):], 1, grpc.WithContextDialer(dial))
+		client, err := j.dial(n)
 		if err != nil {
 			return err
 		}
-		if _, err := clients[0].MemberList(ctx); err != nil {
+		if _, err := client.MemberList(ctx); err != nil {
 			return err
 		}
-		j.clients = append(j.clients, clients[0])
+		j.clients = append(j.clients, client)
 	}
 	for range j.Watch {
 		events := j.clients[0].Watch(ctx, j.Prefix, clientv3.WithPrefix())
@@ -130,12 +146,12 @@ func (j *job) connect(ctx context.Context, endpoints []string) error {
 			}
 		}()
 	}
-	return j.observe(ctx, endpoints)
+	return j.observe(ctx)
 }
 
 // observe opens the watches of the job's observers.
-func (j *job) observe(ctx context.Context, endpoints []string) error {
-	clients, err := connect(endpoints, j.Observers)
+func (j *job) observe(ctx context.Context) error {
+	clients, err := connect(j.endpoints, j.Observers)
 	if err != nil {
 		return err
 	}
@@ -203,8 +219,12 @@ func (j *job) measure(ctx context.Context, caller, n int) {
 		ctx, cancel = context.WithTimeout(ctx, inSeconds(j.Timeout))
 		defer cancel()
 	}
+	if j.Traced {
+		trace := fmt.Sprintf("00-%016x%016x-%016x-00", rand.Uint64(), rand.Uint64(), rand.Uint64())
+		ctx = metadata.AppendToOutgoingContext(ctx, "traceparent", trace)
+	}
 	sent := time.Now()
-	err := j.call(ctx, j.clients[caller%len(j.clients)].ActiveConnection(), n)
+	err := j.call(ctx, caller, n)
 	took := time.Since(sent)
 	j.mutex.Lock()
 	defer j.mutex.Unlock()
@@ -214,7 +234,37 @@ func (j *job) measure(ctx context.Context, caller, n int) {
 	}
 }
 
-func (j *job) call(ctx context.Context, connection *grpc.ClientConn, n int) error {
+// call chooses or opens the connection for call number n, and sends the call.
+func (j *job) call(ctx context.Context, caller, n int) error {
+	switch j.Call {
+	case "connect", "reconnect":
+		return j.connectAndGet(ctx, n)
+	case "walk": // Its number decides both the page and the endpoint.
+		return j.send(ctx, j.clients[n%len(j.clients)].ActiveConnection(), n)
+	default:
+		return j.send(ctx, j.clients[caller%len(j.clients)].ActiveConnection(), n)
+	}
+}
+
+// connectAndGet gets a key on a new connection. As by default in etcd's client, the get waits while gRPC dials again.
+func (j *job) connectAndGet(ctx context.Context, n int) error {
+	if former := j.kept[n]; former != nil {
+		former.Close()
+	}
+	client, err := j.dial(n)
+	if err != nil {
+		return err
+	}
+	if j.Call == "reconnect" {
+		j.kept[n] = client
+	} else {
+		defer client.Close()
+	}
+	_, err = client.Get(ctx, string(j.key(rand.Int())))
+	return err
+}
+
+func (j *job) send(ctx context.Context, connection *grpc.ClientConn, n int) error {
 	method, request := j.request(n)
 	codec := encoding.GetCodecV2("proto")
 	encoded, err := codec.Marshal(request)
@@ -260,9 +310,17 @@ func (j *job) request(n int) (method string, request any) {
 		page := prefixRange(j.Prefix, j.Limit)
 		page.Key = j.key(rand.IntN(j.Keys - j.Limit + 1))
 		return "Range", page
+	case "walk":
+		page := prefixRange(j.Prefix, j.Limit)
+		page.Key = j.key(n / len(j.endpoints) * j.Limit)
+		return "Range", page
 	case "import":
 		for each := range j.Batch {
-			txn.Success = append(txn.Success, j.put(j.key(j.Batch*n+each)))
+			number := j.Batch*n + each
+			if j.Unordered {
+				number *= unorderedStep
+			}
+			txn.Success = append(txn.Success, j.put(j.key(number)))
 		}
 	case "scatter":
 		for _, each := range rand.Perm(j.Keys)[:j.Batch] {

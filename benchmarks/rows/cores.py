@@ -4,68 +4,101 @@ etcd spreads its work over all cores, while a member of Ostraka has one event lo
 since they would have their own cores. The estimate assumes that etcd scales perfectly.
 
 Clusters of three members take turns, with the certificates of `ostraka init` and an application's user. The connections
-of etcd's Go client are spread over the members, and each call has a deadline. Replies are not decoded, but events are.
-The members run with SCHED_BATCH: as on separate machines, a message does not interrupt its sender.
+of etcd's Go client are spread over the members, and each call has a deadline. Replies are not decoded, except events
+and the get of a new connection. The members run with SCHED_BATCH: as on separate machines, a message does not interrupt
+its sender.
+
+For changed pages, one key in 40 changes before each slice. In the slice, each member reads each page once.
+A second table compares the compiled build with the source in .venv, for puts and gets.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
 from functools import partial
 from statistics import median
 
+from benchmarks.harness.cluster import NODES, System
 from benchmarks.harness.driver import Driver, build
-from benchmarks.harness.jobs import Data, Job, repeatable
+from benchmarks.harness.jobs import Data, Job
 from benchmarks.harness.options import new_parser, positive_int
 from benchmarks.harness.report import ETCD
 from benchmarks.harness.secured import SecuredCluster
-from benchmarks.harness.systems import find_etcd, find_ostraka
+from benchmarks.harness.slices import in_batch_mode, measure, ratio_cell
+from benchmarks.harness.systems import find_etcd, find_ostraka, find_source
 from benchmarks.harness.usage import cpu_us, main_thread_cpu_us
 from benchmarks.ordinary.builds import find_build
 
+PAGE_KEYS = 500
+
 _small = partial(Job, prefix="/small/", keys=10_000, size=256, callers=256, connections=6, timeout=30)
 _objects = partial(_small, prefix="/pods/", size=3000)
+_pages = partial(_objects, limit=PAGE_KEYS, callers=6)
+
+
+def _changed_pages(name: str, prefix: str, keys: int, size: int) -> Job:
+    return _pages(name, "walk", NODES * keys // PAGE_KEYS, prefix=prefix, keys=keys, size=size)
+
+
 JOBS = {
     "put": _small("put", "put", 6000),
     "get": _small("linearizable get", "get", 10_000),
+    "traced-get": _small("the same with a changing `traceparent`", "get", 10_000, traced=True),
     "update": _objects("Kubernetes' update of 3 kB, watched", "update", 3000, observers=3),
-    "page": _objects("a page of 500 among 10,000 such objects", "page", 96, limit=500, callers=6),
-    "rare-page": _objects(
-        "the same among 40,000 objects", "page", 96, prefix="/more/", keys=40_000, limit=500, callers=6
-    ),
+    "page": _pages("a page of 500 among 10,000 such objects", "page", 96),
+    "rare-page": _pages("the same among 40,000 objects", "page", 96, prefix="/more/", keys=40_000),
+    "changed-page": _changed_pages("a changed page of 500 objects of 3 kB", "/pods/", 10_000, 3000),
+    "changed-large-page": _changed_pages("the same with objects of 6 kB", "/large/", 5000, 6000),
     "watchers": _small("a put with 150 watching connections", "put", 60, callers=1, observers=150),
+    "connect": _small("a new TLS connection with one get", "connect", 300, callers=32, connections=0),
 }
-SETTLE_TIME = 0.05  # Seconds after a slice, in which the followers apply its last entries.
+UNCOMPILED_JOBS = (JOBS["put"], JOBS["get"])
 
 
-def busiest_us(cluster: SecuredCluster, run: Callable[[], None]) -> int:
-    """The highest CPU time that a run takes on a member of etcd, or on an event loop of Ostraka."""
+def read_members(cluster: SecuredCluster) -> list[int]:
+    """The CPU time of each member of etcd, or of each event loop of Ostraka."""
     used = cpu_us if cluster.system.name == ETCD else main_thread_cpu_us
-    before = {node.pid: used(node.pid) for node in cluster.nodes}
-    run()
-    time.sleep(SETTLE_TIME)
-    return max(used(pid) - earlier for pid, earlier in before.items())
+    return [used(node.pid) for node in cluster.nodes]
 
 
-def measure(clusters: Sequence[SecuredCluster], driver: Driver, job: Job, slices: int) -> list[list[float]]:
-    """For each cluster, the microseconds per call in each slice. A further slice warms up."""
-    times: dict[SecuredCluster, list[float]] = {cluster: [] for cluster in clusters}
+def busiest_us(clusters: Sequence[SecuredCluster], driver: Driver, job: Job, slices: int) -> list[list[float]]:
+    """For each cluster, the microseconds per call of its busiest member in each slice."""
+    return [list(map(max, each)) for each in measure(clusters, driver, job, slices, read_members)]
+
+
+def start(stack: ExitStack, system: System, driver: Driver, jobs: Iterable[Job]) -> SecuredCluster:
+    """A new cluster with the keys of these jobs."""
+    cluster = stack.enter_context(SecuredCluster(in_batch_mode(system)))
+    for data in dict.fromkeys(Data(job.prefix, job.keys, job.size) for job in jobs):
+        data.store(cluster.as_application(driver), cluster.nodes)
+    return cluster
+
+
+def compare_with_etcd(others: Sequence[System], driver: Driver, jobs: Sequence[Job], slices: int) -> None:
+    """`others`: further builds of Ostraka."""
+    systems = [find_etcd(), find_ostraka(), *others]
     with ExitStack() as stack:
-        runs = {
-            each: stack.enter_context(repeatable(each.as_application(driver), each.nodes, job)) for each in clusters
-        }
-        for _ in range(1 + slices):
-            for cluster, run in runs.items():
-                times[cluster].append(busiest_us(cluster, run) / job.count)
-    return [each[1:] for each in times.values()]
+        clusters = [start(stack, system, driver, jobs) for system in systems]
+        names = ["Ostraka", *[each.version for each in others]]
+        titles = [f"loop of {name}, µs | etcd ÷ {name} (lowest..highest) |" for name in names]
+        print(f"| request, callers | etcd {systems[0].version}, µs |", *titles)
+        print("|---|---:|" + "---:|---:|" * len(titles))
+        for job in jobs:
+            etcd, *loops = busiest_us(clusters, driver, job, slices)
+            cells = [f"{median(loop):,.1f} | {ratio_cell(etcd, loop)} |" for loop in loops]
+            print(f"| {job.name}, {job.callers} | {median(etcd):,.0f} |", *cells, flush=True)
 
 
-def cells(etcd: Sequence[float], ours: Sequence[float]) -> str:
-    ratios = [theirs / own for theirs, own in zip(etcd, ours, strict=True)]
-    return f"{median(ours):,.1f} | {median(ratios):.1f} ({min(ratios):.1f}..{max(ratios):.1f}) |"
+def compare_with_source(source: System, driver: Driver, jobs: Sequence[Job], slices: int) -> None:
+    with ExitStack() as stack:
+        clusters = [start(stack, system, driver, jobs) for system in (find_ostraka(), source)]
+        print("\n| request, callers | uncompiled loop, µs | uncompiled ÷ compiled (lowest..highest) |")
+        print("|---|---:|---:|")
+        for job in jobs:
+            compiled, uncompiled = busiest_us(clusters, driver, job, slices)
+            ratio = ratio_cell(uncompiled, compiled)
+            print(f"| {job.name}, {job.callers} | {median(uncompiled):,.1f} | {ratio} |", flush=True)
 
 
 def main() -> None:
@@ -76,22 +109,10 @@ def main() -> None:
     )
     parser.add_argument("--slices", type=positive_int, default=7)
     options = parser.parse_args()
-    systems = [find_etcd(), find_ostraka(), *[find_build(name).system for name in options.beside]]
     jobs = [JOBS[name] for name in options.only]
     driver = Driver(build(), 0, 0)
-    with ExitStack() as stack:
-        clusters = []
-        for system in systems:
-            in_batch_mode = replace(system, command=("chrt", "--batch", "0", *system.command))
-            cluster = stack.enter_context(SecuredCluster(in_batch_mode))
-            clusters.append(cluster)
-            for data in dict.fromkeys(Data(job.prefix, job.keys, job.size) for job in jobs):
-                data.store(cluster.as_application(driver), cluster.nodes)
-        names = ["Ostraka", *[each.version for each in systems[2:]]]
-        titles = [f"loop of {name}, µs | etcd ÷ loop (lowest..highest) |" for name in names]
-        print(f"| request, callers | etcd {systems[0].version}, µs |", *titles)
-        print("|---|---:|" + "---:|---:|" * len(titles))
-        for job in jobs:
-            etcd, *others = measure(clusters, driver, job, options.slices)
-            name = f"{job.name}, {job.callers}"
-            print(f"| {name} | {median(etcd):,.0f} |", *[cells(etcd, each) for each in others], flush=True)
+    compare_with_etcd([find_build(name).system for name in options.beside], driver, jobs, options.slices)
+    source = find_source()
+    uncompiled_jobs = [job for job in jobs if job in UNCOMPILED_JOBS]
+    if source is not None and uncompiled_jobs:
+        compare_with_source(source, driver, uncompiled_jobs, options.slices)

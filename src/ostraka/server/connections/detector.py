@@ -96,13 +96,19 @@ class ProtocolDetector(asyncio.Protocol):
         self._listener.undecided[self] = 0
         if self._has_tls:
             self._refusal = self._listener.find_objection(transport)
-            self._certificate = None if self._refusal else self._listener.client_of(transport)
+            self._identify(None if self._refusal else self._listener.client_of(transport))
         elif self._forwarded is not None:
-            self._refusal = self._listener.revocation_of(self._forwarded.certificate)
-            self._certificate = None if self._refusal else self._forwarded.certificate
+            self._identify(self._forwarded.certificate)
         self._listener.table.add(self, self._address, self._certificate)
         if self._refusal:
             self._listener.log_problem(address_text(transport.get_extra_info("peername")), self._refusal)
+
+    def _identify(self, certificate: ClientCertificate | None) -> None:
+        """Take this as the client's certificate, or refuse the client if its key is revoked."""
+        if revocation := self._listener.revocation_of(certificate):
+            self._refusal = revocation
+        else:
+            self._certificate = certificate
 
     def data_received(self, data: bytes) -> None:
         if self not in self._listener.undecided:

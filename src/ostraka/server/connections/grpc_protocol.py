@@ -66,7 +66,7 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.on_large_message = self._wait_for_decompression
         self.connection.on_large_request = listener.large_requests.handle
         self.connection.plain_route = Route(None, self._serve_plain)
-        self.connection.client_certificate = certificate = listener.client_of(transport)
+        self.connection.client_certificate = certificate = listener.table.certificates.get(self)
         self.connection.client_name = "" if certificate is None else certificate.user
         self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
 

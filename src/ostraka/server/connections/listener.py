@@ -325,9 +325,9 @@ class Listener:
             log.warning("%s: %s", client, problem)
 
     def find_objection(self, transport: asyncio.BaseTransport) -> str:
-        """The reason why a client with TLS is refused; "" if it is accepted."""
+        """The reason why the settings for TLS refuse a client; "" if they accept it. See also `revocation_of`."""
         assert self._credentials is not None, "a server with TLS has certificates"
-        return self._credentials.find_objection(transport) or self.revocation_of(self.client_of(transport))
+        return self._credentials.find_objection(transport)
 
     def client_of(self, transport: asyncio.BaseTransport) -> ClientCertificate | None:
         """A client's certificate; None without one, or without --client-cert-auth."""

@@ -110,6 +110,55 @@ def test_all_certificates_of_a_cross_signed_ca_are_sent(authority: Authority, tm
     assert [ssl.DER_cert_to_PEM_cert(each.data).encode() for each in chain] == expected
 
 
+@pytest.mark.parametrize(
+    ("in_file", "trusted", "given"),
+    [
+        ("by root", "other, root", "by root, root"),
+        ("by root", "other", "by root"),
+        ("by root", "same name", "by root"),
+        ("by root", "root, renewed", "by root"),
+        ("by root, root", "root", "by root, root"),
+        ("by middle", "middle, root", "by middle"),
+        ("by middle, middle", "root", "by middle, middle"),
+        ("root", "root", "root"),
+    ],
+)
+def test_a_lone_certificate_gets_its_root_only_if_openssl_has_no_choice(tmp_path, in_file, trusted, given):
+    root = Authority(tmp_path, "root")
+    middle = Authority(tmp_path, "middle", issuer=root)
+    files = {
+        "root": root.ca_file,
+        "middle": middle.ca_file,
+        "other": Authority(tmp_path, "other").ca_file,
+        "same name": Authority(tmp_path / "stranger", "root").ca_file,
+        "renewed": Authority(tmp_path, "renewed", renews=root).ca_file,
+        "by root": root.issue("first")[0],
+        "by middle": middle.issue("second")[0],
+    }
+
+    def read(names):
+        return [pem.read_certificates("", files[name])[0] for name in names.split(", ")]
+
+    assert pem.with_root(read(in_file), read(trusted)) == read(given)
+
+
+def test_openssl_gets_the_root_with_the_certificate(authority, monkeypatch):
+    """This context trusts no CA, so OpenSSL can't find the root by itself."""
+    monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", lambda *_, **__: None)
+    files = authority.issue("server", ["localhost"])
+    credentials = Credentials(server(files, trusted_ca_file=authority.ca_file))
+    monkeypatch.undo()
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = trusting(authority).wrap_bio(to_client, to_server, server_hostname="localhost")
+    for side in (client, credentials.server_context().wrap_bio(to_server, to_client, server_side=True)):
+        with pytest.raises(ssl.SSLWantReadError):
+            side.do_handshake()
+    client.do_handshake()
+    sent = [each.public_bytes() for each in client._sslobj.get_unverified_chain()]
+    assert sent == [files[0].read_text(), authority.ca_file.read_text()]
+    assert credentials.in_use("cert-file") == ssl.PEM_cert_to_DER_cert(sent[0])
+
+
 def test_clients_find_the_renewed_intermediate_ca(authority: Authority, tmp_path: Path) -> None:
     """The former one has the same name, but another key."""
     former, renewed = (Authority(tmp_path / name, "middle", issuer=authority) for name in ("former", "renewed"))

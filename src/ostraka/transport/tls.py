@@ -26,6 +26,8 @@ from ostraka.transport.reloading import Reloading
 if TYPE_CHECKING:  # Not imported at run time, so that `ostraka serve --help` starts fast.
     import asyncio
 
+    from ostraka.transport.certificates import pem
+
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 TLS13_SUITES: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 """Cipher suites of TLS 1.3, which are always allowed, as in Go."""
@@ -325,9 +327,8 @@ class Credentials:
 
     def _make_server_context(self) -> tuple[ssl.SSLContext, Certificate]:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        own = self._load_key_pair(context, "", self.config.cert_file, self.config.key_file)
-        if self.config.requires_client_certs:
-            self._trust_cas(context, ssl.Purpose.CLIENT_AUTH)
+        trusted = self._trust_cas(context, ssl.Purpose.CLIENT_AUTH) if self.config.requires_client_certs else []
+        own = self._load_key_pair(context, "", self.config.cert_file, self.config.key_file, trusted)
         self._configure_server(context)
         return context, own
 
@@ -365,28 +366,35 @@ class Credentials:
         self._restrict(context)
         return context
 
-    def _trust_cas(self, context: ssl.SSLContext, purpose: ssl.Purpose) -> None:
-        """Trust the given CAs, or else those of the system."""
+    def _trust_cas(self, context: ssl.SSLContext, purpose: ssl.Purpose) -> list[pem.Certificate]:
+        """Trust the given CAs, and return them. If none are given, trust those of the system."""
         path = self.config.trusted_ca_file
         if path is None:
             context.load_default_certs(purpose)
-        else:
-            from ostraka.transport.certificates import certificate_flaws, pem
+            return []
+        from ostraka.transport.certificates import certificate_flaws, pem
 
-            flag = self.config.flag("trusted-ca-file")
-            certificates = self._loaded[flag] = pem.read_certificates(flag, path)
-            context.load_verify_locations(cadata=b"".join(each.data for each in certificates))
-            _log_flaws(flag, path, certificate_flaws.find_usage_flaws(certificates, purpose is ssl.Purpose.SERVER_AUTH))
+        flag = self.config.flag("trusted-ca-file")
+        certificates = pem.read_certificates(flag, path)
+        self._loaded[flag] = certificates
+        context.load_verify_locations(cadata=b"".join(each.data for each in certificates))
+        _log_flaws(flag, path, certificate_flaws.find_usage_flaws(certificates, purpose is ssl.Purpose.SERVER_AUTH))
+        return certificates
 
     def _load_key_pair(
-        self, context: ssl.SSLContext, prefix: str, cert_file: Path | None, key_file: Path | None
+        self,
+        context: ssl.SSLContext,
+        prefix: str,
+        cert_file: Path | None,
+        key_file: Path | None,
+        trusted: Sequence[pem.Certificate] = (),
     ) -> Certificate:
-        """Load a certificate with its key, and return its names."""
+        """Load a certificate with its key, and return its names. `trusted`: the CAs that `context` trusts."""
         from ostraka.transport.certificates import certificate_flaws, pem
 
         assert cert_file is not None and key_file is not None, "`check` requires both"
         cert_flag, key_flag = self.config.flag(f"{prefix}cert-file"), self.config.flag(f"{prefix}key-file")
-        chain = self._loaded[cert_flag] = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file)
+        chain = self._loaded[cert_flag] = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file, trusted)
         as_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
         _log_flaws(cert_flag, cert_file, certificate_flaws.find_flaws(chain, as_server))
         return certificate_flaws.names_of(chain[0])

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
@@ -139,10 +140,36 @@ def chain_of(key: CertificateIssuerPrivateKeyTypes, certificates: Sequence[Certi
     return chain
 
 
-def load_key_pair(context: ssl.SSLContext, cert_flag: str, cert: Path, key_flag: str, key: Path) -> list[Certificate]:
-    """Load a certificate and its private key into `context`.
+def with_root(chain: Sequence[Certificate], trusted: Sequence[Certificate]) -> list[Certificate]:
+    """The chain to give to OpenSSL: a lone certificate gets the trusted root CA that has signed it.
 
-    Returns the certificate and its issuers. Raises ConfigurationError.
+    OpenSSL sends that root anyway. But if it is not given, OpenSSL looks for it in each handshake and verifies the
+    signature, which is a tenth of its work. If there are several, as after a renewal, the choice depends on the time
+    of the handshake, so it is left to OpenSSL.
+    """
+    own = chain[0]
+    issuers = [each for each in trusted if each.fields.subject == own.fields.issuer]
+    if len(chain) > 1 or len(issuers) != 1:
+        return list(chain)
+    issuer = issuers[0]
+    is_root = issuer.fields.issuer == issuer.fields.subject
+    return [own, issuer] if is_root and issuer.data != own.data and _has_signed(issuer, own) else [own]
+
+
+def _has_signed(issuer: Certificate, certificate: Certificate) -> bool:
+    try:
+        certificate.fields.verify_directly_issued_by(issuer.fields)
+    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+        return False
+    return True
+
+
+def load_key_pair(
+    context: ssl.SSLContext, cert_flag: str, cert: Path, key_flag: str, key: Path, trusted: Sequence[Certificate] = ()
+) -> list[Certificate]:
+    """Load a certificate and its private key into `context`. `trusted`: the CAs that `context` trusts.
+
+    Returns the certificate and its issuers in the file. Raises ConfigurationError.
     """
     private_key = read_private_key(key_flag, key)
     chain = chain_of(private_key, read_certificates(cert_flag, cert))
@@ -152,7 +179,7 @@ def load_key_pair(context: ssl.SSLContext, cert_flag: str, cert: Path, key_flag:
             "that was issued for this key"
         )
     data = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    data += "".join(ssl.DER_cert_to_PEM_cert(each.data) for each in chain).encode()
+    data += "".join(ssl.DER_cert_to_PEM_cert(each.data) for each in with_root(chain, trusted)).encode()
     try:
         with _private_file() as path:
             path.write_bytes(data)

@@ -1,4 +1,4 @@
-"""The flags of `ostraka serve`: those of etcd, and a few of Ostraka's own.
+"""The flags of `ostraka serve`: those of etcd, and Ostraka's own.
 
 There are three groups. `SUPPORTED` flags work. `UNSUPPORTED` flags need a missing feature. They are errors,
 because the server would not do what its user expects. `IGNORED` flags only tune etcd's internals. They are
@@ -507,7 +507,7 @@ def usage() -> str:
         "Usage: ostraka serve [flags]",
         "       ostraka serve --version",
         "",
-        "Run one node of a cluster. It accepts etcd's flags, and has a few of its own. Each is shown with its default.",
+        "Run one node of a cluster. It accepts most of etcd's flags, and has its own. Each is shown with its default.",
     ]
     for heading, flags in SECTIONS.items():
         lines += ["", f"{heading}:"]

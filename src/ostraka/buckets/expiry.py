@@ -40,8 +40,8 @@ def live_cell(bucket: Bucket, row: Row, wall_clock: int) -> Cell:
     if not row.cell.entries:
         return row.cell
     cutoff = _cutoff(bucket, row, wall_clock)
-    _start, oldest_lifetime_end = lifetimes_of(row)[0]
-    if cutoff < oldest_lifetime_end:  # The writes of a lifetime expire together, so none has expired yet.
+    oldest_lifetime = lifetimes_of(row)[0]
+    if cutoff < _end_of(oldest_lifetime):  # The writes of a lifetime expire together, so none has expired yet.
         return row.cell
 
     entries = []
@@ -60,10 +60,11 @@ def lifetimes_after(bucket: Bucket, row: Row, operation: AnyOperation, number: C
     before = lifetimes_of(row)
     if isinstance(operation, Expire):  # It renews nothing, and the gaps before it no longer hide anything.
         return united(before, ((0, operation.until + 1),))
-    end = max(number, before[-1][1]) if before else number
+    end = max(number, _end_of(before[-1])) if before else number
     after = united(before, ((_cutoff(bucket, row, wall_clock), end),))
     if len(after) > MAX_LIFETIMES:
-        return united(after, ((after[0][0], after[-MAX_LIFETIMES][1]),))
+        oldest_start, _end = after[0]
+        return united(after, ((oldest_start, _end_of(after[-MAX_LIFETIMES])),))
     return after
 
 
@@ -80,8 +81,13 @@ def next_removal(row: Row) -> Expire:
 def has_garbage(bucket: Bucket, row: Row, wall_clock: int) -> bool:
     """True if all that `next_removal` would remove is expired or deleted."""
     if len(row.lifetimes) > 1:
-        return row.lifetimes[-2][1] <= _cutoff(bucket, row, wall_clock)
+        return _end_of(row.lifetimes[-2]) <= _cutoff(bucket, row, wall_clock)
     return is_deleted(live_cell(bucket, row, wall_clock))
+
+
+def _end_of(lifetime: tuple[Count, Count]) -> Count:
+    _start, end = lifetime
+    return end
 
 
 def _cutoff(bucket: Bucket, row: Row, wall_clock: int) -> Count:
@@ -96,7 +102,7 @@ def _cutoff(bucket: Bucket, row: Row, wall_clock: int) -> Count:
         cutoff = min(cutoff, start)
         # Its writers may have missed a longer TTL. Then they have renewed more than they have recorded.
         horizon = min(horizon, _horizon(bucket, max(end * NUMBER_INTERVAL, ttl_changed)))
-    if bucket.type is ValueType.MAP and lifetimes and lifetimes[0][1] <= cutoff:
+    if bucket.type is ValueType.MAP and lifetimes and _end_of(lifetimes[0]) <= cutoff:
         # A bounded counter can't be removed, so its lifetime never ends.
         endless = [start_of(lifetimes, dot[1]) for place, dot, _ in row.cell.entries if _BOUNDED in place[1::2]]
         return min([cutoff, *endless])

@@ -104,9 +104,11 @@ def search(config: ServerConfig, read: Callable[[Location], Survey] = survey) ->
 
 
 def _tips(location: str, branches: list[Branch]) -> tuple[Tip, ...]:
+    """The backup to offer for each branch: its newest whole one, or its newest one if none is whole."""
     tips = []
     for branch in branches:
-        name = next((name for name, each in reversed(branch.manifests.items()) if not each.missing), branch.newest)
+        whole = [name for name, manifest in branch.manifests.items() if not manifest.missing]
+        name = whole[-1] if whole else branch.newest
         tips.append(_tip(location, name, branch.manifests[name]))
     return tuple(tips)
 

@@ -1,7 +1,8 @@
 """The clusters for `load peers`, the part of the load program that also speaks the protocols of other systems.
 
 The program decides when a member starts or dies. It prints `launch SYSTEM NUMBER` or `kill SYSTEM NUMBER`, and reads
-the member's process id as the answer. All its other lines are results.
+the member's process id as the answer. Around a run, it prints `observe SYSTEM` and `causes SYSTEM`. The answer to the
+second has the cells of `causes.COLUMNS`. All its other lines are results.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from benchmarks.harness import causes
 from benchmarks.harness.cluster import DATA, NODES, REPOSITORY, Cluster, System
 from benchmarks.harness.driver import LoadFailed, build
 from benchmarks.harness.systems import find_etcd, find_ostraka
@@ -21,6 +23,7 @@ from ostraka.harness.cluster import HOST, MemberProcess, choose_addresses, free_
 
 INSTALLED = REPOSITORY / "build" / "peers"
 SYSTEMS = ("ostraka", "ostraka-sharded", "etcd", "zookeeper", "nats", "dragonboat", "floor")
+WITH_METRICS = ("ostraka", "ostraka-sharded", "etcd")
 FILES = {"zookeeper": INSTALLED / "zk/lib", "nats": INSTALLED / "bin/nats-server", "dragonboat": INSTALLED / "go.mod"}
 
 
@@ -91,6 +94,7 @@ def run_peers(mode: str, names: Sequence[str], flags: Sequence[str]) -> None:
         command = [program, "peers", f"-dir={DATA}", f"-systems={systems}", *flags, mode]
         load = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         stack.callback(load.kill)
+        before = None
         for line in load.stdout:
             match line.split():
                 case ["launch" | "kill" as action, name, number]:
@@ -99,6 +103,12 @@ def run_peers(mode: str, names: Sequence[str], flags: Sequence[str]) -> None:
                     if action == "launch":
                         launch(clusters[name], node)
                     print(node.process.pid, file=load.stdin, flush=True)
+                case ["observe", name]:
+                    before = causes.read(clusters[name]) if name in WITH_METRICS else None
+                    print(file=load.stdin, flush=True)
+                case ["causes", name]:
+                    cells = causes.cells(before, causes.read(clusters[name])) if before else causes.UNKNOWN
+                    print(cells, file=load.stdin, flush=True)
                 case _:
                     print(line, end="", flush=True)
         if load.wait() != 0:

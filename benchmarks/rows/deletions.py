@@ -2,7 +2,7 @@
 
 The waits are measured as in the row `pauses`: 200 puts/s of other keys in the same keyspace, until the last step
 of the deletion. A mirror gets reads instead. During a restore, the puts go to the default keyspace.
-A row's elections are those of all groups, and include transfers of leadership.
+A line's elections and transfers are those of all groups. A new keyspace has its leaders before a run begins.
 """
 
 from __future__ import annotations
@@ -10,15 +10,13 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import partial
 
+from benchmarks.harness.causes import await_leaders
 from benchmarks.harness.cluster import Cluster, until
 from benchmarks.harness.options import new_parser
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import metric
-from benchmarks.rows.pauses import HEADER, Call, put, row
+from benchmarks.rows.pauses import HEADER, put, row
 from ostraka.client import AsyncClient, Client, Put, Txn
 from ostraka.errors import OstrakaError
 
@@ -38,16 +36,6 @@ def counters(cluster: Cluster, name: str) -> list[int]:
     return [each or 0 for each in values]
 
 
-@contextmanager
-def measured(name: str, cluster: Cluster, call: Call, keyspace: str = "") -> Iterator[None]:
-    """Print the waits and the elections during a block."""
-    leaders = partial(counters, cluster, "etcd_server_leader_changes_seen_total")
-    before = leaders()
-    with row(name, cluster.endpoints, call, keyspace) as notes:
-        yield
-        notes.append(f"{max(now - then for now, then in zip(leaders(), before, strict=True))} elections")
-
-
 def fill(client: Client) -> None:
     for first in range(0, KEYS, KEYS_PER_TXN):
         client.commit(Txn().then(*[Put(f"{PREFIX}{first + each:06}", bytes(100)) for each in range(KEYS_PER_TXN)]))
@@ -57,14 +45,14 @@ def delete(cluster: Cluster, keyspace: str, prev_kv: bool) -> None:
     name = f"a deletion{' with prev_kv' * prev_kv}, {'sharded' if keyspace else 'default'}"
     with (
         Client(cluster.endpoints, keyspace=keyspace, timeout=120) as client,
-        measured(name, cluster, put, keyspace),
+        row(name, cluster, put, keyspace),
     ):
         assert client.delete(prefix=PREFIX, prev_kv=prev_kv).deleted == KEYS
         assert client.range(prefix=PREFIX, count_only=True).count == 0  # In a sharded keyspace, it waits for the steps.
 
 
 def no_work(cluster: Cluster, keyspace: str) -> None:
-    with measured(f"no work, {'sharded' if keyspace else 'default'}", cluster, put, keyspace):
+    with row(f"no work, {'sharded' if keyspace else 'default'}", cluster, put, keyspace):
         time.sleep(3)
 
 
@@ -80,12 +68,13 @@ def sharded(cluster: Cluster) -> None:
     file = str(cluster.directory / "backup.db")
     for name in ("first", "restored"):
         cluster.create_sharded(name, 3, SPLITS)
+    await_leaders(cluster)
     no_work(cluster, "first")
     with Client(cluster.endpoints, keyspace="first") as client:
         fill(client)
     cluster.ostraka("snapshot", "save", file, "--keyspace", "first")
     delete(cluster, "first", False)
-    with measured("a restore", cluster, put):
+    with row("a restore", cluster, put):
         cluster.ostraka("keyspace", "restore", "restored", file)
     delete(cluster, "restored", True)
 
@@ -102,6 +91,7 @@ def mirror(cluster: Cluster, keyspace: str = "") -> None:
 
     if keyspace:
         cluster.ostraka("keyspace", "create", keyspace, "--sharded", "--mirror", "--groups", "3", "--split", *SPLITS)
+        await_leaders(cluster)
     with (
         Cluster(cluster.system, 1) as source,
         Client(source.endpoints, timeout=120) as client,
@@ -114,9 +104,7 @@ def mirror(cluster: Cluster, keyspace: str = "") -> None:
         with subprocess.Popen(command, stdout=sys.stderr) as follower:
             try:
                 await_count(KEYS)
-                with measured(
-                    f"a deletion at a mirror, {'sharded' if keyspace else 'default'}", cluster, get, keyspace
-                ):
+                with row(f"a deletion at a mirror, {'sharded' if keyspace else 'default'}", cluster, get, keyspace):
                     client.delete(prefix=PREFIX)
                     await_count(0)
                     until(lambda: min(counters(cluster, "etcd_mvcc_delete_total")) >= KEYS or None, 0.5)

@@ -1,6 +1,7 @@
 """Measures how long other clients wait while a member reads from the disk, or deletes many keys.
 
 Another process sends requests at a fixed rate, whether answers come or not. Latency counts from the planned time.
+Each line has the longest sync and the changes of leaders: see harness/causes.py.
 
 cold      One member with `--keys` keys gets 200 gets/s of one key, while 64 callers read random keys, or one reads
           pages. Its files are evicted from the kernel's cache five times a second, as if they were far larger than it.
@@ -23,6 +24,7 @@ from dataclasses import replace
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+from benchmarks.harness import causes
 from benchmarks.harness.cluster import Cluster, until
 from benchmarks.harness.filling import VALUES, fill, key
 from benchmarks.harness.options import new_parser
@@ -31,7 +33,7 @@ from benchmarks.harness.usage import memory_kib
 from ostraka.client import AsyncClient, Client
 
 RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
-HEADER = "| during | seconds | p50, ms | p99 | p99.9 | longest | notes |\n|---|---:|---:|---:|---:|---:|---|"
+HEADER = f"| during | seconds | p50, ms | p99 | p99.9 | longest | {causes.COLUMNS} | notes |\n|---|{'---:|' * 8}---|"
 STRACE = ("strace", "-D", "-f", "--seccomp-bpf", "-o", os.devnull, "--trace=pread64")
 Call = Callable[[AsyncClient], Awaitable[object]]
 
@@ -73,11 +75,12 @@ def send(endpoints: list[str], keyspace: str, call: Call, pipe: Connection) -> N
 
 
 @contextlib.contextmanager
-def row(name: str, endpoints: list[str], call: Call, keyspace: str = "") -> Iterator[list[str]]:
-    """Print the latency of the calls during a block, and the notes that the block adds."""
+def row(name: str, cluster: Cluster, call: Call, keyspace: str = "") -> Iterator[list[str]]:
+    """Print the latency of the calls during a block, its possible causes, and the notes that the block adds."""
+    before = causes.read(cluster)
     context = multiprocessing.get_context("spawn")
     here, there = context.Pipe()
-    sender = context.Process(target=send, args=(endpoints, keyspace, call, there), daemon=True)
+    sender = context.Process(target=send, args=(cluster.endpoints, keyspace, call, there), daemon=True)
     sender.start()
     there.close()
     here.recv()
@@ -89,7 +92,8 @@ def row(name: str, endpoints: list[str], call: Call, keyspace: str = "") -> Iter
     took = here.recv()
     sender.join()
     cells = " | ".join(f"{1000 * took[int(part * (len(took) - 1))]:.1f}" for part in (0.5, 0.99, 0.999, 1))
-    print(f"| {name} | {seconds:.1f} | {cells} | {', '.join(notes)} |", flush=True)
+    possible_causes = causes.cells(before, causes.read(cluster))
+    print(f"| {name} | {seconds:.1f} | {cells} | {possible_causes} | {', '.join(notes)} |", flush=True)
 
 
 def disk_bytes(cluster: Cluster) -> int:
@@ -124,11 +128,11 @@ def cold(cluster: Cluster, keys: int) -> None:
         async for _ in client.scan(prefix=key(random.randrange(keys))[:-5]):
             pass
 
-    with row("no work", cluster.endpoints, get):
+    with row("no work", cluster, get):
         time.sleep(COLD_SECONDS)
-    with row("gets from the disk", cluster.endpoints, get) as notes:
+    with row("gets from the disk", cluster, get) as notes:
         notes.append(asyncio.run(read_cold(cluster, lambda c: c.get(key(random.randrange(keys))), COLD_CALLERS)))
-    with row("ranges from the disk", cluster.endpoints, get) as notes:
+    with row("ranges from the disk", cluster, get) as notes:
         notes.append(asyncio.run(read_cold(cluster, page, 1)))
 
 
@@ -149,12 +153,12 @@ def deletion(cluster: Cluster, is_watched: bool) -> None:
     pid = cluster.nodes[0].pid
     assert pid is not None
     with Client(cluster.endpoints, timeout=120) as client:
-        with row("a deletion", cluster.endpoints, put_anywhere) as notes:
+        with row("a deletion", cluster, put_anywhere) as notes:
             before = memory_kib(pid)[1] >> 10
             with watching(cluster.endpoints[0]) if is_watched else contextlib.nullcontext():
                 notes.append(f"{client.delete(prefix='key/').deleted:,} keys")
             notes.append(f"peak memory from {before} to {memory_kib(pid)[1] >> 10} MiB")
-        with row("a read of the deleted range", cluster.endpoints, put):
+        with row("a read of the deleted range", cluster, put):
             list(client.scan(prefix="key/", keys_only=True))
             time.sleep(1)
 

@@ -3,6 +3,7 @@
 package peers
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -60,12 +62,16 @@ func raw(name string, body []byte) *call {
 	return &call{op: opRaw, key: [2]string{name}, value: [2][]byte{body}}
 }
 
-// ask lets the launcher launch or kill a member, and returns its process id.
-func (s *system) ask(action string, i int) (pid int) {
-	fmt.Println(action, s.Name, i)
-	must(fmt.Scanln(&pid))
-	return pid
+var answers = bufio.NewReader(os.Stdin)
+
+// askForLine sends a request about this system to the launcher, and returns the answer. harness/peers.py lists them.
+func (s *system) askForLine(action string, arguments ...any) string {
+	fmt.Println(append([]any{action, s.Name}, arguments...)...)
+	return strings.TrimSpace(must(answers.ReadString('\n')))
 }
+
+// ask lets the launcher launch or kill a member, and returns its process id.
+func (s *system) ask(action string, i int) int { return must(strconv.Atoi(s.askForLine(action, i))) }
 
 func (s *system) launch(i int) { s.pids[i] = s.ask("launch", i) }
 

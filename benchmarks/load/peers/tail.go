@@ -19,8 +19,8 @@ import (
 func tail(s *system) {
 	leader := s.leader()
 	links := s.links(*conns, leader, span(float64(*long)+300))
-	fmt.Printf("\n| %s, during | seconds | p50, ms | p99 | p99.9 | longest | sender's delay | CPU µs | errors |\n", s.Name)
-	fmt.Println("|---|---:|---:|---:|---:|---:|---:|---:|---:|")
+	fmt.Printf("\n| %s, during | seconds | p50, ms | p99 | p99.9 | longest | longest sync | elections | transfers | sender's delay | CPU µs | errors |\n", s.Name)
+	fmt.Println("|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|")
 	s.during("puts and flushes", links, func() { time.Sleep(span(float64(*long))) })
 	if s.Name == "ostraka" || s.Name == "etcd" {
 		s.during("a backup", links, func() { s.backUp(leader) })
@@ -38,6 +38,7 @@ func (s *system) during(name string, links []*link, work func()) {
 	var all sync.WaitGroup
 	var ended atomic.Bool
 	t, late := tally{times: make([]float64, 0, *rate*(*long+1))}, 0.0
+	s.askForLine("observe")
 	before, begin := s.cpu(0), time.Now()
 	all.Go(func() {
 		for i := 0; !ended.Load(); i++ {
@@ -62,9 +63,11 @@ func (s *system) during(name string, links []*link, work func()) {
 	ended.Store(true)
 	all.Wait()
 	used := sum(s.cpu(0)[:len(s.pids)]) - sum(before[:len(s.pids)])
+	seconds := time.Since(begin).Seconds()
+	causes := s.askForLine("causes")
 	slices.Sort(t.times)
-	fmt.Printf("| %s | %.1f | %.1f | %.0f | %.0f | %.0f | %.0f | %.0f | %d |\n", name, time.Since(begin).Seconds(), quantile(t.times, .5),
-		quantile(t.times, .99), quantile(t.times, .999), quantile(t.times, 1), late, used/float64(len(t.times)), t.errors)
+	fmt.Printf("| %s | %.1f | %.1f | %.0f | %.0f | %.0f | %s | %.0f | %.0f | %d |\n", name, seconds, quantile(t.times, .5),
+		quantile(t.times, .99), quantile(t.times, .999), quantile(t.times, 1), causes, late, used/float64(len(t.times)), t.errors)
 }
 
 // revision returns that of a member's state, or 0 if it does not answer.

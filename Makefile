@@ -120,7 +120,7 @@ fix: install
 	$(BIN)/ruff check --fix .
 
 # `.venv/bin/python -m benchmarks` lists all rows. For example: make bench ROWS=etcd OPTIONS="--members 5"
-ROWS := etcd cores operations transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql scale-out watches tail pauses deletions sick neighbours
+ROWS := etcd cores processes operations restore transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql scale-out watches tail pauses deletions sick neighbours
 
 bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)
 	for row in $(ROWS); do $(COMPILED)/bin/python -m benchmarks $$row $(OPTIONS) || exit; done

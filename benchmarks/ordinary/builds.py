@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import argparse
+import os
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,6 +29,17 @@ class Build:
 
     def __str__(self) -> str:
         return f"{self.version}, {'compiled' if self.is_compiled else 'not compiled'}, in {self.python.parents[1]}"
+
+
+def add_beside_option(parser: argparse.ArgumentParser) -> None:
+    """Print the figures of these builds indented. `make figures` then leaves them out of the manual."""
+    parser.add_argument(
+        "--beside",
+        nargs="+",
+        default=os.environ.get("BENCH_BESIDE", "").split(),
+        metavar="BUILD",
+        help="further builds: `ostraka` programs, commits, or `last`; by default those in BENCH_BESIDE",
+    )
 
 
 def find_build(name: str) -> Build:

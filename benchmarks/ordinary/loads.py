@@ -17,6 +17,7 @@ class Load:
     splits: Sequence[str] = ()  # The bounds between the groups of a sharded keyspace. Empty: the default keyspace.
     share: float = 1.0  # The part of the time in which the members run.
     cap: int = 0  # Percent of a node's time for the jobs with the default address. 0: no cap.
+    is_secured: bool = False  # The cluster has the certificates of `ostraka init`, and the jobs are an application's.
 
 
 PODS = "/pods/"
@@ -24,6 +25,22 @@ NODES = "/nodes/"
 BYSTANDER = Job("other program", "put", 15, rate=5, timeout=5, connections=3, address=5)
 IMPORT = Job("import", "import", 600, "/import/", keys=10**7, size=200, callers=16)
 LOCKS = Job("locks", "lock", 6000, "/locks/", keys=10**6, size=1, callers=64)
+APP = Data(Job.prefix, Job.keys, Job.size)
+RESTORED = Data("/keys/", 200_000, 100, unordered=True)
+
+
+def changed_pages(keys: int, size: int) -> Load:
+    """About five keys of a page change between two reads of it."""
+    return Load(
+        f"pages of 500 objects of {size // 1000} kB, which change between two lists",
+        [
+            Job("pages", "walk", 300, PODS, keys, limit=500, rate=60),
+            Job("changes", "scatter", 60, PODS, keys, size, batch=25, rate=12),
+        ],
+        [Data(PODS, keys, size)],
+        members=1,
+    )
+
 
 LOADS = {
     "lists": Load(
@@ -95,6 +112,21 @@ LOADS = {
         [Data(PODS, 20_000, 500)],
     ),
     "locks": Load("64 callers take free locks", [LOCKS, BYSTANDER]),
+    "traced": Load(
+        "gets with a changing `traceparent` header",
+        [Job("gets", "get", 30_000, callers=256, connections=2, timeout=30, traced=True)],
+        [APP],
+        members=1,
+    ),
+    "pages": changed_pages(10_000, 3000),
+    "large-pages": changed_pages(5000, 6000),
+    "connections": Load(
+        "a new TLS connection for each get",
+        [Job("gets", "connect", 1000, callers=32, connections=0, timeout=30)],
+        [APP],
+        members=1,
+        is_secured=True,
+    ),
     "overlapping": Load(
         "100 callers put five of 200 keys at a time, in three groups",
         [Job("transactions", "scatter", 1000, keys=200, batch=5, callers=100, connections=3)],

@@ -10,16 +10,19 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 from subprocess import PIPE
 
 from benchmarks.harness.cluster import DATA, MAX_WAIT, Cluster
 from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, LoadFailed
 from benchmarks.harness.jobs import Job, run_jobs
+from benchmarks.harness.restoring import restore_and_start, save_snapshot
+from benchmarks.harness.secured import SecuredCluster
 from benchmarks.harness.settings import KEYSPACE
 from benchmarks.harness.usage import await_idle, cpu_us, written_bytes
 from benchmarks.ordinary import quiet_object
 from benchmarks.ordinary.builds import Build
-from benchmarks.ordinary.loads import Load
+from benchmarks.ordinary.loads import RESTORED, Load
 from benchmarks.ordinary.verdict import Run
 from ostraka.api import etcd
 from ostraka.client import Client
@@ -43,7 +46,9 @@ class Meter:
 
 def run_on_cluster(driver: Driver, load: Load, build: Build) -> Run:
     """Raises ClusterFailed, LoadFailed."""
-    with Cluster(build.system, load.members) as cluster:
+    with (SecuredCluster if load.is_secured else Cluster)(build.system, load.members) as cluster:
+        if load.is_secured:
+            driver = cluster.as_application(driver)
         nodes, _ = driver.leader_first(cluster.nodes)
         if load.splits:
             cluster.create_sharded(KEYSPACE, len(load.splits) + 1, load.splits)
@@ -98,6 +103,15 @@ def throttled(nodes: Sequence[MemberProcess], share: float) -> Iterator[None]:
     finally:
         ended.set()
         thread.join()
+
+
+def run_restore(driver: Driver, build: Build) -> Run:
+    """Raises ClusterFailed, LoadFailed."""
+    with tempfile.TemporaryDirectory(dir=DATA) as directory:
+        file = Path(directory, "snapshot.db")
+        save_snapshot(build.system, driver, RESTORED, file)
+        costs = restore_and_start(build.system, RESTORED, file)
+    return Run(costs.cpu, costs.written)
 
 
 def run_quiet_object(build: Build) -> Run:

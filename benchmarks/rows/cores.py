@@ -28,7 +28,7 @@ from benchmarks.harness.secured import SecuredCluster
 from benchmarks.harness.slices import in_batch_mode, measure, ratio_cell
 from benchmarks.harness.systems import find_etcd, find_ostraka, find_source
 from benchmarks.harness.usage import cpu_us, main_thread_cpu_us
-from benchmarks.ordinary.builds import find_build
+from benchmarks.ordinary.builds import Build, add_beside_option, find_build
 
 PAGE_KEYS = 500
 
@@ -75,19 +75,24 @@ def start(stack: ExitStack, system: System, driver: Driver, jobs: Iterable[Job])
     return cluster
 
 
-def compare_with_etcd(others: Sequence[System], driver: Driver, jobs: Sequence[Job], slices: int) -> None:
-    """`others`: further builds of Ostraka."""
-    systems = [find_etcd(), find_ostraka(), *others]
+def compare_with_etcd(others: Sequence[Build], driver: Driver, jobs: Sequence[Job], slices: int) -> None:
+    systems = [find_etcd(), find_ostraka(), *[each.system for each in others]]
+    other_lines: list[list[str]] = [[] for _ in others]
     with ExitStack() as stack:
         clusters = [start(stack, system, driver, jobs) for system in systems]
-        names = ["Ostraka", *[each.version for each in others]]
-        titles = [f"loop of {name}, µs | etcd ÷ {name} (lowest..highest) |" for name in names]
-        print(f"| request, callers | etcd {systems[0].version}, µs |", *titles)
-        print("|---|---:|" + "---:|---:|" * len(titles))
+        version = systems[0].version
+        print(f"| request, callers | etcd {version}, µs | loop of Ostraka, µs | etcd ÷ loop (lowest..highest) |")
+        print("|---|---:|---:|---:|")
         for job in jobs:
-            etcd, *loops = busiest_us(clusters, driver, job, slices)
-            cells = [f"{median(loop):,.1f} | {ratio_cell(etcd, loop)} |" for loop in loops]
-            print(f"| {job.name}, {job.callers} | {median(etcd):,.0f} |", *cells, flush=True)
+            name = f"{job.name}, {job.callers}"
+            etcd, ours, *other_loops = busiest_us(clusters, driver, job, slices)
+            print(f"| {name} | {median(etcd):,.0f} | {median(ours):,.1f} | {ratio_cell(etcd, ours)} |", flush=True)
+            for lines, loop in zip(other_lines, other_loops, strict=True):
+                ratios = f"{ratio_cell(etcd, loop)} | {ratio_cell(ours, loop, 2)}"
+                lines.append(f"| {name} | {median(loop):,.1f} | {ratios} |")
+    for other, lines in zip(others, other_lines, strict=True):
+        head = "| request, callers | its loop, µs | etcd ÷ its loop | present loop ÷ its loop |"
+        print(f"\nOstraka {other}:", head, *lines, sep="\n  ")
 
 
 def compare_with_source(source: System, driver: Driver, jobs: Sequence[Job], slices: int) -> None:
@@ -104,14 +109,12 @@ def compare_with_source(source: System, driver: Driver, jobs: Sequence[Job], sli
 def main() -> None:
     parser = new_parser(__doc__)
     parser.add_argument("--only", nargs="+", choices=JOBS, default=list(JOBS))
-    parser.add_argument(
-        "--beside", nargs="+", default=[], help="further builds: `ostraka` programs, commits, or `last`"
-    )
+    add_beside_option(parser)
     parser.add_argument("--slices", type=positive_int, default=7)
     options = parser.parse_args()
     jobs = [JOBS[name] for name in options.only]
     driver = Driver(build(), 0, 0)
-    compare_with_etcd([find_build(name).system for name in options.beside], driver, jobs, options.slices)
+    compare_with_etcd(list(map(find_build, options.beside)), driver, jobs, options.slices)
     source = find_source()
     uncompiled_jobs = [job for job in jobs if job in UNCOMPILED_JOBS]
     if source is not None and uncompiled_jobs:

@@ -23,14 +23,16 @@ from functools import partial
 from benchmarks.harness import driver
 from benchmarks.harness.options import fraction, new_parser
 from benchmarks.ordinary.builds import Build, find_build
-from benchmarks.ordinary.loads import LOADS
-from benchmarks.ordinary.running import run_on_cluster, run_quiet_object
+from benchmarks.ordinary.loads import LOADS, RESTORED
+from benchmarks.ordinary.running import run_on_cluster, run_quiet_object, run_restore
 from benchmarks.ordinary.verdict import Run, judge
 from ostraka.harness.cluster import ClusterFailed
 
+RESTORE = "restore"
 QUIET_OBJECT = "quiet-object"
 SUMMARIES = {
     **{name: load.summary for name, load in LOADS.items()},
+    RESTORE: f"`snapshot restore` of {RESTORED.keys:,} small keys, with the first start",
     QUIET_OBJECT: "an embedded object with 20,000 records gets a call every 12 s",
 }
 
@@ -38,8 +40,11 @@ SUMMARIES = {
 def runner_of(name: str, share: float) -> Callable[[Build], Run]:
     if name == QUIET_OBJECT:
         return run_quiet_object
+    load_program = driver.Driver(driver.build(), seconds=0, warmup=0)
+    if name == RESTORE:
+        return partial(run_restore, load_program)
     load = replace(LOADS[name], share=min(share, LOADS[name].share))
-    return partial(run_on_cluster, driver.Driver(driver.build(), seconds=0, warmup=0), load)
+    return partial(run_on_cluster, load_program, load)
 
 
 def compare(run: Callable[[Build], Run], old: Build, new: Build) -> list[str]:

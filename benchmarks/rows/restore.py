@@ -1,69 +1,105 @@
-"""Measures both restores of many small keys: into three running members, and into the data directory of one member.
+"""Measures both restores: `snapshot restore` with the first start beside etcd's, and `backup restore`.
+
+snapshot  Each system saves the keys of one member. The systems then take turns to restore their own file with default
+          settings, and to start the new member. Figures are medians.
+backup    Ostraka restores a backup into three running members.
 
 The keys were written in no order. The CPU time of the members counts until they are idle.
 """
 
 from __future__ import annotations
 
-import os
-import subprocess
+import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import median
 
-from benchmarks.harness.cluster import Cluster, System
-from benchmarks.harness.driver import POSTPONED_WITHIN, LoadFailed
+from benchmarks.harness.cluster import DATA, Cluster, System
+from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, build
+from benchmarks.harness.jobs import Data, Job
 from benchmarks.harness.options import new_parser, positive_int
-from benchmarks.harness.systems import find_ostraka
+from benchmarks.harness.report import ETCD
+from benchmarks.harness.restoring import require_keys, restore_and_start, run, save_snapshot
+from benchmarks.harness.slices import ratio_cell
+from benchmarks.harness.systems import find_etcd, find_ostraka
 from benchmarks.harness.usage import await_idle, node_cpu_us
-from benchmarks.rows.large_data import Writers
-from ostraka.client import Client
-from ostraka.harness.cluster import MemberProcess
+from benchmarks.ordinary.builds import add_beside_option, find_build
+
+PARTS = ("snapshot", "backup")
 
 
-def run(system: System, *arguments: object) -> float:
-    """Run a command of the system, and return its CPU seconds."""
-    before = os.times()
-    done = subprocess.run([system.command[0], *map(str, arguments)], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise LoadFailed(done.stderr)
-    after = os.times()
-    return after.children_user + after.children_system - before.children_user - before.children_system
+def first_cell(system: System) -> str:
+    if system.name == ETCD:
+        return f"| etcd {system.version} |"
+    return "| Ostraka |" if system == find_ostraka() else f"  | Ostraka {system.version} |"
 
 
-def measure(system: System, members: Sequence[MemberProcess], *arguments: object) -> None:
-    """Run a restore, and print its line of the table."""
-    before = sum(map(node_cpu_us, members))
-    began = time.monotonic()
-    command = run(system, *arguments)
-    took = time.monotonic() - began
-    if members:
-        await_idle(members, POSTPONED_WITHIN)
-    served = (sum(map(node_cpu_us, members)) - before) / 1e6
-    print(f"| {system.name} | `{arguments[0]} restore` | {took:.1f} | {command:.1f} | {served:.1f} |", flush=True)
+def restore_snapshots(builds: Sequence[System], driver: Driver, data: Data, rounds: int) -> None:
+    etcd = find_etcd()
+    systems = [etcd, *builds]
+    with tempfile.TemporaryDirectory(dir=DATA) as directory:
+        files = {system: Path(directory, f"{number}.db") for number, system in enumerate(systems)}
+        for system, file in files.items():
+            save_snapshot(system, driver, data, file)
+        measured = [{system: restore_and_start(system, data, files[system]) for system in files} for _ in range(rounds)]
+    print(
+        f"| `snapshot restore` of {data.keys:,} keys of {data.size:,} bytes | seconds | CPU seconds of the command "
+        "| of the first start | both ÷ etcd's (lowest..highest) |"
+    )
+    print("|---|---:|---:|---:|---:|")
+    for system in systems:
+        costs = [each[system] for each in measured]
+        seconds = median(each.seconds for each in costs)
+        command = median(each.command_cpu for each in costs)
+        start = median(each.start_cpu for each in costs)
+        ratio = ratio_cell([each.cpu for each in costs], [each[etcd].cpu for each in measured])
+        print(first_cell(system), f"{seconds:.1f} | {command:.2f} | {start:.2f} | {'–' if system == etcd else ratio} |")
+    print(flush=True)
+
+
+def restore_backups(builds: Sequence[System], driver: Driver, data: Data) -> None:
+    print(
+        f"| `backup restore` of {data.keys:,} keys of {data.size:,} bytes | seconds | CPU seconds of the command "
+        "| of the members |"
+    )
+    print("|---|---:|---:|---:|")
+    for system in builds:
+        with Cluster(system, 1) as source:
+            data.store(driver, source.nodes)
+            backups = source.directory / "backups"
+            run(system, "backup", "save", backups, "--endpoints", *source.endpoints)
+            source.stop()
+            print(first_cell(system), *restore_backup(system, data, backups), flush=True)
+
+
+def restore_backup(system: System, data: Data, backups: Path) -> Sequence[str]:
+    """Returns the cells of its line."""
+    with Cluster(system) as cluster:
+        before = sum(map(node_cpu_us, cluster.nodes))
+        began = time.monotonic()
+        command = run(system, "backup", "restore", backups, "--endpoints", cluster.leader().endpoint)
+        seconds = time.monotonic() - began
+        await_idle(cluster.nodes, POSTPONED_WITHIN)
+        served = (sum(map(node_cpu_us, cluster.nodes)) - before) / 1e6
+        require_keys(cluster, data)
+    return [f"{each:.1f} |" for each in (seconds, command, served)]
 
 
 def main() -> None:
     parser = new_parser(__doc__)
-    parser.add_argument("--keys", type=positive_int, default=1_000_000)
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--keys", type=positive_int, default=1_000_000, help=f"a multiple of {Job.batch}")
     parser.add_argument("--value", type=positive_int, default=100, help="bytes in a value")
-    parser.add_argument("--old", type=Path, help="the program of another release, which also saves the keys")
+    add_beside_option(parser)
+    parser.add_argument("--rounds", type=positive_int, default=3, help="for snapshot")
     options = parser.parse_args()
-    systems = [System("old", "", (str(options.old), "serve"))] if options.old else []
-    systems.append(find_ostraka())
-    with Cluster(systems[0], 1) as source:
-        with Client(source.endpoints) as client:
-            Writers(client, options.keys, options.value).load()
-        backups = source.directory / "backups"
-        snapshot = source.directory / "snapshot.db"
-        run(systems[0], "backup", "save", backups, "--endpoints", *source.endpoints)
-        run(systems[0], "snapshot", "save", snapshot, "--endpoints", *source.endpoints)
-        source.stop()
-        print("| system | command | seconds | CPU seconds of the command | of the members |")
-        print("|---|---|---:|---:|---:|")
-        for system in systems:
-            measure(system, [], "snapshot", "restore", snapshot, "--data-dir", source.directory / system.name)
-            with Cluster(system) as new, Client(new.endpoints, timeout=60) as client:
-                measure(system, new.nodes, "backup", "restore", backups, "--endpoints", new.leader().endpoint)
-                if client.range(prefix="", count_only=True).count != options.keys:
-                    raise LoadFailed("the restored cluster has another number of keys")
+    if options.keys % Job.batch:
+        parser.error(f"--keys must be a multiple of {Job.batch}")
+    builds = [find_ostraka(), *[find_build(name).system for name in options.beside]]
+    data = Data("/keys/", options.keys, options.value, unordered=True)
+    driver = Driver(build(), 0, 0)
+    if "snapshot" in options.only:
+        restore_snapshots(builds, driver, data, options.rounds)
+    if "backup" in options.only:
+        restore_backups(builds, driver, data)

@@ -85,3 +85,5 @@ def test_the_status_and_the_log_name_the_build_of_the_server(tmp_path: Path, cap
         assert main(["status", "--endpoints", node.client_url, "-o", "json"]) == 0
         assert [each["build"] for each in json.loads(capsys.readouterr().out)] == [build]
         until(lambda: f", {build} build," in node.output(), "its log names the build")
+        until(lambda: "the dashboard is at" in node.output(), "its first lines are written")
+        assert ("install the compiled wheel" in node.output()) == (not is_compiled())

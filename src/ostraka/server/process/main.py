@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from typing import Any, Final
 
+from ostraka import is_compiled
 from ostraka.api.waiting import waits_for
 from ostraka.errors import (
     ConfigurationError,
@@ -124,6 +125,8 @@ async def _serve_in(
         BUILD_NAME,
         config.data_dir,
     )
+    if not is_compiled() and config.process == 1:
+        log.info("for production, install the compiled wheel, which is faster (see docs/operate/install.md)")
     if make_dashboard is not None and config.has_gateway:
         for url in (config.listen_client_http_urls or config.advertise_client_urls)[:1]:
             log.info("the dashboard is at %s/ui/", url.rstrip("/"))

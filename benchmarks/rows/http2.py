@@ -2,6 +2,7 @@
 
 It uses recorded bytes like those of grpc-go (headers as literals in Huffman code, without the dynamic table). It prints
 the cost of a header block and of a whole call, with and without a `grpc-timeout`, for several calls in one read.
+It also prints the cost of a block with a new `traceparent`, and of the first block on a connection.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from hpack import Encoder
 from benchmarks.harness.options import new_parser
 from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f
-from ostraka.transport.http2.header_cache import REQUESTS, BlockReader
+from ostraka.transport.http2.header_cache import MAX_CACHED_BLOCKS, REQUESTS, BlockReader
 from ostraka.transport.http2.server import Router, ServerCall, ServerConnection
 
 PATH = "/etcdserverpb.KV/Put"
@@ -23,7 +24,7 @@ MESSAGE = b"\x0a\x10" + b"k" * 16 + b"\x12\x80\x02" + b"v" * 256
 CALLS = 2_000
 
 
-def block(timeout: str | None, path: str = PATH) -> bytes:
+def block(timeout: str | None, path: str = PATH, trace: str | None = None) -> bytes:
     """A request's header block as grpc-go writes it after the table's size was set to 0."""
     fields = [
         (":method", "POST"),
@@ -36,6 +37,8 @@ def block(timeout: str | None, path: str = PATH) -> bytes:
     ]
     if timeout:
         fields.append(("grpc-timeout", timeout))
+    if trace:
+        fields.append(("traceparent", trace))
     fields.append(("hasleader", "true"))
     encoder = Encoder()
     encoder.header_table_size = 0
@@ -106,22 +109,35 @@ def blocks(timed: bool) -> Callable[[], int]:
     return run
 
 
-def decoded() -> int:
-    """Header blocks decoded by the library alone."""
+def traced_blocks() -> Callable[[], int]:
+    """Header blocks that each have another `traceparent`. They are too many to be found in the cache again."""
     reader = BlockReader()
-    reader.read(b"", REQUESTS)
-    plain = block(None)
+    reader.confirm()
+    made = [block("5S", trace=f"00-{n:032x}-{n:016x}-01") for n in range(MAX_CACHED_BLOCKS + 1)]
+
+    def run() -> int:
+        for each in made:
+            reader.read(each, REQUESTS)
+        return len(made)
+
+    return run
+
+
+def first_blocks() -> int:
+    """The first header block of each connection, which is decoded in full, and fills the dynamic table."""
+    first = block("5S")
     for _ in range(500):
-        reader.read(plain, REQUESTS)
+        BlockReader().read(first, REQUESTS)
     return 500
 
 
 def main() -> None:
     new_parser(__doc__).parse_args()
     gc.freeze()
-    print(f"header block by the library      {best(decoded):6.2f} µs")
+    print(f"header block of a new connection {best(first_blocks):6.2f} µs")
     print(f"header block, known              {best(blocks(False)):6.2f} µs")
     print(f"header block, varying timeout    {best(blocks(True)):6.2f} µs")
+    print(f"header block, varying trace      {best(traced_blocks()):6.2f} µs")
     for at_once in (1, 4, 16):
         plain, timed = best(calls(False, at_once)), best(calls(True, at_once))
         print(f"call in and out, {at_once:2} in a read   {plain:6.2f} µs   with a timeout {timed:6.2f} µs")

@@ -27,12 +27,15 @@ from ostraka.storage.identity import read_identity
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.segment import HEADER_SIZE, read_segment
 from ostraka.transport.http2 import PREFACE, ClientConnection
+from ostraka.transport.http2.header_cache import RequestCache
 from ostraka.transport.http2.server import ServerConnection
 from ostraka.transport.peers import wire
 from tests.fuzz import replicas
 from tests.node.scripted import MEMBERS, Scene
 from tests.server.scripted import World
+from tests.transport.http2.header_reference import ComparedConnection
 from tests.transport.http2.wire import GREETING, Service
+from tests.transport.http2.wire import request as request_block
 
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
@@ -71,6 +74,23 @@ def client(data: bytes) -> None:
     connection.take()
     connection.lost("the end")
     assert len(outcomes) == 1, "the call must end exactly once"
+
+
+def headers(data: bytes) -> None:
+    """A connection receives header blocks. Our decoder, with and without the cache, must agree with the library.
+
+    Each block follows two bytes. The first says what precedes the block, and the second is its length.
+    """
+    connection = ComparedConnection(RequestCache())
+    block = b""
+    while len(data) >= 2:
+        flags, end = data[0], 2 + data[1]
+        if flags & 1:
+            connection.confirm()
+        beginning = (b"", request_block(), block, block[: flags >> 3])[flags >> 1 & 3]
+        block, data = beginning + data[2:end], data[end:]
+        if connection.read(block) is None:
+            return
 
 
 PATHS: Final = sorted(METHODS)
@@ -159,6 +179,7 @@ def _file(name: str, read: Callable[[Any], object]) -> Callable[[bytes], None]:
 TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
     "server": server,
     "client": client,
+    "headers": headers,
     "services": services,
     "peers": peers,
     "replicas": replicas.receive_messages,

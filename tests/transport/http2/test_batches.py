@@ -44,6 +44,7 @@ def read(stream_id: int, content: bytes = b"hello", *more: tuple[str, str]) -> b
 def test_requests_that_arrive_together_are_answered_together() -> None:
     pipe = Pipe()
     batches = Batches(pipe)
+    pipe.settle()  # Calls share a head only after the client has acknowledged the settings.
     for count in (1, 9):
         for number in range(count):
             pipe.unary("Read", b"%d" % number, deadline=(number % 3 + 1) * MS)

@@ -82,7 +82,7 @@ def test_repeated_resets_of_one_stream_are_a_flood() -> None:
 
 
 def test_a_client_that_never_acknowledges_our_settings_is_disconnected() -> None:
-    """Until then, the cache of header blocks can't be used, and decoding a block may take 100 µs."""
+    """Until then, the cache of header blocks can't be used, and each block is decoded in full."""
     client = RawClient(greeted=False)
     client.say(PREFACE, GREETING)
     block = request() + indexed_literal(b"x", b"y")

@@ -11,10 +11,11 @@ from tests.seeds import share
 from ostraka.transport.http2 import Status, decode_binary, encode_binary
 from ostraka.transport.http2.errors import error_name, status_of_http, status_of_reset
 from ostraka.transport.http2.headers import (
+    EMPTY_RESPONSE,
+    EMPTY_TRAILERS,
     literal,
     read_response,
     read_timeout,
-    read_trailers,
     write_message,
     write_timeout,
 )
@@ -48,22 +49,22 @@ def test_a_timeout_that_has_passed_is_encoded_as_zero() -> None:
     assert write_timeout(-5) == b"0n"
 
 
+def trailers(fields):
+    return read_response(EMPTY_TRAILERS.followed_by(fields))[0]
+
+
 @FAST
 @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=100))
 def test_a_message_is_decoded_to_the_same_text(text: str) -> None:
     written = write_message(text)
     assert all(0x20 <= byte <= 0x7E for byte in written)
-    head, _ = (
-        read_trailers([(b"grpc-status", b"5"), (b"grpc-message", written)])
-        if written == written.strip()
-        else (None, None)
-    )
-    assert head is None or head.message == text
+    if written == written.strip():
+        assert trailers([(b"grpc-status", b"5"), (b"grpc-message", written)]).message == text
 
 
 def test_invalid_percent_encoding_is_kept() -> None:
     """ "gRPC over HTTP2": a decoder must not fail on invalid values."""
-    head, _ = read_trailers([(b"grpc-status", b"5"), (b"grpc-message", b"100% %zz %C3")])
+    head = trailers([(b"grpc-status", b"5"), (b"grpc-message", b"100% %zz %C3")])
     assert head.message.startswith("100% %zz ")
 
 
@@ -86,12 +87,12 @@ def test_invalid_base64_in_binary_metadata_is_an_error() -> None:
 
 @pytest.mark.parametrize("value", [b"", b"20", b"2000", b"abc"])
 def test_a_response_needs_a_status(value: bytes) -> None:
-    assert "status" in read_response([(b":status", value)])[0].malformed
+    assert "status" in read_response(EMPTY_RESPONSE.followed_by([(b":status", value)]))[0].malformed
 
 
 @pytest.mark.parametrize("value", [b"x", b"-1", b"12345"])
 def test_an_invalid_grpc_status_counts_as_unknown(value: bytes) -> None:
-    assert read_trailers([(b"grpc-status", value)])[0].status == Status.UNKNOWN
+    assert trailers([(b"grpc-status", value)]).status == Status.UNKNOWN
 
 
 def test_error_codes_are_converted_to_statuses() -> None:

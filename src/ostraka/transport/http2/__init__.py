@@ -2,17 +2,19 @@
 
 The modules, from the lowest layer up:
 
-- `frames`        types and encoding of frames;
-- `framing`       splits received bytes into frames;
-- `headers`       encodes and checks header fields;
-- `header_cache`  decodes header blocks, and keeps the results;
-- `compression`   decompresses messages;
-- `stream`        joins messages from frames, and queues output until flow control allows it;
-- `connection`    settings, flow control and limits, for both sides;
-- `server`        the server side: `Router`, `ServerConnection`, `ServerCall`;
-- `client`        the client side: `ClientConnection`, `ClientCall`, `Outcome`;
-- `deadlines`     finds the calls whose deadline has passed;
-- `errors`        error codes and status codes.
+- `frames`          types and encoding of frames;
+- `framing`         splits received bytes into frames;
+- `headers`         encodes and checks header fields;
+- `huffman`         decodes compressed strings of header blocks;
+- `header_decoder`  decodes header blocks;
+- `header_cache`    keeps decoded header blocks;
+- `compression`     decompresses messages;
+- `stream`          joins messages from frames, and queues output until flow control allows it;
+- `connection`      settings, flow control and limits, for both sides;
+- `server`          the server side: `Router`, `ServerConnection`, `ServerCall`;
+- `client`          the client side: `ClientConnection`, `ClientCall`, `Outcome`;
+- `deadlines`       finds the calls whose deadline has passed;
+- `errors`          error codes and status codes.
 
 `Connection` explains how the owner of a socket uses a connection. This is a server with one unary method:
 

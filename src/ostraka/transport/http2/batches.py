@@ -89,7 +89,7 @@ def read_batch(
             break
         stream_id = next_stream
         if data[start:at] != block:
-            entry = blocks.find(data[start:at], REQUESTS)
+            entry = blocks.peek(data[start:at], REQUESTS)
             if entry is None or entry[0] is not head:
                 break
     return RequestBatch(streams, messages, end) if streams else None

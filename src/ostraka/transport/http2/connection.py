@@ -27,7 +27,8 @@ from ostraka.transport.http2.frames import (
     LARGEST_WINDOW,
 )
 from ostraka.transport.http2.framing import FrameReader
-from ostraka.transport.http2.header_cache import MAX_HEADER_LIST_BYTES, BlockReader
+from ostraka.transport.http2.header_cache import BlockReader
+from ostraka.transport.http2.header_decoder import MAX_HEADER_LIST_BYTES
 from ostraka.transport.http2.stream import CLOSED, HALF_CLOSED_REMOTE, STREAM_WINDOW, Stream
 
 CONNECTION_WINDOW: Final = 16 << 20

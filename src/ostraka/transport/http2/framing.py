@@ -37,7 +37,7 @@ from ostraka.transport.http2.frames import (
     read_settings,
     read_uint32,
 )
-from ostraka.transport.http2.header_cache import MAX_HEADER_LIST_BYTES
+from ostraka.transport.http2.header_decoder import MAX_HEADER_LIST_BYTES
 
 MAX_CONTINUATION_FRAMES: Final = 16  # Maximum number of CONTINUATION frames in a header block.
 

@@ -1,295 +1,234 @@
-"""A cache of decoded header blocks, because most calls send the same blocks, and decoding one takes about 50 µs.
+"""A cache of decoded header blocks, because most calls send the same blocks, or blocks that begin in the same way.
 
 A header block usually depends on the connection's dynamic table (RFC 7541). We announce a table of size 0. After the
 peer has acknowledged this, its table is empty (§4.2), so the same bytes mean the same fields on every connection. Then
-one cache can serve the whole process, and the `hpack` library decodes only the blocks that the cache lacks.
+one cache can serve the whole process.
 
-- The value of `grpc-timeout` is different in each call. So a block with a timeout is cached as a *template*: its bytes
-  without that value, which is decoded each time.
-- Blocks of plain literals, as our own client sends them, are decoded here, since the library is slow.
-- The calls of a session each have other numbers in their metadata. Their templates lack these, too.
+- The first fields of a block are a block, too. So **only the fields after the longest known beginning are decoded**.
+  The fields that change come late in most blocks: a `traceparent`, a request id, or the numbers of a session.
+- The value of `grpc-timeout` is different in each call, and comes early. So that field is taken out of a request before
+  the cache is asked. Calls that differ in nothing else share one head.
 
-Departs:  §4.2 requires a size update at the start of the peer's next block. We accept blocks without it, because nginx,
-          HAProxy and .NET send none. Fields that such a peer adds to the table are not kept (§4.4), and a reference to
-          the table is an error.
-Evidence: tests/transport/http2/test_blocks.py: cache and library decode random blocks in the same way.
-          benchmarks/rows/http2.py measures both.
+Evidence: tests/transport/http2/test_header_cache.py, and the fuzz target `headers`: the cache changes no result.
+          benchmarks/rows/http2.py measures it.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Sequence
-from types import MappingProxyType
+from collections.abc import Callable
 from typing import Final, Generic, TypeVar
-
-from hpack import Decoder, HPACKError
 
 from ostraka.model.ids import Duration
 from ostraka.transport.http2.errors import ConnectionFault, ErrorCode
-from ostraka.transport.http2.frames import DEFAULT_HEADER_TABLE_SIZE
+from ostraka.transport.http2.header_decoder import (
+    BEFORE_LITERAL_NAME,
+    MAX_HEADER_LIST_BYTES,
+    HeaderDecoder,
+    field_boundaries,
+    read_string,
+)
 from ostraka.transport.http2.headers import (
+    EMPTY_REQUEST,
+    EMPTY_RESPONSE,
+    EMPTY_TRAILERS,
+    CheckedFields,
     Field,
     RequestHead,
     ResponseHead,
-    metadata_block,
     read_request,
     read_response,
     read_timeout,
-    read_trailers,
 )
-from ostraka.transport.http2.huffman_timeouts import read_huffman_timeout
 
-MAX_HEADER_LIST_BYTES: Final = 32 * 1024
-"""Maximum size of a header list, counted as in RFC 9113 §6.5.2, and of its encoded header block."""
+# Larger blocks are not cached.
+MAX_CACHED_BLOCK_BYTES: Final = 2_048
+MAX_CACHED_FIELDS: Final = 64
 
-MAX_CACHED_BLOCK_BYTES: Final = 2_048  # Larger header blocks are not cached.
+# The cache does not add up the sizes of a beginning, of the fields after it, and of a timeout. Their sum is never too
+# large: a field counts at most 60 bytes beside its literals, and Huffman code expands to less than twice its size.
+assert 60 * (MAX_CACHED_FIELDS + 1) + 2 * MAX_CACHED_BLOCK_BYTES <= MAX_HEADER_LIST_BYTES
 
 MAX_CACHED_BLOCKS = 4_096
-"""Maximum number of blocks in a cache. A full cache is cleared, which costs one miss in thousands of calls."""
+"""Maximum number of blocks in a cache. A full cache is cleared, which costs a few misses in thousands of calls."""
+
+MAX_BLOCKS_BEFORE_ACK: Final = 1_000
+"""Maximum number of header blocks that use the dynamic table before the peer acknowledges our settings."""
 
 HeadType = TypeVar("HeadType")
 Entry = tuple[HeadType, Duration | None]
 """A decoded header block, and the call's timeout."""
 
-_NAME: Final = b"grpc-timeout"
-_NAMES: Final = (b"\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f", b"\x0c" + _NAME)
-"""The name `grpc-timeout` as a string literal, with and without Huffman encoding. (RFC 7541 §5.2)"""
+_TIMEOUT_NAMES: Final = (b"\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f", b"\x0cgrpc-timeout")
+"""The name `grpc-timeout` as a string literal, with and without Huffman code. (RFC 7541 §5.2)"""
 
-_SESSION_KEYS: Final = ("ostraka-client", "ostraka-request", "ostraka-acked")
-_SESSION_FIELDS: Final = re.compile(
-    b"".join([rb"\x00\x%02x%s([\x01-\x13][0-9]+)" % (len(key), key.encode()) for key in _SESSION_KEYS])
-)
-"""Three plain literals in a row. Each group has the length of a value, and digits."""
-_BLANK_SESSION: Final = metadata_block([(key, "0") for key in _SESSION_KEYS])
+_MAX_PSEUDO_FIELDS: Final = len(EMPTY_REQUEST.pseudo_names)
 
-
-class BlockCache(Generic[HeadType]):
-    """Decoded header blocks, by their bytes. They must not depend on a dynamic table."""
-
-    def __init__(self, read: Callable[[Sequence[Field]], Entry[HeadType]]) -> None:
-        """`read` decodes header fields: `read_request`, `read_response` or `read_trailers`."""
-        self.read = read
-        self._whole: dict[bytes, Entry[HeadType]] = {}
-        self._templates: dict[bytes, HeadType] = {}
-
-    def find(self, block: bytes) -> Entry[HeadType] | None:
-        """Find a header block that was decoded before, perhaps with another timeout. None: there is none."""
-        found = self._whole.get(block)
-        if found is not None or not self._templates:
-            return found
-        start, end = _timeout_value(block)
-        if not end:
-            return None
-        head = self._templates.get(block[:start] + block[end:])
-        if head is None:
-            return None
-        value = block[start + 1 : end]
-        timeout = read_huffman_timeout(value) if block[start] & 0x80 else read_timeout(value)
-        return None if timeout is None else (head, timeout)
-
-    def keep(self, block: bytes, fields: Sequence[Field], entry: Entry[HeadType]) -> None:
-        """Add a decoded header block. It must not depend on a dynamic table."""
-        if len(block) > MAX_CACHED_BLOCK_BYTES:
-            return
-        head, timeout = entry
-        if timeout is None:
-            _insert(self._whole, block, entry)
-            return
-        start, end = _timeout_value(block)
-        # `_timeout_value` may have found the name inside another field's value. Then the block is not cached.
-        if end and sum(name == _NAME for name, _ in fields) == 1 and start in _value_starts(block):
-            _insert(self._templates, block[:start] + block[end:], head)
-
-    def read_plain(self, block: bytes) -> Entry[HeadType] | None:
-        """Decode and keep a block of plain literals. None: it needs the library."""
-        fields = plain_fields(block)
-        if fields is None:
-            return None
-        entry = self.read(fields)
-        self.keep(block, fields, entry)
-        return entry
-
-
-class RequestCache(BlockCache[RequestHead]):
-    """A cache in which the calls of all sessions share their templates."""
-
-    def __init__(self) -> None:
-        super().__init__(read_request)
-        self._sessions: BlockCache[RequestHead] = BlockCache(read_request)  # Blocks with `_BLANK_SESSION`.
-
-    def read_plain(self, block: bytes) -> Entry[RequestHead] | None:
-        return self._read_in_session(block) or super().read_plain(block)
-
-    def _read_in_session(self, block: bytes) -> Entry[RequestHead] | None:
-        found = _SESSION_FIELDS.search(block)
-        if found is None:
-            return None
-        before = block[: found.start()]
-        blank = before + _BLANK_SESSION + block[found.end() :]
-        entry = self._sessions.find(blank)
-        if entry is None and plain_fields(before) is not None:  # Otherwise the match may begin inside another field.
-            entry = self._sessions.read_plain(blank)
-        if entry is None or entry[0].error is not None:
-            return None
-        head, timeout = entry
-        metadata = dict(head.metadata)
-        for key, value in zip(_SESSION_KEYS, found.groups(), strict=True):
-            if value[0] != len(value) - 1 or metadata.get(key) != "0":  # It is no number, or the key is repeated.
-                return None
-            metadata[key] = value[1:].decode()
-        return RequestHead(head.path, MappingProxyType(metadata), head.encoding, head.content_length), timeout
-
-
-REQUESTS: BlockCache[RequestHead] = RequestCache()
-RESPONSES: BlockCache[ResponseHead] = BlockCache(read_response)
-TRAILERS: BlockCache[ResponseHead] = BlockCache(read_trailers)
-"""The caches of this process for the header blocks of requests and responses, and for trailers."""
-
-_STATIC: dict[int, Field] = {0x83: (b":method", b"POST"), 0x86: (b":scheme", b"http"), 0x87: (b":scheme", b"https")}
-"""The fields of the static table that gRPC requests use, by their encoded byte. (RFC 7541, Appendix A)"""
-
-Value = TypeVar("Value")
-
-
-def _insert(cache: dict[bytes, Value], key: bytes, value: Value) -> None:
-    if len(cache) >= MAX_CACHED_BLOCKS:
-        cache.clear()
-    cache[key] = value
-
-
-def _timeout_value(block: bytes) -> tuple[int, int]:
-    """Find the value of `grpc-timeout`. Returns the start and end of its string literal, or (0, 0).
-
-    Always using the first occurrence of the name makes the keys of templates unambiguous.
-    """
-    for name in _NAMES:
-        at = block.find(name)
-        if at > 0:
-            start = at + len(name)
-            if start < len(block):
-                length = block[start] & 0x7F
-                end = start + 1 + length
-                if length < 0x7F and end <= len(block):
-                    return start, end
-            break
-    return 0, 0
-
-
-def _value_starts(block: bytes) -> set[int]:
-    """Find the values of all fields with a literal name in a valid block. Returns the positions of their literals."""
-    starts: set[int] = set()
-    at = 0
-    while at < len(block):
-        first = block[at]
-        if first & 0x80:
-            at = _read_integer(block, at, 7)[1]
-            continue
-        if first & 0xE0 == 0x20:
-            at = _read_integer(block, at, 5)[1]
-            continue
-        index, at = _read_integer(block, at, 6 if first & 0x40 else 4)
-        if not index:
-            length, at = _read_integer(block, at, 7)
-            at += length
-            starts.add(at)
-        length, at = _read_integer(block, at, 7)
-        at += length
-    return starts
-
-
-def _read_integer(block: bytes, at: int, prefix: int) -> tuple[int, int]:
-    """Decode an integer with a prefix of `prefix` bits. Returns it, and the position after it. (RFC 7541 §5.1)"""
-    full = (1 << prefix) - 1
-    value = block[at] & full
-    at += 1
-    if value < full:
-        return value, at
-    shift = 0
-    while True:
-        byte = block[at]
-        at += 1
-        value += (byte & 0x7F) << shift
-        shift += 7
-        if byte < 0x80:
-            return value, at
-
-
-def plain_fields(block: bytes) -> list[Field] | None:
-    """Decode a header block that consists of short literals without Huffman encoding. Returns None for other blocks.
-
-    Such a block neither uses nor changes the dynamic table.
-    """
-    fields: list[Field] = []
-    at, end = 0, len(block)
-    if end > MAX_CACHED_BLOCK_BYTES:
-        return None
-    try:
-        while at < end:
-            first = block[at]
-            if first in _STATIC:
-                fields.append(_STATIC[first])
-                at += 1
-                continue
-            value = at + 3 + block[at + 1]  # Start of the value, after the name and the value's length.
-            length = block[value - 1]
-            if first or block[at + 1] >= 0x7F or length >= 0x7F or value + length > end:
-                return None
-            fields.append((block[at + 2 : value - 1], block[value : value + length]))
-            at = value + length
-    except IndexError:
-        return None
-    return fields
-
+_REQUEST_NUMBER: Final = "ostraka-request"
+"""The metadata with the number of a call in a session. Such a block does not come again, so it is not kept."""
 
 _TABLE_SIZE_0: Final = b"\x20"
 """A dynamic table size update to 0. Most peers begin their first block after our settings with it."""
 
-MAX_BLOCKS_BEFORE_ACK: Final = 1_000
-"""Maximum number of header blocks before the peer acknowledges our settings. Until then, the cache can't be used."""
+
+class _Known(Generic[HeadType]):
+    """A decoded header block."""
+
+    __slots__ = ("boundaries", "entry", "fields")
+
+    def __init__(self, fields: CheckedFields, boundaries: list[int], entry: Entry[HeadType] | None) -> None:
+        self.fields = fields
+        self.boundaries = boundaries  # See `field_boundaries`.
+        self.entry = entry  # None if the block was only seen as the beginning of others.
+
+
+class BlockCache(Generic[HeadType]):
+    """Decodes header blocks of one kind that don't depend on a dynamic table, and keeps them by their bytes."""
+
+    def __init__(self, empty: CheckedFields, read_head: Callable[[CheckedFields], Entry[HeadType]]) -> None:
+        self._empty = empty
+        self._read_head = read_head
+        self._known: dict[bytes, _Known[HeadType]] = {}
+        self._decoder = HeaderDecoder()
+        self._decoder.forbid_table()
+
+    def read(self, block: bytes) -> Entry[HeadType] | None:
+        """Decode what is new in a header block. None: it is invalid, or not suited for the cache."""
+        known = self._find_or_learn(block)
+        return None if known is None else known.entry
+
+    def read_fields(self, fields: list[Field]) -> Entry[HeadType]:
+        """Read all fields of a block, without the cache."""
+        return self._read_head(self._empty.followed_by(fields))
+
+    def _find_or_learn(self, block: bytes) -> _Known[HeadType] | None:
+        known = self._known.get(block)
+        if known is not None and known.entry is not None:
+            return known
+        try:
+            return self._learn(block) if len(block) <= MAX_CACHED_BLOCK_BYTES else None
+        except ConnectionFault:
+            return None  # The connection's own decoder reports the fault.
+
+    def _learn(self, block: bytes) -> _Known[HeadType] | None:
+        """Decode the fields after the longest known beginning, and keep the block.
+
+        The beginning with one more field is kept, too. So the known beginning grows with each call, until it reaches a
+        field that changes. To keep all beginnings would fill the cache with those that have passed such a field.
+        """
+        boundaries = field_boundaries(block)
+        if boundaries is None or len(boundaries) - 1 > MAX_CACHED_FIELDS:
+            return None
+        fields, count = self._longest_beginning(block, boundaries)
+        new = self._decoder.decode(block[boundaries[count] :])
+        if len(new) > 1:
+            fields = fields.followed_by([new.pop(0)])
+            self._keep(block[: boundaries[count + 1]], _Known(fields, [], None))
+        fields = fields.followed_by(new)
+        known = _Known(fields, boundaries, self._read_head(fields))
+        self._keep(block, known)
+        return known
+
+    def _longest_beginning(self, block: bytes, boundaries: list[int]) -> tuple[CheckedFields, int]:
+        """The first fields of a block, as far as they are known, and their number."""
+        for count in range(len(boundaries) - 1, 0, -1):
+            known = self._known.get(block[: boundaries[count]])
+            if known is not None:
+                return known.fields, count
+        return self._empty, 0
+
+    def _keep(self, block: bytes, known: _Known[HeadType]) -> None:
+        if _REQUEST_NUMBER in known.fields.metadata:
+            return
+        if len(self._known) >= MAX_CACHED_BLOCKS:
+            self._known.clear()
+        self._known[block] = known
+
+
+class RequestCache(BlockCache[RequestHead]):
+    """A cache that keeps requests without their timeout."""
+
+    def __init__(self) -> None:
+        super().__init__(EMPTY_REQUEST, read_request)
+
+    def read(self, block: bytes) -> Entry[RequestHead] | None:
+        known = self._known.get(block)
+        if known is not None and known.entry is not None:
+            return known.entry
+        start, end, timeout = _find_timeout(block)
+        if timeout is not None:
+            known = self._find_or_learn(block[:start] + block[end:])
+            head = None if known is None else _head_with_timeout_at(start, known)
+            if head is not None:
+                return head, timeout
+        return super().read(block)
+
+
+REQUESTS: Final[BlockCache[RequestHead]] = RequestCache()
+RESPONSES: Final[BlockCache[ResponseHead]] = BlockCache(EMPTY_RESPONSE, read_response)
+TRAILERS: Final[BlockCache[ResponseHead]] = BlockCache(EMPTY_TRAILERS, read_response)
+"""The caches of this process for the header blocks of requests and responses, and for trailers."""
+
+
+def _find_timeout(block: bytes) -> tuple[int, int, Duration | None]:
+    """Search for bytes that look like a valid `grpc-timeout` field. Returns their start, their end and the timeout.
+
+    The timeout is None if there are none.
+    """
+    for name in _TIMEOUT_NAMES:
+        name_at = block.find(name)
+        if name_at > 0 and block[name_at - 1] in BEFORE_LITERAL_NAME:
+            try:
+                value, end = read_string(block, name_at + len(name))
+            except (ConnectionFault, IndexError):
+                break
+            return name_at - 1, end, read_timeout(value)
+    return 0, 0, None
+
+
+def _head_with_timeout_at(position: int, known: _Known[RequestHead]) -> RequestHead | None:
+    """The head of a request, if a timeout field at this position does not change it. Otherwise None.
+
+    The bytes that look like a timeout may be part of another field, such as a token. A timeout before a pseudo-header
+    field makes the request malformed. And a request that is no gRPC call has it among its `plain_fields`.
+    """
+    assert known.entry is not None
+    head, other_timeout = known.entry
+    if head.error is not None or other_timeout is not None:
+        return None
+    # A valid call has at least that many fields, with its `content-type`.
+    is_after_pseudo_fields = position >= known.boundaries[_MAX_PSEUDO_FIELDS]
+    return head if is_after_pseudo_fields and position in known.boundaries else None
 
 
 class BlockReader:
-    """Decodes the header blocks of one connection, with the caches and the `hpack` library."""
+    """Decodes the header blocks of one connection, with the caches if it can."""
 
     def __init__(self) -> None:
-        self._decoder = Decoder(max_header_list_size=MAX_HEADER_LIST_BYTES)
-        self._decoder.max_allowed_table_size = DEFAULT_HEADER_TABLE_SIZE
-        self._table_is_empty = False
+        self._decoder = HeaderDecoder()
+        self._is_confirmed = False
         self._blocks_before_ack = 0
 
     def confirm(self) -> None:
-        """Use the cache from now on: the peer has acknowledged our settings, so its dynamic table is empty."""
-        self._decoder.max_allowed_table_size = 0
-        self._decoder.header_table_size = 0
-        self._table_is_empty = True
+        """Use the caches from now on: the peer has acknowledged our settings, so its dynamic table is empty."""
+        self._decoder.forbid_table()
+        self._is_confirmed = True
 
-    def find(self, block: bytes, cache: BlockCache[HeadType]) -> Entry[HeadType] | None:
-        """Find a header block in the cache. None: it must be read."""
-        return cache.find(block) if self._table_is_empty else None
+    def peek(self, block: bytes, cache: BlockCache[HeadType]) -> Entry[HeadType] | None:
+        """Decode a header block if this neither fails nor changes the connection. None: it must be read."""
+        return cache.read(block) if self._is_confirmed else None
 
     def read(self, block: bytes, cache: BlockCache[HeadType]) -> Entry[HeadType]:
         """Decode a header block. Raises ConnectionFault if it is invalid. (RFC 9113 §4.3)"""
-        if self._table_is_empty:
-            found = cache.find(block)
-            if found is None and block.startswith(_TABLE_SIZE_0):
-                block = block.lstrip(_TABLE_SIZE_0)
-                found = cache.find(block)
-            if found is not None:
-                return found
-        plain = cache.read_plain(block)
-        if plain is not None:
-            return plain
-        if not self._table_is_empty:
+        if self._is_confirmed:
+            entry = cache.read(block)
+            if entry is None and block.startswith(_TABLE_SIZE_0):
+                entry = cache.read(block.lstrip(_TABLE_SIZE_0))
+            if entry is not None:
+                return entry
+        fields = self._decoder.decode(block)
+        if self._decoder.table:
             self._blocks_before_ack += 1
             if self._blocks_before_ack > MAX_BLOCKS_BEFORE_ACK:
                 text = f"the peer has not acknowledged our settings after {MAX_BLOCKS_BEFORE_ACK} header blocks"
                 raise ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, text)
-        try:
-            fields: list[Field] = [(name, value) for name, value in self._decoder.decode(block, raw=True)]
-        except (HPACKError, IndexError, ValueError) as error:
-            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"the header block can't be decoded: {error}") from error
-        entry = cache.read(fields)
-        if self._table_is_empty:
-            cache.keep(block, fields, entry)
-        return entry
+        return cache.read_fields(fields)

@@ -23,7 +23,6 @@ MAX_STATUS_MESSAGE_LENGTH: Final = 4_096
 """Maximum length of a `grpc-message`. Longer ones are cut, because some peers accept only 8 KiB of header fields."""
 
 Field = tuple[bytes, bytes]
-
 """The name and value of a header field."""
 
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
@@ -181,46 +180,64 @@ def _is_forbidden(value: bytes) -> bool:
     return 0x00 in value or 0x0A in value or 0x0D in value  # Python finds numbers faster than bytes.
 
 
-def _check(fields: Sequence[Field], allowed: frozenset[bytes]) -> tuple[dict[bytes, bytes], list[Field]]:
-    """Check header fields. Returns the pseudo-header fields and the other fields separately. Raises Malformed.
+class CheckedFields:
+    """The fields of a header block, or its first fields, after the checks that need no later ones.
 
-    `allowed`: the names of the pseudo-header fields that may be there.
+    The object never changes, so blocks that begin with the same fields share it.
     """
-    pseudo: dict[bytes, bytes] = {}
-    others: list[Field] = []
-    for name, value in fields:
+
+    __slots__ = ("fields", "malformed", "metadata", "named", "pseudo_names")
+
+    def __init__(
+        self, pseudo_names: frozenset[bytes], fields: list[Field], named: dict[bytes, bytes], metadata: dict[str, str]
+    ) -> None:
+        self.pseudo_names = pseudo_names  # The names of the pseudo-header fields that may be there.
+        self.fields = fields
+        self.named = named  # The last value of each name.
+        self.metadata = metadata  # For the application. Several values of one key are joined with commas, as in HTTP.
+        self.malformed = ""  # The reason why the field after `fields` is malformed; "" if all are valid.
+
+    def followed_by(self, fields: list[Field]) -> CheckedFields:
+        """Check further fields, up to the first malformed one. Returns them together with these fields."""
+        if self.malformed:
+            return self
+        longer = CheckedFields(self.pseudo_names, self.fields.copy(), self.named.copy(), self.metadata.copy())
+        try:
+            for name, value in fields:
+                longer._add(name, value)
+        except Malformed as fault:
+            longer.malformed = str(fault)
+        return longer
+
+    def _add(self, name: bytes, value: bytes) -> None:
         if _is_forbidden(value):
             raise Malformed(f"the value of {name!r} contains a line break or a zero byte")
         if name.startswith(b":"):
-            if others or name in pseudo or name not in allowed:
+            is_late = bool(self.fields) and self.fields[-1][0] not in self.pseudo_names
+            if is_late or name in self.named or name not in self.pseudo_names:
                 raise Malformed(f"{name!r} is repeated, unknown, or comes after ordinary fields")
-            pseudo[name] = value
-            continue
-        if not _NAME.fullmatch(name):
-            raise Malformed(f"{name!r} is not a valid field name")
-        value = value.strip(b" \t")
-        if name in _CONNECTION_FIELDS or (name == b"te" and value.lower() != b"trailers"):
-            raise Malformed(f"{name!r} is only allowed in HTTP/1.1")
-        others.append((name, value))
-    return pseudo, others
+        else:
+            if not _NAME.fullmatch(name):
+                raise Malformed(f"{name!r} is not a valid field name")
+            value = value.strip(b" \t")
+            if name in _CONNECTION_FIELDS or (name == b"te" and value.lower() != b"trailers"):
+                raise Malformed(f"{name!r} is only allowed in HTTP/1.1")
+            if name not in _GRPC_FIELDS and not name.startswith(b"grpc-"):
+                key, text = name.decode("ascii"), value.decode("latin-1")
+                self.metadata[key] = f"{self.metadata[key]},{text}" if key in self.metadata else text
+        self.fields.append((name, value))
+        self.named[name] = value
 
 
-def _metadata(fields: Iterable[Field]) -> Mapping[str, str]:
-    """Select the metadata for the application. Several values of one key are joined with commas, as in HTTP."""
-    metadata: dict[str, str] = {}
-    for name, value in fields:
-        if name in _GRPC_FIELDS or name.startswith(b"grpc-"):
-            continue
-        key, text = name.decode("ascii"), value.decode("latin-1")
-        metadata[key] = f"{metadata[key]},{text}" if key in metadata else text
-    return MappingProxyType(metadata)
+# The blocks of requests, responses and trailers before their first field.
+EMPTY_REQUEST: Final = CheckedFields(frozenset((b":method", b":scheme", b":path", b":authority")), [], {}, {})
+EMPTY_RESPONSE: Final = CheckedFields(frozenset((b":status",)), [], {}, {})
+EMPTY_TRAILERS: Final = CheckedFields(frozenset(), [], {}, {})
 
 
-def _content_length(fields: Iterable[Field]) -> int | None:
-    """Read the content-length; None if there is none. Repeated fields must be equal. (RFC 9110 §8.6)"""
+def _content_length(fields: Iterable[Field]) -> int:
+    """Read the content-length of a block that has one. Repeated fields must be equal. (RFC 9110 §8.6)"""
     lengths = {value for name, value in fields if name == b"content-length"}
-    if not lengths:
-        return None
     value = min(lengths)
     if len(lengths) > 1 or not value.isdigit() or len(value) > 18:
         raise Malformed("content-length must be a single number")
@@ -233,31 +250,30 @@ def _is_grpc(content_type: bytes | None) -> bool:
     )
 
 
-# The pseudo-header fields of requests, responses and trailers.
-_REQUEST: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
-_RESPONSE: Final = frozenset((b":status",))
-_TRAILERS: frozenset[bytes] = frozenset()
+def _malformed_request(reason: str) -> tuple[RequestHead, None]:
+    return RequestHead("", {}, error=(0, Status.INTERNAL, reason)), None
 
 
-def read_request(fields: Sequence[Field]) -> tuple[RequestHead, Duration | None]:
+def read_request(checked: CheckedFields) -> tuple[RequestHead, Duration | None]:
     """Decode the header fields of a request. Returns also its timeout in nanoseconds, or None."""
+    if checked.malformed:
+        return _malformed_request(checked.malformed)
+    named = checked.named
     try:
-        pseudo, others = _check(fields, _REQUEST)
-        length = _content_length(others)
+        length = _content_length(checked.fields) if b"content-length" in named else None
     except Malformed as fault:
-        return RequestHead("", {}, error=(0, Status.INTERNAL, str(fault))), None
-    path = pseudo.get(b":path", b"")
-    if b":method" not in pseudo or b":scheme" not in pseudo or not path:
-        return RequestHead("", {}, error=(0, Status.INTERNAL, "a pseudo-header field is missing")), None
-    named = dict(others)
+        return _malformed_request(str(fault))
+    path = named.get(b":path", b"")
+    if b":method" not in named or b":scheme" not in named or not path:
+        return _malformed_request("a pseudo-header field is missing")
     error: tuple[int, Status, str] | None = None
     timeout: Duration | None = None
     content_type = named.get(b"content-type")
     if not _is_grpc(content_type):
         shown = (content_type or b"").decode("latin-1")
         error = (415, Status.INTERNAL, f'invalid gRPC request content-type "{shown}"')
-    elif pseudo[b":method"] != b"POST":
-        shown = pseudo[b":method"].decode("latin-1")
+    elif named[b":method"] != b"POST":
+        shown = named[b":method"].decode("latin-1")
         error = (405, Status.INTERNAL, f'Received a HEADERS frame with :method "{shown}" which should be POST')
     elif b"grpc-timeout" in named:
         timeout = read_timeout(named[b"grpc-timeout"])
@@ -265,36 +281,25 @@ def read_request(fields: Sequence[Field]) -> tuple[RequestHead, Duration | None]
             shown = named[b"grpc-timeout"].decode("latin-1")
             error = (400, Status.INTERNAL, f'malformed grpc-timeout: "{shown}"')
     encoding = named.get(b"grpc-encoding", b"identity").decode("latin-1")
-    head = RequestHead(path.decode("latin-1"), _metadata(others), encoding, length, error)
+    head = RequestHead(path.decode("latin-1"), MappingProxyType(checked.metadata), encoding, length, error)
     if not _is_grpc(content_type):
-        head.plain_fields = [*pseudo.items(), *others]
+        head.plain_fields = checked.fields
     return head, timeout
 
 
-def read_response(fields: Sequence[Field]) -> tuple[ResponseHead, None]:
-    """Decode the header fields of a response. The second value is None, as responses have no timeout."""
-    return _read_response(fields, _RESPONSE), None
-
-
-def read_trailers(fields: Sequence[Field]) -> tuple[ResponseHead, None]:
-    """Decode trailers, of a response or of a request. gRPC ignores those of requests."""
-    return _read_response(fields, _TRAILERS), None
-
-
-def _read_response(fields: Sequence[Field], allowed: frozenset[bytes]) -> ResponseHead:
+def read_response(checked: CheckedFields) -> tuple[ResponseHead, None]:
+    """Decode the header fields of a response, or any trailers. The second value is None, as they have no timeout."""
     head = ResponseHead()
-    try:
-        pseudo, others = _check(fields, allowed)
-    except Malformed as fault:
-        head.malformed = str(fault)
-        return head
-    if allowed:
-        status = pseudo.get(b":status", b"")
+    if checked.malformed:
+        head.malformed = checked.malformed
+        return head, None
+    named = checked.named
+    if b":status" in checked.pseudo_names:
+        status = named.get(b":status", b"")
         if len(status) != 3 or not status.isdigit():
             head.malformed = ":status is missing or not three digits"
-            return head
+            return head, None
         head.http = int(status)
-    named = dict(others)
     code = named.get(b"grpc-status")
     if code is not None:
         # An invalid status counts as UNKNOWN.
@@ -302,5 +307,5 @@ def _read_response(fields: Sequence[Field], allowed: frozenset[bytes]) -> Respon
     head.message = _read_message(named.get(b"grpc-message", b""))
     head.encoding = named.get(b"grpc-encoding", b"identity").decode("latin-1")
     head.is_grpc = _is_grpc(named.get(b"content-type"))
-    head.metadata = _metadata(others)
-    return head
+    head.metadata = MappingProxyType(checked.metadata)
+    return head, None

@@ -59,7 +59,7 @@ test: install
 
 # All tests that `make test` leaves out.
 test-slow: install
-	$(PYTEST) -n 4 $$(sed 's/^/--ignore=/' tests/quick.txt)
+	$(PYTEST) -n 4 $$(sed 's/^/--leave-out=/' tests/quick.txt)
 
 # The tests nearest to the dependencies, with the lowest versions that pyproject.toml allows.
 LOWEST := build/lowest

@@ -126,6 +126,12 @@ def pytest_runtest_makereport():
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tables", action="store_true", help="show the statistics that tests have recorded")
     parser.addoption("--list-source-only", type=Path, help="write the tests that the compiled build skips to this file")
+    parser.addoption("--leave-out", action="append", default=[], type=os.path.abspath, help="as --ignore, but faster")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """pytest parses all paths of `--ignore` again for each file. With hundreds, that takes each worker ten seconds."""
+    return True if str(collection_path) in config.getoption("leave_out", ()) else None
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

@@ -19,8 +19,10 @@ from hatchling.metadata.plugin.interface import MetadataHookInterface
 NOT_NEEDED = ("checkers", "client", "embed", "judges", "workloads")
 """Packages that no compiled module uses. Without them, mypyc reads the types in two thirds of the time."""
 
-FLAGS = ("-w", "-fno-stack-protector", "-fvisibility=hidden", "-fno-plt")
+FLAGS = ("-w", "-Wno-misleading-indentation", "-fno-stack-protector", "-fvisibility=hidden", "-fno-plt")
 """Options for the C compiler. Generated code needs no warnings, and no checks for writes beyond an array.
+
+`-w` only hides warnings. For the one about indentation, gcc would still search the long files for each line.
 
 No other library calls the functions of the generated code. Hiding them makes compiling take a tenth less time.
 """

@@ -63,39 +63,40 @@ def mended(is_refused: bool) -> int:
 """
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def modules() -> set[str]:
     """The modules to compile, as paths within the package."""
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
     return set(wheel["hooks"]["custom"]["modules"])
 
 
-def test_no_module_that_is_compiled_returns_a_lazy_expression(modules: set[str]) -> None:
+@pytest.fixture(scope="module")
+def syntax(modules: set[str]) -> dict[str, list[ast.AST]]:
+    """All nodes in the syntax tree of each module to compile."""
+    return {name: list(ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text()))) for name in modules}
+
+
+def test_no_module_that_is_compiled_returns_a_lazy_expression(syntax) -> None:
     """mypyc turns a lazy expression into a list, however long. A function with `yield` stays lazy."""
-    for name in modules:
-        tree = ast.parse((ROOT / "src" / "ostraka" / name).read_text())
-        lazy = [
-            node.lineno
-            for node in ast.walk(tree)
-            if isinstance(node, ast.Return) and type(node.value) is ast.GeneratorExp
-        ]
+    for name, nodes in syntax.items():
+        lazy = [node.lineno for node in nodes if isinstance(node, ast.Return) and type(node.value) is ast.GeneratorExp]
         assert not lazy, f"{name}, line {lazy[0]}: write a function that yields"
 
 
-def test_no_module_that_is_compiled_searches_a_tuple_or_list_with_unpacked_items(modules: set[str]) -> None:
+def test_no_module_that_is_compiled_searches_a_tuple_or_list_with_unpacked_items(syntax) -> None:
     """mypyc fails for `x in (0, *others)`. With a set, it works."""
-    for name in modules:
-        for node in ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text())):
+    for name, nodes in syntax.items():
+        for node in nodes:
             if isinstance(node, ast.Compare) and isinstance(node.ops[0], ast.In | ast.NotIn):
                 for searched in node.comparators:
                     items = searched.elts if isinstance(searched, ast.Tuple | ast.List) else []
                     assert not any(isinstance(item, ast.Starred) for item in items), f"{name}, line {node.lineno}"
 
 
-def test_no_generator_that_is_compiled_does_anything_before_it_raises_an_error_again(modules: set[str]) -> None:
+def test_no_generator_that_is_compiled_does_anything_before_it_raises_an_error_again(syntax) -> None:
     """There, `raise` alone raises the last error that was handled anywhere since. `raise error` works."""
-    for name in modules:
-        for function in ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text())):
+    for name, nodes in syntax.items():
+        for function in nodes:
             if not isinstance(function, ast.FunctionDef) or not yields(function):
                 continue
             for handler in [node for node in ast.walk(function) if isinstance(node, ast.ExceptHandler)]:
@@ -103,10 +104,10 @@ def test_no_generator_that_is_compiled_does_anything_before_it_raises_an_error_a
                 assert all(node.exc for node in late), f"{name}, line {handler.lineno}"
 
 
-def test_no_generator_that_is_compiled_yields_while_it_handles_an_error(modules: set[str]) -> None:
+def test_no_generator_that_is_compiled_yields_while_it_handles_an_error(syntax) -> None:
     """There, the error stays the current one for all code that runs meanwhile, and is kept as the context of others."""
-    for name in modules:
-        for node in ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text())):
+    for name, nodes in syntax.items():
+        for node in nodes:
             if isinstance(node, ast.Try):
                 for part in (*node.handlers, *node.finalbody):
                     assert not yields(part), f"{name}, line {part.lineno}: yield after the `try` statement"
@@ -116,21 +117,21 @@ def yields(code: ast.AST) -> bool:
     return any(isinstance(node, ast.Yield | ast.YieldFrom) for node in ast.walk(code))
 
 
-def test_no_module_that_is_compiled_compares_the_identity_of_a_tuple(modules: set[str]) -> None:
+def test_no_module_that_is_compiled_compares_the_identity_of_a_tuple(syntax) -> None:
     """There, a constant tuple can become a new object at each use, so `refusal is TOO_LARGE` is false."""
-    for name in modules:
+    for name, nodes in syntax.items():
         module = import_module(f"ostraka/{name}".removesuffix(".py").replace("/", "."))
-        for node in ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text())):
+        for node in nodes:
             if isinstance(node, ast.Compare) and isinstance(node.ops[0], ast.Is | ast.IsNot):
                 for side in (node.left, *node.comparators):
                     value = getattr(module, side.id, None) if isinstance(side, ast.Name) else None
                     assert not isinstance(value, tuple), f"{name}, line {node.lineno}: compare with == or !="
 
 
-def test_no_class_that_is_compiled_has_a_second_name_for_a_method(modules: set[str]) -> None:
+def test_no_class_that_is_compiled_has_a_second_name_for_a_method(syntax) -> None:
     """After `append = put` in a class, its first use in a process raises a KeyError somewhere else."""
-    for name in modules:
-        for each in ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text())):
+    for name, nodes in syntax.items():
+        for each in nodes:
             if isinstance(each, ast.ClassDef):
                 methods = {node.name for node in each.body if isinstance(node, ast.FunctionDef)}
                 values = [node.value for node in each.body if isinstance(node, ast.Assign)]

@@ -23,11 +23,17 @@ from tests.timeouts import WHILE_STARTING
 pytestmark = [pytest.mark.process, needs_history]
 
 
-@pytest.fixture(params=since("8eb561a8"))
-def released(request, tmp_path, monkeypatch):
+@pytest.fixture(scope="module", params=since("8eb561a8"))
+def source(request, tmp_path_factory):
+    """The source of a release. The tests share it, since its first start takes seconds to write the bytecode."""
+    return check_out(request.param, tmp_path_factory.mktemp("release"), "src") / "src"
+
+
+@pytest.fixture
+def released(source, tmp_path, monkeypatch):
     """The command `ostraka` of a release."""
     monkeypatch.chdir(tmp_path)
-    return "env", f"PYTHONPATH={check_out(request.param, tmp_path, 'src') / 'src'}", sys.executable, "-m", "ostraka"
+    return "env", f"PYTHONPATH={source}", sys.executable, "-m", "ostraka"
 
 
 def output(*command):

@@ -121,6 +121,7 @@ class Stage:
         **other: int,
     ) -> None:
         self.engine = engine
+        self._decode = msgspec.msgpack.Decoder(engine.message).decode
         self.settings = settings or Settings(**{"follower_delay": 0, **other})
         self.transcript: list[str] = []
         self.hidden: set[str] = set()
@@ -308,7 +309,7 @@ class Stage:
 
     def _travelled(self, message: ev.Message) -> ev.Message:
         """The message after encoding and decoding, which must not change it."""
-        received = msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=self.engine.message)
+        received = self._decode(msgspec.msgpack.encode(message))
         assert received == message, f"{message} arrives as {received}"
         return received  # type: ignore[no-any-return]
 

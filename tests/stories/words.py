@@ -6,6 +6,7 @@ A position is written `term.index`: `2.5` is index 5 of term 2. An entry is its 
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -43,12 +44,14 @@ HIDDEN_FIELDS = {
 }
 """Fields that a transcript leaves out: long random numbers and proofs."""
 
+fields_of = cache(msgspec.structs.fields)  # It evaluates all annotations of a class.
+
 
 def shown_fields(value: msgspec.Struct) -> list[str]:
     """The fields to show: those not in HIDDEN_FIELDS whose value is not the default."""
     return [
         f"{field.name}={words(getattr(value, field.name))}"
-        for field in msgspec.structs.fields(value)
+        for field in fields_of(type(value))
         if field.name not in HIDDEN_FIELDS and getattr(value, field.name) != field.default
     ]
 

@@ -128,6 +128,13 @@ def test_help_imports_no_server():
     assert done.returncode == 0, done.stderr
 
 
+def test_a_restore_imports_neither_the_recovery_nor_the_client_for_pbft():
+    program = "import sys, ostraka.cli.commands.admin.snapshot; print(*sys.modules)"
+    imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert "ostraka.backup.restoring.restore" in imported
+    assert not {"ostraka.backup.recovery.survivors", "ostraka.client.bft.quorum_calls"} & set(imported)
+
+
 def test_an_unreachable_server_is_reported_with_the_next_step(unreachable, capsys):
     for words in (["put", "k", "v"], ["get", "k"], ["members"], ["status"]):
         assert main([words[0], "--endpoints", unreachable, *words[1:]]) == 1

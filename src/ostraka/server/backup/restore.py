@@ -6,12 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b
 from random import SystemRandom
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from ostraka.backup.etcd_file.bbolt import BboltFile
-from ostraka.backup.recovery.survivors import Recovered
 from ostraka.backup.restoring.etcd_directory import RestoredMember
 from ostraka.backup.restoring.new_directory import FIRST_INDEX, write_directory
 from ostraka.backup.restoring.restore import Restored, fill
@@ -27,6 +26,9 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership.bootstrap import as_founder, founding_file, read_keys
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
+
+if TYPE_CHECKING:  # A restore needs none of the many modules that this one imports.
+    from ostraka.backup.recovery.survivors import Recovered
 
 _STATE_BUCKETS: Final = b"auth", b"authRoles", b"authUsers", b"key", b"lease"
 

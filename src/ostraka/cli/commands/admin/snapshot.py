@@ -9,7 +9,6 @@ from typing import Final
 
 import msgspec
 
-from ostraka.admin.backup.certified import save_certified
 from ostraka.admin.reporter import receiving
 from ostraka.backup.etcd_file.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.restoring.etcd_directory import require_whole_database
@@ -30,7 +29,6 @@ from ostraka.cli.request import (
 from ostraka.cli.serve.command import configure
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.backup import save_backup
-from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.backup.restore import restore_backup
@@ -61,6 +59,10 @@ def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
 
 def save(arguments: Sequence[str]) -> int:
     """Run `ostraka snapshot save FILE`. Returns the exit code."""
+    # Late imports let the other commands start sooner.
+    from ostraka.admin.backup.certified import save_certified
+    from ostraka.client.bft.quorum_calls import QuorumCalls
+
     parser = command_parser(
         "snapshot save",
         "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one. "

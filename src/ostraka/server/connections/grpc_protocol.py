@@ -272,6 +272,7 @@ def peer_address(transport: asyncio.BaseTransport) -> str:
 
 def unacknowledged_bytes(transport: asyncio.Transport) -> int:
     """Bytes in the kernel's send buffer that the peer has not acknowledged. Known on Linux only, else 0."""
-    if not _TIOCOUTQ or transport.is_closing():
+    sock = transport.get_extra_info("socket") if _TIOCOUTQ and not transport.is_closing() else None
+    if sock is None:
         return 0
-    return int.from_bytes(fcntl.ioctl(transport.get_extra_info("socket").fileno(), _TIOCOUTQ, bytes(4)), "little")
+    return int.from_bytes(fcntl.ioctl(sock.fileno(), _TIOCOUTQ, bytes(4)), "little")

@@ -39,6 +39,7 @@ from ostraka.server.rpc.router import port_router
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.server import MAX_STREAMS, Router
+from ostraka.transport.peers.pipe import Pipe
 from ostraka.transport.peers.wire import ClientHello
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TlsAcceptor
@@ -92,6 +93,7 @@ class Listener:
         member.access.on_change.append(self._disconnect_revoked)
         member.unread.measure = self._unread_by_connection
         self._to_write: list[GrpcProtocol] = []
+        self.pipes: Final[set[Pipe]] = set()  # Those of this server's further processes.
         self._servers: list[asyncio.AbstractServer] = []
         self._tls_servers: list[TlsAcceptor] = []
         self._credentials: Credentials | None = None  # The certificates for connections with TLS.
@@ -363,6 +365,8 @@ class Listener:
         dirty, self._to_write = self._to_write, []
         for protocol in dirty:
             protocol.flush()
+        for pipe in self.pipes:  # By itself, it would write in the next turn, and so after this turn's sync.
+            pipe.flush()
 
     def _sweep(self) -> None:
         """Check the memory and the silence of all connections."""

@@ -7,7 +7,6 @@ import os
 import pickle
 import sys
 import threading
-from contextlib import suppress
 
 from ostraka import __version__
 from ostraka.server.process import logs
@@ -16,13 +15,16 @@ from ostraka.server.process.membership.bootstrap import JoinInfo
 
 
 def main() -> int:
-    """Run the data node that the first process describes on the standard input."""
+    """Run the data node that the first process describes on the lifeline. Arguments: version, name, lifeline."""
     if sys.argv[1:2] != [__version__]:
         sys.stderr.write(f"Ostraka {__version__} was installed while the server ran: restart the server\n")
         return 1
     gc.disable()
-    config, joined, make_dashboard = pickle.load(sys.stdin.buffer)
-    threading.Thread(target=_end_with_first_process, daemon=True).start()
+    lifeline = int(sys.argv[3])
+    os.set_inheritable(lifeline, False)
+    with open(lifeline, "rb", closefd=False) as description:
+        config, joined, make_dashboard = pickle.load(description)
+    threading.Thread(target=_end_with_first_process, args=[lifeline], daemon=True).start()
     os.environ.pop("NOTIFY_SOCKET", None)  # Only the first process reports to systemd.
     logs.start(config.log_level, config.log_format, config.log_outputs)
 
@@ -33,9 +35,8 @@ def main() -> int:
     return serve(config, (), make_dashboard, join)
 
 
-def _end_with_first_process() -> None:
-    with suppress(ConnectionError):  # It has left heartbeats unread.
-        os.read(sys.stdin.fileno(), 1)
+def _end_with_first_process(lifeline: int) -> None:
+    os.read(lifeline, 1)
     os._exit(1)  # A crash is safe. An orderly stop would keep the ports from the next server.
 
 

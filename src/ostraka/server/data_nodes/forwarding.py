@@ -1,8 +1,10 @@
 """Forwarding: a data node passes the calls for the default keyspace and for the cluster to a member.
 
-Each client connection gets its own connection to the member's peer port, which names the client's address and
-certificate. The member serves it like any other client, so it checks revocations, permissions and limits itself.
-A call is never repeated here: only the client knows if that is safe.
+Each client connection gets its own tunnel to the member, which names the client's address and certificate. The member
+serves it like any other client, so it checks revocations, permissions and limits itself. A call is never repeated here:
+only the client knows if that is safe.
+
+A tunnel is a connection to the member's peer port. The member's own further processes use their `Pipe` instead.
 
 Evidence: tests/server/data_nodes/test_data_nodes.py.
 """
@@ -27,9 +29,10 @@ from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
 from ostraka.transport.peers.peer_network import PeerNetwork
+from ostraka.transport.peers.pipe import PipedTunnel
 from ostraka.transport.resets import discard_unsent_at_close
 
-CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two checks of a connection to a member.
+CHECK_INTERVAL: Duration = SECOND  # Time between two checks of a connection to a member.
 SILENT_TIMEOUTS = 5  # Election timeouts after which a member that answers no ping counts as lost.
 IDLE_TIMEOUT: Final[Duration] = 10 * SECOND  # A connection without calls is closed after this time.
 
@@ -38,6 +41,11 @@ _LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
 _METADATA: Final = ("token", "authorization", "hasleader", "ostraka-")  # Beginnings of the keys that members read.
+
+
+def max_silence(election_timeout: Duration) -> Duration:
+    """The time after which the calls to a silent member are given up."""
+    return 2 * CHECK_INTERVAL + SILENT_TIMEOUTS * election_timeout
 
 
 class Forwarder:
@@ -86,18 +94,18 @@ class Forwarder:
         if _needs_no_member(call) or self._member.host.suspends_all:
             serve(call, message)
         else:
-            self._relay(call).send_only(message)
+            self._relay(call, message)
 
     def _stream(self, serve: StreamHandler, call: ServerCall) -> Receiver:
         return serve(call) if _needs_no_member(call) or self._member.host.suspends_all else self._relay(call)
 
-    def _relay(self, call: ServerCall) -> _Relay:
+    def _relay(self, call: ServerCall, request: bytes | None = None) -> _Relay:
         key = call.connection, call.client_address, self._target()  # The JSON gateway reuses its connections.
         if key not in self._upstreams:
             self._upstreams[key] = _Upstream(
                 self._member, self._network, key[2], call, lambda: self._upstreams.pop(key)
             )
-        return _Relay(Rpc(self._member, self._member.tally(call.path), call, 0), self._upstreams[key])
+        return _Relay(Rpc(self._member, self._member.tally(call.path), call, 0), self._upstreams[key], request)
 
 
 def pass_on(network: PeerNetwork, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
@@ -105,7 +113,7 @@ def pass_on(network: PeerNetwork, rpc: Rpc, node: NodeId, message: bytes, metada
     member = rpc.member
     member.host.links.need(node)
     upstream = _Upstream(member, network, node, rpc.call, lambda: None)
-    _Relay(rpc, upstream, metadata).send_only(message)
+    _Relay(rpc, upstream, message, metadata)
 
 
 def _needs_no_member(call: ServerCall) -> bool:
@@ -152,13 +160,17 @@ class _Upstream(asyncio.Protocol):
 
     def _check(self) -> None:
         now = self._clock.now()
-        silence = 2 * CHECK_INTERVAL + SILENT_TIMEOUTS * self._member.group.engine.settings.election_timeout
+        silence = now - self._heard
         waits = self._awaits_answer or bool(self.relays)
-        if self._client.closed or now - self._heard > (silence if waits else IDLE_TIMEOUT):
-            self.close("it does not answer")
+        if self._client.closed or (not waits and silence > IDLE_TIMEOUT):
+            self.close("the client needs it no more")
             return
         self.connection.expire(now)
-        if waits and now - self._heard > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
+        if not waits or isinstance(self.transport, PipedTunnel):  # A pipe checks the member once for all its tunnels.
+            return
+        if silence > max_silence(self._member.group.engine.settings.election_timeout):
+            self.close("it does not answer")
+        elif silence > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
             self.connection.ping(lambda: None)
 
     def _write_later(self) -> None:
@@ -181,7 +193,7 @@ class _Upstream(asyncio.Protocol):
         self.connection.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.close("the connection was lost")
+        self.close(str(exc or "the connection was lost"))
 
     def close(self, reason: str) -> None:
         """End all calls, and forget this connection."""
@@ -199,23 +211,21 @@ class _Upstream(asyncio.Protocol):
 class _Relay:
     """A forwarded call. It passes the client's messages to the member. Implements `Receiver`."""
 
-    def __init__(self, rpc: Rpc, upstream: _Upstream, *added: tuple[str, str]) -> None:
+    def __init__(self, rpc: Rpc, upstream: _Upstream, request: bytes | None, *added: tuple[str, str]) -> None:
+        """`request`: the message of a unary call; None for a stream. `added`: further metadata."""
         call = rpc.call
         self.rpc: Final = rpc
         self.upstream: Final = upstream
         upstream.add(self)
         metadata = [pair for pair in {**call.metadata, **dict(added)}.items() if pair[0].startswith(_METADATA)]
-        now = rpc.member.host.clock.now()
-        self.outgoing: ClientCall = upstream.connection.stream(call.path, _Replies(self), now, call.deadline, metadata)
-
-    def send_only(self, message: bytes) -> None:
-        """Send the request of a unary call."""
-        self.outgoing.send(message)
-        self.outgoing.half_close()
-        self.rpc.call.on_cancel = self.on_cancel
-        if self.upstream.transport is None and self.rpc.call.deadline is not None:
-            clock = self.rpc.member.host.clock
-            clock.call_at(max(self.rpc.send_before(), clock.now()), self._drop_if_unsent)
+        clock = rpc.member.host.clock
+        self.outgoing: ClientCall = upstream.connection.stream(
+            call.path, _Replies(self), clock.now(), call.deadline, metadata, request
+        )
+        if request is not None:
+            call.on_cancel = self.on_cancel
+            if upstream.transport is None and call.deadline is not None:
+                clock.call_at(max(rpc.send_before(), clock.now()), self._drop_if_unsent)
 
     def _drop_if_unsent(self) -> None:
         if not self.outgoing.id:
@@ -242,6 +252,8 @@ class _Relay:
 class _Replies:
     """Passes the member's messages and its status to the client. Implements `Caller`."""
 
+    __deletable__ = ["_relay"]  # For the compiled build.  # noqa: RUF012
+
     def __init__(self, relay: _Relay) -> None:
         self._relay = relay
 
@@ -262,8 +274,10 @@ class _Replies:
         self._relay.rpc.call.resume()
 
     def on_end(self, outcome: Outcome) -> None:
-        rpc, upstream = self._relay.rpc, self._relay.upstream
-        del upstream.relays[self._relay], self._relay  # The second one breaks a cycle of references.
+        relay = self._relay
+        del self._relay  # This breaks a cycle of references.
+        rpc, upstream = relay.rpc, relay.upstream
+        del upstream.relays[relay]
         if rpc.call.over:
             return
         if outcome.answered or outcome.status == Status.DEADLINE_EXCEEDED:

@@ -1,9 +1,11 @@
 """`--processes`: a server starts further data nodes on its machine, and shares its ports for clients with them.
 
 Process 2 of the node `a` is the node `a.2`, with its data in the folder `process-2`. The first process adds the others
-to the cluster itself, so they need no credentials. Each gets its configuration on its standard input, and ends at once
-when that closes. So none outlives the first one. Its event loop sends heartbeats back, and it is killed if they end:
-the kernel would go on giving it a share of all new connections.
+to the cluster itself, so they need no credentials. Each further process inherits two Unix sockets:
+
+- On its *lifeline* it gets its configuration, and it ends at once when that closes. So none outlives the first one.
+- Its standard input is the `Pipe` for the calls that it forwards. If its heartbeats there end, it is killed: the kernel
+  would go on giving it a share of all new connections.
 
 Evidence: tests/process/features/test_data_nodes.py.
 """
@@ -16,7 +18,7 @@ import os
 import pickle
 import socket
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from subprocess import Popen
 from typing import Final
 from urllib.parse import quote
@@ -38,13 +40,15 @@ from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
+from ostraka.server.connections.listener import Listener
+from ostraka.server.data_nodes import forwarding
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.process_pages import fetch_page
 from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, ServerConfig
 from ostraka.server.process.membership.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
-from ostraka.server.rpc.member import Member
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.transport.peers.pipe import Pipe
 from ostraka.transport.peers.tcp import TcpNetwork
 from ostraka.transport.peers.wire import RosterMember
 from ostraka.transport.urls import endpoint, same_endpoints
@@ -53,7 +57,6 @@ MIN_RESTART_DELAY: Final = 0.5  # Seconds. Doubled while a process ends again wi
 MAX_RESTART_DELAY: Final = 30.0
 POLL_INTERVAL: Final = 0.2  # Seconds between two checks that a process runs.
 STOP_TIMEOUT: Final = 15.0  # Seconds between SIGTERM and SIGKILL.
-HEARTBEAT_INTERVAL: Final = 1.0  # Seconds.
 HANG_GROWTH: Final = 2  # The limit grows if a process hangs soon after its start: it may only replay long work.
 PORT_OFFSET: Final = 10  # By default, the second process has this much higher a peer port than the first.
 
@@ -95,9 +98,10 @@ def process_config(first: ServerConfig, number: int) -> ServerConfig:
 class Processes:
     """Starts, restarts and stops the further processes of a server."""
 
-    def __init__(self, member: Member, network: TcpNetwork, config: ServerConfig, dashboard: object) -> None:
+    def __init__(self, listener: Listener, network: TcpNetwork, config: ServerConfig, dashboard: object) -> None:
         """`dashboard`: the server's `MakeDashboard`. Raises ConfigurationError."""
-        self._member: Final = member
+        self._listener: Final = listener
+        self._member: Final = listener.member
         self.hung: Final[set[str]] = set()  # The names of the processes that were killed, and have not ended yet.
         self._network: Final = network
         self._dashboard: Final = dashboard
@@ -212,13 +216,23 @@ class Processes:
 
     async def _run(self, config: ServerConfig, joined: JoinInfo | None, max_silence: float) -> int:
         """Run a process until it ends, or hangs for `max_silence` seconds. Returns its exit code."""
-        command = sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name
-        ours, theirs = socket.socketpair()
-        with ours, theirs, Popen(command, stdin=theirs.fileno()) as process:
+        our_pipe, their_pipe = socket.socketpair()
+        our_lifeline, their_lifeline = socket.socketpair()
+        inherited = their_lifeline.fileno()
+        command = sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name, str(inherited)
+        with ExitStack() as opened:
+            for sock in (our_pipe, their_pipe, our_lifeline, their_lifeline):
+                opened.enter_context(sock)
+            pipe = await open_pipe(self._listener, config, our_pipe)
+            opened.callback(pipe.close)
+            self._listener.pipes.add(pipe)
+            opened.callback(self._listener.pipes.remove, pipe)
+            process = opened.enter_context(Popen(command, stdin=their_pipe.fileno(), pass_fds=[inherited]))
             try:
-                theirs.close()
-                ours.sendall(pickle.dumps((config, joined, self._dashboard)))
-                if await _hangs(process, ours, max_silence):
+                their_pipe.close()
+                their_lifeline.close()
+                our_lifeline.sendall(pickle.dumps((config, joined, self._dashboard)))
+                if await _hangs(process, pipe, max_silence):
                     text = f"the process {config.name} has hung for {max_silence:.0f} s, and is killed"
                     self._member.host.timeline.record("process", text, True)
                     self.hung.add(config.name)
@@ -231,23 +245,26 @@ class Processes:
                 process.kill()
 
 
-def send_heartbeats() -> None:
-    """Tell the first process regularly that the event loop of this further one runs."""
-    with suppress(OSError), socket.socket(fileno=os.dup(sys.stdin.fileno())) as first:
-        first.send(b".", socket.MSG_DONTWAIT)
-    asyncio.get_running_loop().call_later(HEARTBEAT_INTERVAL, send_heartbeats)
+async def open_pipe(listener: Listener, config: ServerConfig, sock: socket.socket) -> Pipe:
+    """Begin to use this end of the socket between two processes."""
+    max_silence = forwarding.max_silence(config.settings.election_timeout) / SECOND
+    pipe = Pipe(listener.loop, listener.member.call_last, listener.serve_forwarded, max_silence)
+    await listener.loop.create_unix_connection(lambda: pipe, sock=sock)
+    return pipe
 
 
-async def _hangs(process: Popen[bytes], heartbeats: socket.socket, max_silence: float) -> bool:
+async def open_pipe_to_first_process(listener: Listener, config: ServerConfig) -> Pipe:
+    """Open the pipe that this further process has inherited."""
+    return await open_pipe(listener, config, socket.socket(fileno=os.dup(sys.stdin.fileno())))
+
+
+async def _hangs(process: Popen[bytes], pipe: Pipe, max_silence: float) -> bool:
     """Wait until a process ends (False), or its heartbeats do (True). Before the first one, it has no clients."""
-    left = float("inf")  # Polls count, and not the clock, so that a pause of the whole machine kills nothing.
-    while process.poll() is None and left > 0:
+    while process.poll() is None:
+        if pipe.has_heard and pipe.silence > max_silence:
+            return True
         await asyncio.sleep(POLL_INTERVAL)
-        left -= POLL_INTERVAL
-        with suppress(OSError):
-            if heartbeats.recv(4096, socket.MSG_DONTWAIT):
-                left = max_silence
-    return left <= 0
+    return False
 
 
 async def _ended(process: Popen[bytes]) -> int:

@@ -108,10 +108,6 @@ async def _serve_in(
         advice = full_disk_advice(str(error), config.data_dir)
         log.critical("can't start: %s%s", error, advice or permission_advice(error, config))
         return RESTART_AFTER_FULL_DISK if advice and (config.data_dir / IDENTITY).exists() else 1
-    if config.process > 1:
-        from ostraka.server.data_nodes.processes import send_heartbeats  # Imported late to save memory.
-
-        send_heartbeats()
     loop.set_exception_handler(server.unexpected)
     threading.excepthook = server.thread_died
     for number in stop_signals():

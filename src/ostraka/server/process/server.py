@@ -149,6 +149,7 @@ class Server:
         if config.is_data_node:
             node.host.links.finish_calls = partial(self._removal.set_result, "")
             (config.data_dir / JOINING_FILE).unlink(missing_ok=True)
+        self._first_process = birth.machine
         self._open_listener(credentials, birth, has_processes)
 
     def _open_listener(self, credentials: Credentials, birth: Birth, has_processes: bool) -> None:
@@ -172,7 +173,7 @@ class Server:
         if config.process == 1 and has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
 
-            self._processes = Processes(self.member, network, config, self._make_dashboard)
+            self._processes = Processes(self.listener, network, config, self._make_dashboard)
             self.listener.probes.checks["livez"]["processes"] = self._processes.liveness
             self.listener.probes.checks["readyz"]["processes"] = self._processes.readiness
             self.listener.probes.paths += ["/livez/processes", "/readyz/processes"]
@@ -207,6 +208,7 @@ class Server:
             advice = f"stop it, copy all files of {used} into {unused}, and start it with OSTRAKA_DATA_DIR={unused}"
             self.host.report("data_dir", Problem(what, advice))
         if self.config.process > 1:
+            await self._open_pipe()
             await self._share_ports()
         ports, credentials = self.ports, self._client_credentials
         await self.listener.start(
@@ -235,6 +237,14 @@ class Server:
         )
         watchdog.start(node, health.unit / SECOND)
         self._closers.append(watchdog.close)
+
+    async def _open_pipe(self) -> None:
+        """Let this further process forward calls on its pipe to the first one."""
+        from ostraka.server.data_nodes.processes import open_pipe_to_first_process  # Imported late to save memory.
+
+        pipe = await open_pipe_to_first_process(self.listener, self.config)
+        self._network.pipes[self._first_process] = pipe
+        self._closers.append(pipe.close)
 
     async def _share_ports(self) -> None:
         """Listen once this further process knows a leader. Until then, the other processes get all clients."""

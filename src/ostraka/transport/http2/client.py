@@ -316,9 +316,16 @@ class ClientConnection(Connection[ClientCall]):
         now: Instant,
         deadline: Instant | None = None,
         metadata: Iterable[tuple[str, str]] = (),
+        only_message: bytes | None = None,
     ) -> ClientCall:
-        """Start a streaming call. The parameters are as in `unary`; `caller` gets the messages and the outcome."""
+        """Start a streaming call. The parameters are as in `unary`; `caller` gets the messages and the outcome.
+
+        `only_message`: the whole request, if it is known. It then ends in its own frame, so a server can batch it.
+        """
         call = ClientCall(self, self._block(path, metadata), deadline, caller, None)
+        if only_message is not None:
+            call.send(only_message)
+            call.half_close()
         self._open(call, now)
         return call
 

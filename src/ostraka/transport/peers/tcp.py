@@ -29,6 +29,7 @@ from ostraka.transport.peers.network import Channel, Gate, PeerKeys, Receiver, R
 from ostraka.transport.peers.peer_connection import MAX_UNIDENTIFIED, PEER_TIMEOUT, PeerConnection
 from ostraka.transport.peers.peer_network import TellRoster, TunnelOpened
 from ostraka.transport.peers.peer_traffic import PeerTraffic
+from ostraka.transport.peers.pipe import Pipe
 from ostraka.transport.peers.wire import Hello
 from ostraka.transport.resolver import race_addresses
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
@@ -77,6 +78,7 @@ class TcpNetwork:
         self.data_node_url: Callable[[NodeId], str] = lambda node: ""
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
+        self.pipes: Final[dict[NodeId, Pipe]] = {}  # For tunnels to the first process of this server, by its id.
         self.on_newcomer: Callable[[wire.NewcomerHello], None] = lambda hello: None
         self.member_url = ""  # See `PeerHello.member_url`.
         self.on_peer_hello: Callable[[wire.PeerHello], None] = lambda hello: None  # Before it is accepted or refused.
@@ -177,6 +179,10 @@ class TcpNetwork:
         protocol: asyncio.Protocol,
         done: TunnelOpened,
     ) -> Callable[[], object]:
+        pipe = self.pipes.get(node)
+        if pipe is not None:
+            return pipe.open_tunnel(self._client_hello(user, address, certificate), protocol, done)
+
         async def attempt() -> None:
             try:
                 transport = await self.open_for_client(node, user, address, protocol, certificate)
@@ -196,15 +202,17 @@ class TcpNetwork:
         certificate: ClientCertificate | None = None,
     ) -> asyncio.Transport:
         """Open a connection on which this node serves a client: see `wire.ClientHello`. Raises OSError."""
-        fields = msgspec.structs.asdict(self.hello)
-        fields.update(channel=wire.FOR_CLIENT, user=user, address=address, certificate=certificate)
-        transport = await self._call_beside(
-            node, self._links.get((node, Channel.CONSENSUS)), wire.ClientHello(**fields)
-        )
+        hello = self._client_hello(user, address, certificate)
+        transport = await self._call_beside(node, self._links.get((node, Channel.CONSENSUS)), hello)
         if transport.is_closing():
             raise ConnectionAbortedError("it has closed the connection")
         transport.set_protocol(protocol)  # No input is lost, since the client speaks first.
         return transport
+
+    def _client_hello(self, user: str, address: str, certificate: ClientCertificate | None) -> wire.ClientHello:
+        fields = msgspec.structs.asdict(self.hello)
+        fields.update(channel=wire.FOR_CLIENT, user=user, address=address, certificate=certificate)
+        return wire.ClientHello(**fields)
 
     async def peer_answers(self, link: PeerConnection) -> bool:
         """True if the peer of this link answers on a new connection."""

@@ -61,7 +61,7 @@ def test_a_batch_ends_at_other_frames(table_size: int) -> None:
     batches = Batches(client)
     client.say(f.settings({f.HEADER_TABLE_SIZE: table_size}), read(3), read(5), read(7))
     assert batches.sizes == [2]
-    other = [read(number, b"hello", ("user", "x")) for number in (13, 15, 17)]
+    other = [read(number, b"hello", ("token", "x")) for number in (13, 15, 17)]
     client.say(read(9), read(11), *other, f.ping(bytes(8), ack=False), read(19), read(21))
     assert batches.sizes == [2, 2, 2, 1], "the first request with other metadata is a call of its own"
     # A request in unusual frames is processed as always, and a lower stream is still an error.

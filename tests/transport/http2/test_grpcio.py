@@ -239,12 +239,12 @@ def test_grpc_clients_get_errors_and_metadata(channel: grpc.Channel, service: Se
     assert error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
     assert error.details() == "grpc: received message larger than max (3000000 vs. 2097152)"
     future = channel.unary_unary("/test.Service/Wait").future(
-        b"", timeout=SOON, metadata=[("token", "t"), ("x-bin", b"\x00\x01")]
+        b"", timeout=SOON, metadata=[("token", "t"), ("ostraka-bin", b"\x00\x01")]
     )
     loop.until(lambda: bool(service.calls))
     call = service.calls[0]
-    assert call.metadata["token"] == "t" and call.metadata["x-bin"].rstrip("=") == "AAE"
-    assert call.deadline is not None and "grpc-python" in call.metadata["user-agent"]
+    assert call.metadata["token"] == "t" and call.metadata["ostraka-bin"].rstrip("=") == "AAE"
+    assert call.deadline is not None and "user-agent" not in call.metadata
     loop.run(lambda: call.fail(Status.ABORTED, "nö%\n", [("why", "because"), ("y-bin", "AAE")]))
     error = fails(lambda: future.result(SOON))
     assert (error.code(), error.details()) == (grpc.StatusCode.ABORTED, "nö%\n")

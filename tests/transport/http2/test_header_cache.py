@@ -62,7 +62,7 @@ def test_an_invalid_timeout_in_a_cached_block_is_refused(text):
 
 @pytest.mark.parametrize("huffman", [True, False])
 @pytest.mark.parametrize("is_never_indexed", [True, False])
-@pytest.mark.parametrize("name", ["traceparent", "x-request-id", "grpc-trace-bin", "authorization"])
+@pytest.mark.parametrize("name", ["authorization", "ostraka-session"])
 def test_the_fields_before_one_that_changes_are_not_decoded_again(name, is_never_indexed, huffman):
     connection = confirmed(RequestCache())
     heads = []
@@ -72,6 +72,30 @@ def test_the_fields_before_one_that_changes_are_not_decoded_again(name, is_never
     assert shared_keys(heads[-2], heads[-1]) == {"token"}
 
 
+@pytest.mark.parametrize("huffman", [True, False])
+@pytest.mark.parametrize("is_never_indexed", [True, False])
+@pytest.mark.parametrize("name", ["traceparent", "x-request-id", "grpc-trace-bin"])
+def test_calls_that_differ_in_an_unread_field_share_their_head(name, is_never_indexed, huffman):
+    connection = confirmed(RequestCache())
+    heads = []
+    for number in range(12):
+        metadata = [("token", "secret"), (name, f"id{number}", is_never_indexed), ("client-api-version", "3.7")]
+        heads.append(connection.read(timed(f"{5000 - number}m", *metadata, huffman=huffman))[0])
+    assert heads[-2] is heads[-1] and heads[-1].metadata == {"token": "secret"}
+
+
+@pytest.mark.parametrize("field", [("x", "a\nb"), ("X", "a"), ("connection", "close"), ("te", "x"), (":path", "/")])
+def test_an_unread_field_is_still_checked(field):
+    connection = confirmed(RequestCache())
+    assert connection.read(timed("5S"))[0].error is None
+    assert connection.read(timed("5S", ("traceparent", "1"), field))[0].error[0] == 0
+
+
+def test_a_request_that_is_no_call_keeps_all_fields():
+    head, _ = confirmed(RequestCache()).read(without_table([*PSEUDO_FIELDS, ("content-type", "a/b"), ("origin", "o")]))
+    assert head.plain_fields[-1] == (b"origin", b"o")
+
+
 def test_the_calls_of_a_session_share_their_beginning_and_do_not_fill_the_cache():
     cache, client = RequestCache(), ClientConnection("127.0.0.1:2379", lambda: None, 0)
     connection = confirmed(cache)
@@ -79,7 +103,7 @@ def test_the_calls_of_a_session_share_their_beginning_and_do_not_fill_the_cache(
     for number in range(100):
         session = [("ostraka-client", "77"), ("ostraka-request", str(number + 1)), ("ostraka-acked", str(number))]
         heads.append(connection.read(client._block("/s/m", session) + literal(b"grpc-timeout", b"5S"))[0])
-    assert shared_keys(heads[-2], heads[-1]) == {"user-agent", "ostraka-client"}
+    assert shared_keys(heads[-2], heads[-1]) == {"ostraka-client"}
     assert len(cache._known) < 10
 
 

@@ -82,11 +82,11 @@ def test_an_error_keeps_its_code_text_and_trailers() -> None:
 
 def test_the_server_gets_metadata_and_deadline() -> None:
     pipe = Pipe()
-    pairs = [("token", "a"), ("token", "b"), ("x-bin", "AAE")]
+    pairs = [("token", "a"), ("token", "b"), ("ostraka-bin", "AAE")]
     pipe.client.unary("/test.Service/Wait", b"", pipe.outcomes.append, 0, deadline=1500 * MS, metadata=pairs)
     pipe.settle()
     call = pipe.service.calls[0]
-    assert call.metadata["token"] == "a,b" and call.metadata["x-bin"] == "AAE"
+    assert call.metadata["token"] == "a,b" and call.metadata["ostraka-bin"] == "AAE"
     assert call.deadline == 1500 * MS
 
 

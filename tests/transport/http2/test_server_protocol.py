@@ -463,10 +463,10 @@ def test_an_unknown_compression_is_refused_with_a_list_of_known_ones(client: Raw
 
 
 def test_spaces_around_values_are_removed(client: RawClient) -> None:
-    more = [("token", " \ta b\t "), ("grpc-timeout", " 5S"), ("empty", "  ")]
+    more = [("token", " \ta b\t "), ("grpc-timeout", " 5S"), ("ostraka-empty", "  ")]
     assert len(client.say(call(5, block=request("/test.Service/Echo", *more, te="Trailers ")))) == 3
     served = client.service.calls[-1]
-    assert served.metadata == {"token": "a b", "empty": ""} and served.deadline == 5_000_000_000
+    assert served.metadata == {"token": "a b", "ostraka-empty": ""} and served.deadline == 5_000_000_000
 
 
 def test_a_message_over_the_limit_is_refused_before_it_is_complete() -> None:

@@ -40,7 +40,6 @@ _LOCAL: Final = frozenset(f"/ostraka.v1.Buckets/{name}" for name in ("Get", "Cha
 _LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
-_METADATA: Final = ("token", "authorization", "hasleader", "ostraka-")  # Beginnings of the keys that members read.
 
 
 def max_silence(election_timeout: Duration) -> Duration:
@@ -217,7 +216,7 @@ class _Relay:
         self.rpc: Final = rpc
         self.upstream: Final = upstream
         upstream.add(self)
-        metadata = [pair for pair in {**call.metadata, **dict(added)}.items() if pair[0].startswith(_METADATA)]
+        metadata = {**call.metadata, **dict(added)}.items()
         clock = rpc.member.host.clock
         self.outgoing: ClientCall = upstream.connection.stream(
             call.path, _Replies(self), clock.now(), call.deadline, metadata, request

@@ -5,7 +5,8 @@ peer has acknowledged this, its table is empty (§4.2), so the same bytes mean t
 one cache can serve the whole process.
 
 - The first fields of a block are a block, too. So **only the fields after the longest known beginning are decoded**.
-  The fields that change come late in most blocks: a `traceparent`, a request id, or the numbers of a session.
+  The fields that change come late in most blocks: a `traceparent`, a request id, or the numbers of a session. If
+  Ostraka reads none of these fields, the call gets the head of that beginning. Calls with one head can form a batch.
 - The value of `grpc-timeout` is different in each call, and comes early. So that field is taken out of a request before
   the cache is asked. Calls that differ in nothing else share one head.
 
@@ -63,7 +64,7 @@ _TIMEOUT_NAMES: Final = (b"\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f", b"\x0cgrpc
 
 _MAX_PSEUDO_FIELDS: Final = len(EMPTY_REQUEST.pseudo_names)
 
-_REQUEST_NUMBER: Final = "ostraka-request"
+_REQUEST_NUMBER: Final = b"ostraka-request"
 """The metadata with the number of a call in a session. Such a block does not come again, so it is not kept."""
 
 _TABLE_SIZE_0: Final = b"\x20"
@@ -75,17 +76,17 @@ class _Known(Generic[HeadType]):
 
     __slots__ = ("boundaries", "entry", "fields")
 
-    def __init__(self, fields: CheckedFields, boundaries: list[int], entry: Entry[HeadType] | None) -> None:
+    def __init__(self, fields: CheckedFields, boundaries: list[int], entry: Entry[HeadType]) -> None:
         self.fields = fields
         self.boundaries = boundaries  # See `field_boundaries`.
-        self.entry = entry  # None if the block was only seen as the beginning of others.
+        self.entry = entry
 
 
 class BlockCache(Generic[HeadType]):
     """Decodes header blocks of one kind that don't depend on a dynamic table, and keeps them by their bytes."""
 
     def __init__(self, empty: CheckedFields, read_head: Callable[[CheckedFields], Entry[HeadType]]) -> None:
-        self._empty = empty
+        self._empty: _Known[HeadType] = _Known(empty, [0], read_head(empty))
         self._read_head = read_head
         self._known: dict[bytes, _Known[HeadType]] = {}
         self._decoder = HeaderDecoder()
@@ -98,11 +99,11 @@ class BlockCache(Generic[HeadType]):
 
     def read_fields(self, fields: list[Field]) -> Entry[HeadType]:
         """Read all fields of a block, without the cache."""
-        return self._read_head(self._empty.followed_by(fields))
+        return self._read_head(self._empty.fields.followed_by(fields))
 
     def _find_or_learn(self, block: bytes) -> _Known[HeadType] | None:
         known = self._known.get(block)
-        if known is not None and known.entry is not None:
+        if known is not None:
             return known
         try:
             return self._learn(block) if len(block) <= MAX_CACHED_BLOCK_BYTES else None
@@ -118,30 +119,32 @@ class BlockCache(Generic[HeadType]):
         boundaries = field_boundaries(block)
         if boundaries is None or len(boundaries) - 1 > MAX_CACHED_FIELDS:
             return None
-        fields, count = self._longest_beginning(block, boundaries)
+        known = self._longest_beginning(block, boundaries)
+        count = len(known.boundaries) - 1
         new = self._decoder.decode(block[boundaries[count] :])
-        if len(new) > 1:
-            fields = fields.followed_by([new.pop(0)])
-            self._keep(block[: boundaries[count + 1]], _Known(fields, [], None))
-        fields = fields.followed_by(new)
-        known = _Known(fields, boundaries, self._read_head(fields))
-        self._keep(block, known)
-        return known
+        if len(new) > 1 and not _is_request_number(new[0]):
+            known = self._extend(known, [new.pop(0)], block, boundaries[: count + 2])
+        return self._extend(known, new, block, boundaries)
 
-    def _longest_beginning(self, block: bytes, boundaries: list[int]) -> tuple[CheckedFields, int]:
-        """The first fields of a block, as far as they are known, and their number."""
+    def _longest_beginning(self, block: bytes, boundaries: list[int]) -> _Known[HeadType]:
         for count in range(len(boundaries) - 1, 0, -1):
             known = self._known.get(block[: boundaries[count]])
             if known is not None:
-                return known.fields, count
-        return self._empty, 0
+                return known
+        return self._empty
 
-    def _keep(self, block: bytes, known: _Known[HeadType]) -> None:
-        if _REQUEST_NUMBER in known.fields.metadata:
-            return
-        if len(self._known) >= MAX_CACHED_BLOCKS:
-            self._known.clear()
-        self._known[block] = known
+    def _extend(
+        self, beginning: _Known[HeadType], new: list[Field], block: bytes, boundaries: list[int]
+    ) -> _Known[HeadType]:
+        """Add fields to a known beginning, and keep the result. It is the block up to the last of these boundaries."""
+        fields = beginning.fields.followed_by(new)
+        entry = beginning.entry if fields is beginning.fields else self._read_head(fields)
+        known = _Known(fields, boundaries, entry)
+        if _REQUEST_NUMBER not in fields.named:
+            if len(self._known) >= MAX_CACHED_BLOCKS:
+                self._known.clear()
+            self._known[block[: boundaries[-1]]] = known
+        return known
 
 
 class RequestCache(BlockCache[RequestHead]):
@@ -152,7 +155,7 @@ class RequestCache(BlockCache[RequestHead]):
 
     def read(self, block: bytes) -> Entry[RequestHead] | None:
         known = self._known.get(block)
-        if known is not None and known.entry is not None:
+        if known is not None:
             return known.entry
         start, end, timeout = _find_timeout(block)
         if timeout is not None:
@@ -167,6 +170,11 @@ REQUESTS: Final[BlockCache[RequestHead]] = RequestCache()
 RESPONSES: Final[BlockCache[ResponseHead]] = BlockCache(EMPTY_RESPONSE, read_response)
 TRAILERS: Final[BlockCache[ResponseHead]] = BlockCache(EMPTY_TRAILERS, read_response)
 """The caches of this process for the header blocks of requests and responses, and for trailers."""
+
+
+def _is_request_number(field: Field) -> bool:
+    name, _ = field
+    return name == _REQUEST_NUMBER
 
 
 def _find_timeout(block: bytes) -> tuple[int, int, Duration | None]:
@@ -191,7 +199,6 @@ def _head_with_timeout_at(position: int, known: _Known[RequestHead]) -> RequestH
     The bytes that look like a timeout may be part of another field, such as a token. A timeout before a pseudo-header
     field makes the request malformed. And a request that is no gRPC call has it among its `plain_fields`.
     """
-    assert known.entry is not None
     head, other_timeout = known.entry
     if head.error is not None or other_timeout is not None:
         return None

@@ -32,6 +32,11 @@ _CONNECTION_FIELDS: Final = frozenset(
 )
 _GRPC_FIELDS: Final = frozenset((b"content-type", b"te", b"content-length"))
 
+_METADATA_KEYS: Final = (b"token", b"authorization", b"hasleader", b"ostraka-")
+"""The beginnings of all keys that Ostraka reads in the metadata of a call."""
+_CALL_FIELDS: Final = frozenset((b"content-length", b"grpc-encoding", b"grpc-timeout"))
+"""The other fields that matter once the `content-type` has shown that a request is a gRPC call."""
+
 TIMEOUT_UNITS: dict[bytes, Duration] = {
     b"n": 1,
     b"u": 1_000,
@@ -47,7 +52,9 @@ class Malformed(Exception):
 
 
 class RequestHead:
-    """The decoded header block of a request. Calls with the same header block share this object.
+    """The decoded header block of a request. Calls that differ in no field that matters share this object.
+
+    `metadata` has only the keys that Ostraka reads: see `_METADATA_KEYS`.
 
     `has_options` is true if the metadata has a key that begins with `ostraka-`.
 
@@ -183,56 +190,81 @@ def _is_forbidden(value: bytes) -> bool:
 class CheckedFields:
     """The fields of a header block, or its first fields, after the checks that need no later ones.
 
-    The object never changes, so blocks that begin with the same fields share it.
+    The object never changes, so blocks that begin with the same fields share it. The fields of a call that Ostraka
+    never reads are checked, and then left out. So calls that differ only in a `traceparent` share it, too.
     """
 
-    __slots__ = ("fields", "malformed", "metadata", "named", "pseudo_names")
+    __slots__ = ("_is_call", "_is_request", "fields", "malformed", "metadata", "named", "pseudo_names")
 
-    def __init__(
-        self, pseudo_names: frozenset[bytes], fields: list[Field], named: dict[bytes, bytes], metadata: dict[str, str]
-    ) -> None:
+    def __init__(self, pseudo_names: frozenset[bytes]) -> None:
         self.pseudo_names = pseudo_names  # The names of the pseudo-header fields that may be there.
-        self.fields = fields
-        self.named = named  # The last value of each name.
-        self.metadata = metadata  # For the application. Several values of one key are joined with commas, as in HTTP.
+        self.fields: list[Field] = []
+        self.named: dict[bytes, bytes] = {}  # The last value of each name.
+        self.metadata: dict[str, str] = {}  # For the application. Several values of a key are joined with commas.
         self.malformed = ""  # The reason why the field after `fields` is malformed; "" if all are valid.
+        self._is_request = b":path" in pseudo_names
+        self._is_call = False  # True for a request from its first `content-type` of gRPC on, as in grpc-go.
 
     def followed_by(self, fields: list[Field]) -> CheckedFields:
-        """Check further fields, up to the first malformed one. Returns them together with these fields."""
+        """Check further fields, up to the first malformed one. Returns this very object if none of them matters."""
         if self.malformed:
             return self
-        longer = CheckedFields(self.pseudo_names, self.fields.copy(), self.named.copy(), self.metadata.copy())
-        try:
-            for name, value in fields:
-                longer._add(name, value)
-        except Malformed as fault:
-            longer.malformed = str(fault)
+        longer = self
+        for name, value in fields:
+            fault = longer._find_fault(name, value)
+            if not fault and longer._is_call and name not in _CALL_FIELDS and not name.startswith(_METADATA_KEYS):
+                continue
+            if longer is self:
+                longer = self._copy()
+            if fault:
+                longer.malformed = fault
+                break
+            longer._add(name, value)
         return longer
 
-    def _add(self, name: bytes, value: bytes) -> None:
+    def _copy(self) -> CheckedFields:
+        copy = CheckedFields(self.pseudo_names)
+        copy.fields = self.fields.copy()
+        copy.named = self.named.copy()
+        copy.metadata = self.metadata.copy()
+        copy._is_call = self._is_call
+        return copy
+
+    def _find_fault(self, name: bytes, value: bytes) -> str:
+        """The reason why this field is malformed as the next one; "" if it is valid."""
         if _is_forbidden(value):
-            raise Malformed(f"the value of {name!r} contains a line break or a zero byte")
+            return f"the value of {name!r} contains a line break or a zero byte"
         if name.startswith(b":"):
             is_late = bool(self.fields) and self.fields[-1][0] not in self.pseudo_names
             if is_late or name in self.named or name not in self.pseudo_names:
-                raise Malformed(f"{name!r} is repeated, unknown, or comes after ordinary fields")
-        else:
-            if not _NAME.fullmatch(name):
-                raise Malformed(f"{name!r} is not a valid field name")
+                return f"{name!r} is repeated, unknown, or comes after ordinary fields"
+        elif not _NAME.fullmatch(name):
+            return f"{name!r} is not a valid field name"
+        elif name in _CONNECTION_FIELDS or (name == b"te" and value.strip(b" \t").lower() != b"trailers"):
+            return f"{name!r} is only allowed in HTTP/1.1"
+        return ""
+
+    def _add(self, name: bytes, value: bytes) -> None:
+        if not name.startswith(b":"):
             value = value.strip(b" \t")
-            if name in _CONNECTION_FIELDS or (name == b"te" and value.lower() != b"trailers"):
-                raise Malformed(f"{name!r} is only allowed in HTTP/1.1")
-            if name not in _GRPC_FIELDS and not name.startswith(b"grpc-"):
-                key, text = name.decode("ascii"), value.decode("latin-1")
-                self.metadata[key] = f"{self.metadata[key]},{text}" if key in self.metadata else text
         self.fields.append((name, value))
         self.named[name] = value
+        if self._is_metadata(name):
+            key, text = name.decode("ascii"), value.decode("latin-1")
+            self.metadata[key] = f"{self.metadata[key]},{text}" if key in self.metadata else text
+        elif self._is_request and name == b"content-type":
+            self._is_call = _is_grpc(value)
+
+    def _is_metadata(self, name: bytes) -> bool:
+        if self._is_request:
+            return name.startswith(_METADATA_KEYS)
+        return name not in _GRPC_FIELDS and not name.startswith((b":", b"grpc-"))
 
 
 # The blocks of requests, responses and trailers before their first field.
-EMPTY_REQUEST: Final = CheckedFields(frozenset((b":method", b":scheme", b":path", b":authority")), [], {}, {})
-EMPTY_RESPONSE: Final = CheckedFields(frozenset((b":status",)), [], {}, {})
-EMPTY_TRAILERS: Final = CheckedFields(frozenset(), [], {}, {})
+EMPTY_REQUEST: Final = CheckedFields(frozenset((b":method", b":scheme", b":path", b":authority")))
+EMPTY_RESPONSE: Final = CheckedFields(frozenset((b":status",)))
+EMPTY_TRAILERS: Final = CheckedFields(frozenset())
 
 
 def _content_length(fields: Iterable[Field]) -> int:

@@ -9,8 +9,6 @@ import ssl
 from collections.abc import Sequence
 from typing import Any, Final
 
-from nacl.bindings import crypto_core_ed25519_is_valid_point
-
 from ostraka.cli.paths import path_text
 from ostraka.client import Client
 from ostraka.client.connections.login import Login
@@ -73,6 +71,8 @@ def add_key_options(parser: argparse.ArgumentParser) -> None:
 
 def public_key(text: str) -> str:
     """Parse a public key on the command line."""
+    from nacl.bindings import crypto_core_ed25519_is_valid_point  # Most commands start faster without it.
+
     if re.fullmatch("[0-9a-fA-F]{64}", text) is None:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not 64 hexadecimal digits: give the key after the name in cluster.pub, or from `ostraka keys`"

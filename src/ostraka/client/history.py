@@ -12,7 +12,6 @@ from ostraka.client.blocking import Client
 from ostraka.errors import Compacted, NotExecuted, OstrakaError
 from ostraka.model.faults import faulty
 from ostraka.model.ids import SECOND
-from ostraka.transport.keys import read_cluster_keys
 
 
 class PastRevision(NamedTuple):
@@ -47,6 +46,8 @@ def _record(client: Client, time: datetime) -> Any:
 
 def _median_record(client: Client, time: datetime) -> Any:
     """The median of 2f + 1 PBFT members' own records. It lies between those of correct members."""
+    from ostraka.transport.keys import read_cluster_keys  # Only clients of PBFT load the library for signatures.
+
     arguments, records, failures = arguments_of(client), [], []
     tolerated = faulty(len(read_cluster_keys(Path(arguments["cluster_keys"]))))
     keys = arguments["cluster_keys"] if arguments["user_key"] else None  # Only a user's signature needs them.

@@ -19,7 +19,6 @@ from msgspec import UNSET
 
 from ostraka.admin.backup.buckets import LIST, bucket_lines, hint_warning, save_bucket
 from ostraka.admin.backup.catalog import Backup
-from ostraka.admin.backup.certified import save_certified
 from ostraka.admin.backup.data_nodes import saved_data_nodes
 from ostraka.admin.backup.holds import HistoryHolds
 from ostraka.admin.backup.verifying import left_out
@@ -308,6 +307,8 @@ def _is_loading(client: Client, keyspace: str) -> bool:
 
 
 def _write_certified(client: Client, calls: QuorumCalls, part: Part, path: Path) -> int:
+    from ostraka.admin.backup.certified import save_certified  # It loads the whole database, which only PBFT needs.
+
     wait_for(client, save_certified(calls, path))
     return revision_of(BboltFile(path))
 

@@ -86,18 +86,20 @@ class Pipe(asyncio.Protocol):
         self._send_heartbeat()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """End all tunnels. The silence goes on growing, so a process that has lost its pipe is replaced."""
         self.is_connected = False
-        self._timer.cancel()
         self._end_tunnels("its process has ended")
 
     def close(self) -> None:
+        self._timer.cancel()
         if self.is_connected:
             self._transport.abort()
 
     def _send_heartbeat(self) -> None:
         """Tell the other process that this one runs, and check the same for it. So no tunnel needs pings."""
         self._timer = self.loop.call_later(HEARTBEAT_INTERVAL, self._send_heartbeat)
-        self.send(_HEARTBEAT, 0)
+        if self.is_connected:
+            self.send(_HEARTBEAT, 0)
         self.silence += HEARTBEAT_INTERVAL
         if self.silence > self._max_silence:
             self._end_tunnels(_SILENT)
@@ -105,6 +107,16 @@ class Pipe(asyncio.Protocol):
     def _end_tunnels(self, reason: str) -> None:
         for tunnel in list(self.tunnels.values()):
             tunnel.end(ConnectionAbortedError(reason))
+
+    def fail_tunnel(self, number: int, error: Exception) -> None:
+        """Report an exception of a tunnel's protocol. As with a socket of its own, it ends only that tunnel."""
+        tunnel = self.tunnels.get(number)
+        report = {"message": "a client's tunnel has failed", "exception": error, "transport": tunnel}
+        self.loop.call_exception_handler(report)
+        if tunnel is None:
+            self.send(_CLOSE, number)  # The other side may wait for the answer to its _OPEN.
+        else:
+            tunnel.end(error)
 
     def open_tunnel(self, hello: ClientHello, protocol: asyncio.Protocol, done: TunnelOpened) -> Callable[[], object]:
         """Like `PeerNetwork.open_tunnel`.
@@ -133,7 +145,10 @@ class Pipe(asyncio.Protocol):
             if start + size > len(data):
                 break
             at = start + size
-            self._frame_arrived(kind, number, data[start:at])
+            try:
+                self._frame_arrived(kind, number, data[start:at])
+            except Exception as error:  # noqa: BLE001
+                self.fail_tunnel(number, error)
         self._incomplete = data[at:]
 
     def _frame_arrived(self, kind: int, number: int, body: bytes) -> None:
@@ -186,9 +201,7 @@ class Pipe(asyncio.Protocol):
     def flush(self) -> None:
         """Write the collected frames, and as much of the waiting output as the socket takes."""
         while self.is_connected and not self._transport.is_closing():
-            while self._turns and self.has_room():
-                tunnel, _ = self._turns.popitem(last=False)
-                tunnel.send_part()
+            self._give_turns()
             if not self._output:
                 break
             data = b"".join(self._output)
@@ -197,11 +210,21 @@ class Pipe(asyncio.Protocol):
             self._transport.write(data)
         self._is_flush_due = False
 
+    def _give_turns(self) -> None:
+        """Collect parts of the waiting output for the next write."""
+        while self._turns and self.has_room():
+            tunnel, _ = self._turns.popitem(last=False)
+            try:
+                tunnel.send_part()
+            except Exception as error:  # noqa: BLE001
+                self.fail_tunnel(tunnel.number, error)
+
     def pause_writing(self) -> None:
         self._is_congested = True
 
     def resume_writing(self) -> None:
         self._is_congested = False
+        self._give_turns()  # At the end of this turn, new writes might have taken all room, and so in every turn.
         self._flush_later()
 
 
@@ -250,15 +273,8 @@ class PipedTunnel:
         self._held_bytes += len(data)
 
     def _deliver(self, data: bytes) -> None:
-        """Pass input to the protocol. As with a socket of its own, a fault of that protocol ends only this tunnel."""
-        if self._is_closing:
-            return
-        try:
+        if not self._is_closing:
             self._protocol.data_received(data)
-        except Exception as error:  # noqa: BLE001
-            report = {"message": "a client's tunnel has failed", "exception": error, "transport": self}
-            self._pipe.loop.call_exception_handler(report)
-            self.end(error)
 
     def is_reading(self) -> bool:
         return self._is_reading
@@ -279,7 +295,10 @@ class PipedTunnel:
         data = b"".join(self._held)
         self._held = []
         self._held_bytes = 0
-        self._deliver(data)
+        try:
+            self._deliver(data)
+        except Exception as error:  # noqa: BLE001
+            self._pipe.fail_tunnel(self.number, error)
 
     # Output.
 

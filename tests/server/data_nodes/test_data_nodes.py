@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import pytest
 
@@ -20,7 +20,6 @@ from ostraka.model.requests import Request
 from ostraka.node.tasks.steps import Wait
 from ostraka.server.data_nodes import forwarding
 from ostraka.server.process.membership import bootstrap
-from ostraka.server.process.server import Server
 from ostraka.server.rpc import commands
 from ostraka.server.services import auth
 from ostraka.server.services.cluster import joining
@@ -29,35 +28,13 @@ from ostraka.transport.peers.join_query import call_node
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
 from tests.process.security.secured import ADMIN, address, init
-from tests.server.forwarded_calls import call, prepare
+from tests.server.forwarded_calls import call, flags, prepare, running
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
 from tests.server.machines import until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.timeouts import WHILE_STARTING
 
 PUT = "/etcdserverpb.KV/Put"
-
-
-def flags(directory, name, *more, scheme="http"):
-    client, peer = (f"{scheme}://127.0.0.1:{port}" for port in free_ports(2))
-    urls = f"--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer}"
-    own = f"--name={name} {urls} --initial-advertise-peer-urls={peer} --bcrypt-cost=4"
-    return [f"--data-dir={directory / name}", *own.split(), *more]
-
-
-@asynccontextmanager
-async def running(arguments):
-    server = Server(asyncio.get_running_loop(), *await prepare(arguments))
-    server.url = server.config.advertise_client_urls[0]
-    ended = asyncio.create_task(server.run())
-    try:
-        await asyncio.wait_for(server.serves_clients.wait(), TEST_TIMEOUT)
-        yield server
-    finally:
-        server.stop()
-        await ended
-        server.close()
-        await asyncio.sleep(0.01)  # Sockets close in a later turn.
 
 
 async def refusal(arguments):

@@ -160,12 +160,14 @@ class _Upstream(asyncio.Protocol):
     def _check(self) -> None:
         now = self._clock.now()
         silence = now - self._heard
-        waits = self._awaits_answer or bool(self.relays)
+        # A pipe checks the member once for all its tunnels. Without pings, a cancelled call may never get an answer.
+        is_piped = isinstance(self.transport, PipedTunnel)
+        waits = bool(self.relays) or (self._awaits_answer and not is_piped)
         if self._client.closed or (not waits and silence > IDLE_TIMEOUT):
             self.close("the client needs it no more")
             return
         self.connection.expire(now)
-        if not waits or isinstance(self.transport, PipedTunnel):  # A pipe checks the member once for all its tunnels.
+        if not waits or is_piped:
             return
         if silence > max_silence(self._member.group.engine.settings.election_timeout):
             self.close("it does not answer")

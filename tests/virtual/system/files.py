@@ -26,7 +26,12 @@ def sync(world, file):
     now = wall_clock_ns(world)
     with suppress(PermissionError):  # A directory of another user.
         os.utime(file if isinstance(file, int) else file.fileno(), ns=(now, now))
-    world.sleep(world.process.machine.sync_time * world.process.random.uniform(0.5, 1.5))
+    wait_for_disk(world, world.process.random.uniform(0.5, 1.5))
+
+
+def wait_for_disk(world, syncs):
+    if seconds := world.process.machine.sync_time * syncs:
+        world.sleep(seconds)
 
 
 @replaces(os, "pwritev")
@@ -137,6 +142,8 @@ class Database:
         for file in filter(Path.is_file, list(self._directory.glob("*"))):
             moved = shutil.move(file, self._link)  # RocksDB may still write to the files that it has open.
             shutil.copy2(moved, file)
+        # This is the flush of its closing. After the world's end, it would wait for ever for the deleted directory.
+        self.handle.cancel_all_background(True)
 
 
 @replaces(rocksdict.AccessType, "read_only")
@@ -164,7 +171,7 @@ def finish_compactions(database):
 def flush(world, database, *arguments):
     flush.real(database, *arguments)
     finish_compactions(database)
-    world.sleep(world.process.machine.sync_time)
+    wait_for_disk(world, 1)
 
 
 _open_database = redirected(Rdict, open_database)

@@ -8,12 +8,11 @@ import resource
 import socket
 import sys
 import time
-import traceback
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from .replacements import redirected, replaces
+from .replacements import redirected, replace, replaces, this_thread
 from .scheduler import SECOND
 
 EPOCH = int(datetime(2040, 1, 1, tzinfo=UTC).timestamp()) * SECOND
@@ -26,7 +25,7 @@ class Machine:
     """A test may change each field but the address at any time."""
 
     address: str
-    sync_time: float = 0.001  # Average seconds for an fsync.
+    sync_time: float = 0.001  # Average seconds for an fsync. With 0, no other thread runs meanwhile.
     clock_error: float = 0.0  # Seconds by which its wall clock is ahead.
     disk_bytes: int = 100 << 30
     free_bytes: int = 80 << 30  # Only reported: writes neither change it nor fail.
@@ -52,14 +51,20 @@ def wall_clock(world):
     return wall_clock_ns(world) / SECOND
 
 
-@replaces(time, "clock_gettime_ns")
-def any_clock_ns(world, clock):
+def any_clock_ns(clock, real=time.clock_gettime_ns):
+    """Servers call this for each message and timer, so it does without the detour of `replaces`."""
+    world = this_thread.world
+    if world is None:
+        return real(clock)
     return wall_clock_ns(world) if clock == time.CLOCK_REALTIME else world.now
+
+
+replace(time, "clock_gettime_ns", any_clock_ns)
 
 
 @replaces(time, "clock_gettime")
 def any_clock(world, clock):
-    return any_clock_ns(world, clock) / SECOND
+    return any_clock_ns(clock) / SECOND
 
 
 @replaces(time, "sleep")
@@ -90,8 +95,11 @@ def virtual_datetime():
 @replaces(os, "urandom")
 def urandom(world, size):
     # Only the first world of a real process loads a module. Its draws would shift all later ones.
-    is_loading = any(frame.f_code.co_name == "_find_and_load" for frame, _ in traceback.walk_stack(sys._getframe()))
-    return urandom.real(size) if is_loading else world.process.random.randbytes(size)
+    frame = sys._getframe()
+    while frame := frame.f_back:
+        if frame.f_code.co_name == "_find_and_load":
+            return urandom.real(size)
+    return world.process.random.randbytes(size)
 
 
 @replaces(random.Random, "seed")

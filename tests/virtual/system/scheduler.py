@@ -14,6 +14,7 @@ import sys
 import greenlet
 
 SECOND = 10**9
+TURN_TIME = 20e-6  # Seconds for a turn of a busy event loop. Without it, such a loop would stop the time.
 COLLECTION_INTERVAL = 200_000  # Events between garbage collections. Python's own would come at varying moments.
 
 
@@ -28,6 +29,14 @@ class Thread:
         self.ident = ident
         self.wakeups = 0  # Tells the timeout of an earlier wait from that of the present one.
         self.loop = None  # The event loop that ran in it at its last wait.
+        self.deadline = math.inf  # Of its last wait.
+
+    def has_new_work(self):
+        """True if its event loop has got a callback or an earlier timer while it waited."""
+        loop = self.loop
+        if loop is None:
+            return False
+        return loop._ready or (loop._scheduled and loop._scheduled[0].when() + 2 * TURN_TIME < self.deadline / SECOND)
 
 
 class Scheduler:
@@ -55,6 +64,11 @@ class Scheduler:
     def sleep(self, seconds):
         self.wait_for(bool, [], max(seconds, 1 / SECOND))
 
+    def step(self):
+        """Wait until the events of the next instant have happened."""
+        self._wake_inspected()
+        self.wait(self._events[0][0])
+
     def wait_for(self, condition, waiters, timeout=None):
         """Wait in a list of waiters until the condition holds, or for so many seconds. Returns its last value."""
         deadline = math.inf if timeout is None else self.now + math.ceil(timeout * SECOND)
@@ -72,10 +86,15 @@ class Scheduler:
         if self.has_ended:
             raise greenlet.GreenletExit
         thread = self.thread
+        thread.deadline = deadline
+        if thread is not self.main and self._events and deadline < self._events[0][0] and thread.process.may_run:
+            self.now = deadline  # Its own timeout would be the next event.
+            thread.wakeups += 1
+            return
         if deadline != math.inf:
             self.at(deadline, self._resume, thread, thread.wakeups)
         if thread is self.main:
-            self.wake_all(self.inspected)
+            self._wake_inspected()
         following = self.next_thread()
         if following is not thread:
             self._switch(thread, following)
@@ -95,6 +114,9 @@ class Scheduler:
         if thread.process is not self.thread.process:
             thread.process.take_over_from(self.thread.process)
         self.thread = thread
+
+    def _wake_inspected(self):
+        self.wake_all(filter(Thread.has_new_work, self.inspected))
 
     def _resume(self, thread, wakeups):
         if wakeups != thread.wakeups or not thread.process.may_run:

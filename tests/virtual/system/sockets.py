@@ -18,9 +18,8 @@ import uvloop
 
 from .network import Endpoint, is_local
 from .replacements import replace, replaces, this_thread
-from .scheduler import SECOND
+from .scheduler import SECOND, TURN_TIME
 
-TURN_TIME = 20e-6  # Seconds for a turn of a busy event loop. Without it, such a loop would stop the time.
 RealSocket = socket.socket
 
 
@@ -278,21 +277,25 @@ class Selector(selectors._BaseSelectorImpl):
 
     def select(self, timeout=None):
         world = self._world
-        if timeout == 0 or self.ready():
+        if timeout == 0 or (self._candidates and self.ready()):
             world.wait(world.now + int(TURN_TIME * SECOND))
         else:
             self._waiter = world.thread
             world.wait(float("inf") if timeout is None else world.now + int((timeout + TURN_TIME) * SECOND))
             self._waiter = None
-        return self.ready()
+        return self.ready() if self._candidates else []
 
     def ready(self):
         found = []
         for descriptor in sorted(self._candidates):
             key, endpoint = self._fd_to_key[descriptor], self._endpoints[descriptor]
-            events = selectors.EVENT_READ * endpoint.is_readable() | selectors.EVENT_WRITE * endpoint.is_writable()
-            if events & key.events:
-                found.append((key, events & key.events))
+            events = key.events
+            if not endpoint.is_readable():
+                events &= ~selectors.EVENT_READ
+            if events & selectors.EVENT_WRITE and not endpoint.is_writable():
+                events &= ~selectors.EVENT_WRITE
+            if events:
+                found.append((key, events))
             else:
                 self._candidates.remove(descriptor)
         return found
@@ -321,4 +324,6 @@ class Poll:
 
 @replaces(uvloop, "new_event_loop")
 def new_event_loop(world):
-    return asyncio.SelectorEventLoop()
+    loop = asyncio.SelectorEventLoop()
+    loop.time = lambda: world.now / SECOND  # The same as `time.monotonic`, with three calls less.
+    return loop

@@ -16,6 +16,8 @@ from unittest.mock import patch
 
 import greenlet
 
+from ostraka.storage.table import writeback
+
 from . import tls  # noqa: F401 - it registers its replacements.
 from .machines import Machine, virtual_datetime
 from .network import Network
@@ -53,6 +55,8 @@ class World(Scheduler):
             stack.enter_context(patch.object(tempfile, "_name_sequence", tempfile._RandomNameSequence()))
             next(tempfile._name_sequence)  # Real random names: two runs of a seed may share /tmp.
             stack.enter_context(patch.multiple(client_threads, _current=None, _locks={}))
+            # As on macOS. Otherwise a thread would look at RocksDB's files fifty times after each flush.
+            stack.enter_context(patch.object(writeback, "_sync_file_range", None))
             gc.collect(1)
             gc.disable()
             stack.callback(gc.enable)

@@ -80,8 +80,7 @@ class PeerGate:
 
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
-        # A lineage has one disk for each node. This rule also serves catalogs without hashes, as those of PBFT.
-        if relation is Relation.FOREIGN or (greeting.is_registered and registered not in (0, disk)):
+        if relation is Relation.FOREIGN or self._is_registered_elsewhere(greeting, disk, registered):
             objection = Objection.FOREIGN
         elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):
             objection = Objection.FORKED if self._lineage.identity or registered else Objection.FOREIGN
@@ -92,6 +91,18 @@ class PeerGate:
             return Objection.NONE
         self._strangers.add(peer, greeting, objection)
         return objection
+
+    def _is_registered_elsewhere(self, greeting: Greeting, disk: int, registered: int) -> bool:
+        """True if the peer's disk is registered in another lineage. `registered`: its disk in this catalog, or 0.
+
+        A lineage has one disk for each node. This rule also serves catalogs without hashes, as those of PBFT.
+
+        An unknown peer has usually just joined. But a catalog with an identity has all changes from before command
+        version 13. If it lacks a peer of that time, the members have started empty. The handshake would refuse that
+        peer only as a non-member, and it would go on serving its replicas.
+        """
+        is_from_earlier = self._lineage.identity != 0 and greeting.lineage.identity == 0
+        return greeting.is_registered and registered != disk and (registered != 0 or is_from_earlier)
 
     def _disk_of(self, node: NodeId) -> int:
         found = nodes.find(self._catalog.table, node)

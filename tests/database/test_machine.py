@@ -40,7 +40,7 @@ def test_restarts_between_entries_change_no_byte(seed: int) -> None:
 
 FINGERPRINT = """
 import hashlib
-from database.random_entries import random_entries, run
+from tests.database.execution.random_entries import random_entries, run
 rows, seen, digest = run(random_entries(4, 60), {20, 40})
 print(hashlib.sha256(repr((sorted(rows.items()), seen, digest)).encode()).hexdigest())
 """
@@ -51,7 +51,7 @@ def test_hash_seeds_change_no_byte() -> None:
     rows, seen, digest = run(random_entries(4, 60), {20, 40})
     expected = hashlib.sha256(repr((sorted(rows.items()), seen, digest)).encode()).hexdigest()
     for seed in ("1", "2"):
-        environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": str(Path(__file__).parents[1])}
+        environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": str(Path(__file__).parents[2])}
         done = subprocess.run(
             [sys.executable, "-c", FINGERPRINT], env=environment, capture_output=True, text=True, check=True, timeout=60
         )

@@ -113,10 +113,11 @@ class BaseCluster(ABC):
     def run_until(self, condition: Callable[[], bool], timeout: Duration) -> bool:
         """Run event by event until the condition holds. False: it did not hold within the timeout."""
         end = self.now + timeout
-        while not condition():
-            if not self._heap or self._heap[0][0] > end:
-                return False
-            self._process_until(self._heap[0][0])
+        with without_logging():
+            while not condition():
+                if not self._heap or self._heap[0][0] > end:
+                    return False
+                self._process_events(self._heap[0][0])
         return True
 
     def run_for(self, duration: Duration) -> None:
@@ -124,14 +125,17 @@ class BaseCluster(ABC):
         self._process_until(self.now + duration)
 
     def _process_until(self, until: Instant) -> None:
-        heap, pop = self._heap, heapq.heappop
         with without_logging():
-            while heap and heap[0][0] <= until:
-                self.now, _, callback = pop(heap)
-                self.events += 1
-                callback()
-                if not self.events % EVENTS_PER_CHECK:  # A loop that takes no virtual time never reaches `until`.
-                    self._check_events()
+            self._process_events(until)
+
+    def _process_events(self, until: Instant) -> None:
+        heap, pop = self._heap, heapq.heappop
+        while heap and heap[0][0] <= until:
+            self.now, _, callback = pop(heap)
+            self.events += 1
+            callback()
+            if not self.events % EVENTS_PER_CHECK:  # A loop that takes no virtual time never reaches `until`.
+                self._check_events()
         self.now = until
 
     def _check_events(self) -> None:

@@ -78,6 +78,17 @@ def test_the_tests_that_the_compiled_build_skips_are_listed(tmp_path):
     assert (tmp_path / "list").read_text() == "test_skips.py::test_patch\n"
 
 
+def test_workers_leave_out_exactly_the_given_files_and_folders(tmp_path):
+    (tmp_path / "folder").mkdir()
+    for name in ("test_a.py", "test_ab.py", "folder/test_b.py"):
+        (tmp_path / name).write_text("def test(): pass\n")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-n", "1", "-rp"]
+    command += ["--leave-out=test_a.py", "--leave-out=folder"]
+    variables = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""}
+    output = subprocess.check_output(command, cwd=tmp_path, env=variables, text=True)
+    assert re.findall(r"^PASSED (\S+)", output, re.MULTILINE) == ["test_ab.py::test"]
+
+
 @pytest.mark.parametrize(("ci", "summary"), [("", "3 skipped"), ("true", "1 failed, 1 skipped, 1 error")])
 def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, summary):
     (tmp_path / "test_skips.py").write_text(

@@ -100,9 +100,9 @@ def pack_range_end(more: bool, count: int) -> bytes:
     return (b"\x18\x01" if more else b"") + (b" " + varint(count) if count else b"")
 
 
-def pack_stream_part(fields: Sequence[bytes]) -> bytes:
-    """Pack an `etcdserverpb.RangeStreamResponse` from packed fields of a `RangeResponse`."""
-    return b"".join([b"\n", varint(sum(map(len, fields))), *fields])
+def pack_stream_part(response: bytes) -> bytes:
+    """Pack an `etcdserverpb.RangeStreamResponse` from a packed `RangeResponse` or a part of one."""
+    return b"\n" + varint(len(response)) + response
 
 
 def pack_snapshot_part(remaining: int, data: Sequence[bytes]) -> bytes:

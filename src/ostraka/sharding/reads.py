@@ -150,7 +150,7 @@ def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[Ran
 
 def read_packed(
     ledger: GroupId, query: Range, at: Timestamp, counting: Counting, header: Callable[[int], bytes], share: Share
-) -> Work[list[bytes] | Failure]:
+) -> Work[bytes | Failure]:
     """Read a range as packed keys: see `Coordinator.read_packed`."""
     listing = yield from _list(ledger, query, at, share, counting, True)
     if isinstance(listing, Failure):

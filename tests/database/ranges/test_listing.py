@@ -50,4 +50,4 @@ def test_random_queries_also_with_pages_from_older_nodes(counting):
             reader = PageReader(table, NEWEST, max_rows=dice.choice([1, 3, 1000]))
             listing.add(reader.read(listing.unread, revision, listing.backwards, listing.packs and not is_older))
         list(listing.pack(PACKER.header(NEWEST)))
-        assert b"".join(listing.response) == expected_response(states[revision], query), query
+        assert listing.response == expected_response(states[revision], query), query

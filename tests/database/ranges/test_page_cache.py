@@ -41,7 +41,7 @@ def listed(store, query, cache_bytes=1 << 20, max_rows=100, counting=Counting.FI
             listing.add(reader.read(listing.unread, revision, False, listing.packs))
         assert indexes is None or indexes.pages.size <= cache_bytes
     list(listing.pack(b""))
-    return b"".join(listing.response)
+    return listing.response
 
 
 @pytest.mark.parametrize("cache_bytes", [3_000, 1 << 20])

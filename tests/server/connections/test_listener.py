@@ -16,7 +16,7 @@ from ostraka.client import AsyncClient
 from ostraka.errors import NotLeader, StorageError
 from ostraka.server.admission import large_requests
 from ostraka.server.connections.detector import FIRST_BYTES_TICKS
-from ostraka.server.connections.grpc_protocol import WRITE_BYTES, GrpcProtocol
+from ostraka.server.connections.grpc_protocol import GrpcProtocol
 from ostraka.transport.http2 import PREFACE, Status
 from ostraka.transport.http2.client import ClientConnection, Outcome
 from ostraka.transport.http2.server import ServerCall, ServerConnection
@@ -339,39 +339,6 @@ async def test_a_paused_transport_pauses_its_connection():
         assert tally.started == 1
         protocol.resume_writing()
         await client.answered(outcomes)
-
-
-class Recording(asyncio.Transport):
-    """Collects the writes. `fails`: it is closing after the first one."""
-
-    def __init__(self, fails):
-        super().__init__()
-        self.fails = fails
-        self.written = []
-
-    def write(self, data):
-        self.written.append(data)
-
-    def is_closing(self):
-        return self.fails and bool(self.written)
-
-
-@pytest.mark.parametrize("fails", [False, True])
-@in_loop
-async def test_large_output_is_written_in_blocks_until_a_write_fails(fails, monkeypatch):
-    async with a_port() as port:
-        client = await port.grpc()
-        await client.answered(client.send(STATUS, etcd.StatusRequest()))
-        [protocol] = port.listener.grpc
-        pieces = [bytes([number]) * (WRITE_BYTES // 4) for number in range(9)]
-        with monkeypatch.context() as patch:
-            patch.setattr(protocol, "transport", Recording(fails))
-            written = protocol.transport.written
-            for piece in pieces:
-                protocol.connection.emit(piece)
-            protocol.flush()
-        blocks = [b"".join(pieces[:4]), b"".join(pieces[4:8]), pieces[8]]
-        assert written == (blocks[:1] if fails else blocks)
 
 
 def held_by_connections() -> Counter[str]:

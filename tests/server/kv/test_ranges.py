@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import count
-from types import SimpleNamespace
 
 import pytest
 
@@ -16,8 +15,6 @@ from ostraka.server.kv import ranges
 from ostraka.server.kv.ranges import ROWS_PER_CALL, ROWS_PER_TURN
 from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
-from tests.server.kv.direct_calls import turn
 from tests.server.scripted import World
 
 RANGE = "/etcdserverpb.KV/Range"
@@ -238,18 +235,3 @@ def test_a_storage_error_during_a_range_stops_the_member(world):
         world.clock.turn()
         world.deliver()
     assert waiting[-1][0].message == "etcdserver: server stopped" and world.host.failed is damage
-
-
-def test_a_large_list_is_one_response_on_a_stream_of_transactions(world):
-    for number in range(KEYS):
-        world.group.propose(Request(encode(Put(b"k%05d" % number, bytes(100)))), lambda reply, error: None)
-    world.engine.decide()
-    expected = asked(world, all_keys())
-    assert expected.ByteSize() > DEFAULT_FRAME_SIZE
-
-    responses = []
-    receiver = SimpleNamespace(on_message=responses.append, on_end=[].append, on_drained=list)
-    stream = world.client.stream("/ostraka.v1.Transactions/Run", receiver, world.clock.time)
-    stream.send(etcd.RunRequest(range=all_keys(serializable=True)).SerializeToString())
-    turn(world, KEYS)
-    assert [etcd.RunResponse.FromString(each).range for each in responses] == [expected]

@@ -25,38 +25,6 @@ def test_unary_calls_work_however_the_bytes_are_split(chunk: int) -> None:
     assert not pipe.client.streams and not pipe.server.streams, "a stream was left behind"
 
 
-@pytest.mark.parametrize("sizes", [[], [0], [5, 0, 7], [16_000, 384], [16_000, 385, 0], [9, *[700_000] * 3, 2]])
-def test_a_reply_in_parts_arrives_as_one_message(sizes: list[int]) -> None:
-    pipe = Pipe(chunk=10_000)
-    pipe.unary("Wait")
-    pipe.settle()
-    parts = [bytes([number]) * size for number, size in enumerate(sizes)]
-    pipe.service.calls[0].reply_in_parts(parts)
-    pipe.settle()
-    assert [(o.status, o.body) for o in pipe.outcomes] == [(Status.OK, b"".join(parts))]
-    assert not pipe.server.streams, "a stream was left behind"
-
-
-def test_the_parts_of_a_large_reply_are_not_copied_and_empty_ones_get_no_frame() -> None:
-    pipe = Pipe()
-    pipe.unary("Wait")
-    pipe.settle()
-    part = bytes(100_000)
-    pipe.service.calls[0].reply_in_parts([b"", part, b""])
-    _prefix, *data = [each for each in pipe.server.take_pieces() if isinstance(each, memoryview)]
-    assert sum(map(len, data)) == len(part) and all(each.obj is part for each in data)
-
-
-def test_a_cancelled_call_sends_no_parts() -> None:
-    pipe = Pipe()
-    ours = pipe.unary("Wait")
-    pipe.settle()
-    ours.cancel()
-    pipe.settle()
-    pipe.service.calls[0].reply_in_parts([bytes(100_000)])
-    assert not pipe.server.take() and not pipe.server.waiting
-
-
 def test_calls_can_be_answered_in_any_order() -> None:
     pipe = Pipe()
     for _ in range(5):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from enum import Enum
+from io import BytesIO
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,7 +24,7 @@ from ostraka.database.ranges.pages import Page, PageReader
 from ostraka.model.machine import TableView
 
 BYTES_PER_STEP: Final = 2 << 20
-"""Approximate size in bytes of the decoded keys that are packed without a pause."""
+"""Approximate size of the keys that are copied into a reply without a pause."""
 
 PAIRS_PER_STEP: Final = 500
 """Maximum number of decoded keys that are packed without a pause."""
@@ -49,7 +50,7 @@ class Listing:
         self.unread = query
         self.backwards = wants_last_keys(query) and not query.count_only  # The direction of the next page.
         self.is_complete = False
-        self.response: list[bytes] = []  # The parts of the `RangeResponse`, after `pack`.
+        self.response = b""  # The `RangeResponse`, after `pack`.
         self.size = 0  # Approximate memory of the collected keys, in bytes.
         self.found = 0  # The number of collected keys, with those that were dropped or sent.
         self._query: Final = query
@@ -129,19 +130,37 @@ class Listing:
         """The result of a complete read."""
         return RangeDone(self.revision, tuple(self._take_pairs()), self._has_more(), self._count)
 
-    def pack(self, header: bytes) -> Iterator[None]:
-        """Set `response` after a complete read. Many decoded keys take several steps."""
-        self.response = [header, *self._packed]
-        self._packed.clear()
-        pairs = deque(self._take_pairs())
-        while pairs:
-            self.response.append(pack_more_keys(_take_step(pairs)))
-            if pairs:
-                yield
-        self.response.append(pack_range_end(self._has_more(), self._count))
+    def pack(self, header: bytes) -> Iterator[int]:
+        """Set `response` after a complete read. A long one takes several steps, which yield its size so far."""
+        end = pack_range_end(self._has_more(), self._count)
+        if not self._pairs and self.size <= BYTES_PER_STEP:
+            self.response = b"".join([header, *self._packed, end])
+            self._packed.clear()
+            return
+        reply = BytesIO()  # Unlike with `join`, each part can be freed as soon as it is copied.
+        paused = reply.write(header)
+        for number, part in enumerate(self._take_parts()):
+            if reply.tell() > paused + BYTES_PER_STEP or (number and not self.packs):
+                paused = reply.tell()
+                yield paused
+            reply.write(part)
+        reply.write(end)
+        self.response = reply.getvalue()
 
     def _has_more(self) -> bool:
         return 0 < self._query.limit < self.found or self.item_depth > 0
+
+    def _take_parts(self) -> Iterator[bytes]:
+        while self._packed:
+            yield self._packed.popleft()
+        pairs = deque(self._take_pairs())
+        while pairs:
+            part: list[KeyValue] = []
+            size = 0
+            while pairs and len(part) < PAIRS_PER_STEP and size < BYTES_PER_STEP:
+                part.append(pairs.popleft())
+                size += len(part[-1].key) + len(part[-1].value)
+            yield pack_more_keys(part)
 
     def _take_pairs(self) -> list[KeyValue]:
         query = self._query
@@ -151,17 +170,6 @@ class Listing:
         if query.keys_only and query.sort_target == SortTarget.VALUE:  # With other targets, they have no values.
             return [replace(pair, value=b"") for pair in pairs]
         return pairs
-
-
-def _take_step(pairs: deque[KeyValue]) -> list[KeyValue]:
-    """Remove the first pairs, as many as can be packed without a pause."""
-    step: list[KeyValue] = []
-    size = 0
-    while pairs and len(step) < PAIRS_PER_STEP and size < BYTES_PER_STEP:
-        pair = pairs.popleft()
-        step.append(pair)
-        size += len(pair.key) + len(pair.value)
-    return step
 
 
 def size_of(pairs: Iterable[KeyValue]) -> int:

@@ -34,7 +34,6 @@ MIN_PART_BYTES: Final = 256  # The smallest part in which queued input is proces
 MAX_PART_BYTES: Final = 4 << 10  # The largest part. Parts shrink if one takes longer than `PART_TIME`.
 MAX_IMMEDIATE_CALLS: Final = 32  # The input of a connection with more open calls is queued.
 MEMORY_CHECK_BYTES: Final = MAX_INCOMPLETE_BYTES // 8  # Growth of incomplete messages that causes a check.
-WRITE_BYTES: Final = 256 << 10  # Output is written in blocks of about this size.
 _TIOCOUTQ: Final[int] = getattr(termios, "TIOCOUTQ", 0) if sys.platform == "linux" else 0
 
 
@@ -179,28 +178,13 @@ class GrpcProtocol(asyncio.Protocol):
         transport = self.transport
         if transport.is_closing() or transport in self._listener.ending:
             return
-        self._write(self.connection.take_pieces())
+        data = self.connection.take()
+        self._traffic.sent += len(data)
+        transport.write(data)
         if self.connection.at_fault:
             self._listener.penalize(transport)
         elif self.connection.closed:
             self._listener.finish(transport)
-
-    def _write(self, pieces: list[bytes | memoryview]) -> None:
-        """Write the pieces in blocks of about `WRITE_BYTES`.
-
-        TLS and the kernel copy each byte four more times. A block stays in the processor's cache meanwhile, and a whole
-        list would not. Besides, the TLS buffer of a connection keeps the size of its largest write.
-        """
-        first = size = 0
-        for end, piece in enumerate(pieces, 1):
-            size += len(piece)
-            if size >= WRITE_BYTES or end == len(pieces):
-                self._traffic.sent += size
-                self.transport.write(b"".join(pieces[first:end]))
-                if self.transport.is_closing():  # The write has failed. asyncio would warn about further ones.
-                    return
-                first = end
-                size = 0
 
     @property
     def unread_bytes(self) -> int:

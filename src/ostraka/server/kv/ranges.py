@@ -44,6 +44,7 @@ from ostraka.model.machine import TableView
 from ostraka.model.queue_items import COUNT_ITEMS
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
 from ostraka.server.auth.access import AccessControl, refusal_of
+from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
 from ostraka.server.rpc.backpressure import CLIENT_BYTES_PER_TURN, note_long_reply
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.runner import answer
@@ -71,9 +72,6 @@ CLIENT_CHECK_INTERVAL: Final = 2 * MILLISECOND
 
 UNCOUNTED: Final = "ostraka-uncounted"
 """Metadata of reads with a limit whose replies need no `count`. So the server need not read the rest of the range."""
-
-_Outcome = list[bytes] | Refusal
-"""The parts of a read's reply, or its error."""
 
 
 def answer_range(rpc: Rpc, query: Range) -> None:
@@ -105,7 +103,7 @@ def send_part(rpc: Rpc, listing: Listing) -> int:
     """
     if not (keys := listing.take_part()):
         return 0
-    call, unread, part = rpc.call, rpc.member.unread, pack_stream_part([keys])
+    call, unread, part = rpc.call, rpc.member.unread, pack_stream_part(keys)
     if not unread.has_room(call, len(part)):
         raise CallRefused(TOO_MANY_REQUESTS)
     call.send(part)
@@ -142,7 +140,7 @@ class _RangeRead:
         self._is_long = False  # True once a piece has not finished it.
         self._subject: object = query  # Reads with equal subjects take equally long.
         # None while it waits at its gate: the generator refers to this object, so a refused read would not be freed.
-        self._pieces: Generator[None, None, _Outcome] | None = None
+        self._pieces: Generator[None, None, bytes | Refusal] | None = None
 
     def schedule(self) -> None:
         """Do the next piece, now or in a later turn."""
@@ -220,10 +218,9 @@ class _RangeRead:
             self._rpc.refuse(refused.refusal)
             return False
         except StopIteration as end:
-            self.succeeded = isinstance(end.value, list)
+            self.succeeded = isinstance(end.value, bytes)
             answer(self._rpc, end.value)
-            if self.succeeded:
-                self.cost += sum(map(len, end.value)) // BYTES_PER_ROW_COST
+            self.cost += len(end.value) // BYTES_PER_ROW_COST
             note_long_reply(self.call)
             return False
         except StorageError as failure:
@@ -250,7 +247,7 @@ class _RangeRead:
         if not self._has_sent:
             self.cancel()
 
-    def _read(self) -> Generator[None, None, _Outcome]:
+    def _read(self) -> Generator[None, None, bytes | Refusal]:
         if refused := range_error(self._query):
             return refusal_of(refused)
         listing: Listing | None = None
@@ -268,8 +265,13 @@ class _RangeRead:
                 listing = yield from self._list(self._visible(PinnedHistory(group.table, pinned)))
             finally:
                 pinned.release()
-        yield from listing.pack(self._member.packer.header(listing.revision))
-        return [pack_stream_part(listing.response)] if self._is_stream else listing.response
+        released = 0
+        for size in listing.pack(self._member.packer.header(listing.revision)):
+            if size > released + MAX_UNUSED_BYTES:  # The reply is one block, which can't reuse the freed ones.
+                released = size
+                release_unused_memory()
+            yield
+        return pack_stream_part(listing.response) if self._is_stream else listing.response
 
     def _list(self, pinned: TableView | None) -> Generator[None, None, Listing]:
         status = self._status()
@@ -345,7 +347,7 @@ class _TxnRead(_RangeRead):
     def _permission_refusal(self, access: AccessControl) -> Refusal | None:
         return access.command_refusal(self.call, self._txn)
 
-    def _read(self) -> Generator[None, None, _Outcome]:
+    def _read(self) -> Generator[None, None, bytes | Refusal]:
         self.cost = TXN_COST
         txn = self._txn
         is_paged = any(map(_has_pages, txn.success + txn.failure))
@@ -354,8 +356,7 @@ class _TxnRead(_RangeRead):
             return SERVER_STOPPED
         if isinstance(found, Failure):
             return refusal_of(found)
-        response = yield from response_in_steps(self._member.packer, found, None)
-        return [response]
+        return (yield from response_in_steps(self._member.packer, found, None))
 
     def _with_pages(self) -> Generator[None, None, Any]:
         """Execute the transaction without its ranges, and then read these at its revision."""

@@ -172,10 +172,9 @@ class Rpc:
         self.is_held = False
         self.member.group.propose(request, answer, self)
 
-    def reply(self, message: bytes | list[bytes], now: Instant = 0) -> None:
-        """End the call with its reply, or the parts of it. `now`: the time, if the caller has just read the clock."""
-        call, tally, unread = self.call, self.tally, self.member.unread
-        size = len(message) if isinstance(message, bytes) else sum(map(len, message))
+    def reply(self, message: bytes, now: Instant = 0) -> None:
+        """End the call with its reply. `now`: the time, if the caller has just read the clock."""
+        call, tally, size, unread = self.call, self.tally, len(message), self.member.unread
         if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size, self.is_long_read):
             if not self.writes:
                 self.refuse(TOO_MANY_REQUESTS)
@@ -192,10 +191,7 @@ class Rpc:
             self._settle(now)
             self.is_applied = True
         self._end(0, took)
-        if isinstance(message, bytes):
-            call.reply(message)
-        else:
-            call.reply_in_parts(message)
+        call.reply(message)
         if size > SMALL_REPLY_BYTES or call.outbox is not None:
             unread.total += size
             if self.is_long_read:

@@ -71,7 +71,5 @@ Step = ReadIndex | Propose | Coordinate | Pause | Wait | StopTimeout
 Steps = Generator[Step, Any, T]
 """A handler that waits, or a part of one."""
 
-Result = bytes | list[bytes] | Refusal | Failure | None
-"""The reply to a call, the parts of this reply, or the reason to refuse the call.
-
-None: the handler has passed the call on, to be answered later."""
+Result = bytes | Refusal | Failure | None
+"""The reply to a call, or the reason to refuse it. None: the handler has passed the call on, to be answered later."""

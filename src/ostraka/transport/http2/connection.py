@@ -172,14 +172,10 @@ class Connection(FrameReader, Generic[StreamType]):
 
     def take(self) -> bytes:
         """Remove and return all output. It must be written at once."""
-        return b"".join(self.take_pieces())
-
-    def take_pieces(self) -> list[bytes | memoryview]:
-        """The same as `take`, without copying the output into one block."""
-        pieces = self.out
-        self.out = []
+        data = b"".join(self.out)
+        self.out.clear()
         self._unread_answers = 0
-        return pieces
+        return data
 
     def pause_writing(self) -> None:
         """Queue all messages from now on, because the socket's write buffer is full."""

@@ -308,39 +308,28 @@ class ServerCall(Stream):
             self.send(message)
             self.finish()
 
-    def reply_in_parts(self, parts: list[bytes]) -> None:
-        """Like `reply` for the message that consists of these parts. A large one is not copied."""
-        size = sum(map(len, parts))
-        if size <= DEFAULT_FRAME_SIZE:
-            self.reply(b"".join(parts))
-        elif self._begin_response():
-            # A peer counts empty frames as an attack.
-            self.write_parts([PREFIX.pack(0, size), *filter(None, parts)])
-            self.finish()
-
     def allow_batches(self, handler: BatchHandler) -> None:
         """Let this handler answer later requests with the same metadata together if they arrive together."""
         self.server.batched_head, self.server.batch_handler = self.head, handler
 
     def send(self, message: bytes) -> None:
         """Send a message. It is queued if the client reads slowly: see `unsent`."""
-        if self._begin_response():
-            self.write(message, PREFIX.pack(0, len(message)))
-
-    def send_all(self, messages: Iterable[bytes]) -> None:
-        """Send several messages. If they exceed `MAX_UNSENT_BYTES` together, none is sent, and the call ends."""
-        if self._begin_response():
-            self.write(b"".join(PREFIX.pack(0, len(message)) + message for message in messages))
-
-    def _begin_response(self) -> bool:
-        """Send the headers before the first message. Returns False if the call has ended."""
         if self.state & (HALF_CLOSED_LOCAL | CLOSED):
-            return False
+            return
         if not self._headers_sent:
             self._headers_sent = True
             server = self.server
             server.emit_headers(self.id, server.response_headers() + server.fields, False)
-        return True
+        self.write(message, PREFIX.pack(0, len(message)))
+
+    def send_all(self, messages: Iterable[bytes]) -> None:
+        """Send several messages. If they exceed `MAX_UNSENT_BYTES` together, none is sent, and the call ends."""
+        if self.state & (HALF_CLOSED_LOCAL | CLOSED):
+            return
+        if not self._headers_sent:
+            self._headers_sent = True
+            self.server.emit_headers(self.id, self.server.response_headers() + self.server.fields, False)
+        self.write(b"".join(PREFIX.pack(0, len(message)) + message for message in messages))
 
     def fail(self, code: int, message: str, trailers: Iterable[tuple[str, str]] = ()) -> None:
         """End the call with a status that is not OK."""
@@ -551,11 +540,11 @@ class ServerConnection(Connection[ServerCall]):
             ping_acks, self.ping_acks = self.ping_acks, b""
             self.emit(ping_acks)
 
-    def take_pieces(self) -> list[bytes | memoryview]:
+    def take(self) -> bytes:
         if self.ping_acks and sum(map(len, self.out)) >= LARGE_OUTPUT_BYTES:
             self.out.insert(0, self.ping_acks)
             self.ping_acks = b""
-        return super().take_pieces()
+        return super().take()
 
     def response_headers(self) -> bytes:
         """The headers of a successful response. They must be sent at once, because they use the dynamic table."""

@@ -53,10 +53,11 @@ def _run(*command: object) -> float:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def save_snapshot(system: System, driver: Driver, data: Data, file: Path) -> None:
-    """Store the keys in a new member, and save them. Raises ClusterFailed, LoadFailed."""
+def save_snapshot(system: System, driver: Driver, data: Data, file: Path, versions: int = 1) -> None:
+    """Write each key this many times in a new member, and save them. Raises ClusterFailed, LoadFailed."""
     with Cluster(system, 1) as cluster:
-        data.store(driver, cluster.nodes)
+        for _ in range(versions):
+            data.store(driver, cluster.nodes)
         _run(find_etcdctl(), "snapshot", "save", file, "--endpoints", *cluster.endpoints)
 
 

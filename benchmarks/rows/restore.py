@@ -35,16 +35,17 @@ def first_cell(system: System) -> str:
     return "| Ostraka |" if system == find_ostraka() else f"  | Ostraka {system.version} |"
 
 
-def restore_snapshots(builds: Sequence[System], driver: Driver, data: Data, rounds: int) -> None:
+def restore_snapshots(builds: Sequence[System], driver: Driver, data: Data, versions: int, rounds: int) -> None:
     etcd = find_etcd()
     systems = [etcd, *builds]
     with tempfile.TemporaryDirectory(dir=DATA) as directory:
         files = {system: Path(directory, f"{number}.db") for number, system in enumerate(systems)}
         for system, file in files.items():
-            save_snapshot(system, driver, data, file)
+            save_snapshot(system, driver, data, file, versions)
         measured = [{system: restore_and_start(system, data, files[system]) for system in files} for _ in range(rounds)]
+    history = "without history" if versions == 1 else f"with {versions} versions each"
     print(
-        f"| `snapshot restore` of {data.keys:,} keys of {data.size:,} bytes | seconds | CPU seconds of the command "
+        f"| {data.keys:,} keys of {data.size:,} bytes, {history} | seconds | CPU seconds of the command "
         "| of the first start | both ÷ etcd's (lowest..highest) |"
     )
     print("|---|---:|---:|---:|---:|")
@@ -93,6 +94,7 @@ def main() -> None:
     parser.add_argument("--value", type=positive_int, default=100, help="bytes in a value")
     add_beside_option(parser)
     parser.add_argument("--rounds", type=positive_int, default=3, help="for snapshot")
+    parser.add_argument("--versions", type=positive_int, nargs="+", default=[1], help="writes of a key, for snapshot")
     options = parser.parse_args()
     if options.keys % Job.batch:
         parser.error(f"--keys must be a multiple of {Job.batch}")
@@ -100,6 +102,7 @@ def main() -> None:
     data = Data("/keys/", options.keys, options.value, unordered=True)
     driver = Driver(build(), 0, 0)
     if "snapshot" in options.only:
-        restore_snapshots(builds, driver, data, options.rounds)
+        for versions in options.versions:
+            restore_snapshots(builds, driver, data, versions, options.rounds)
     if "backup" in options.only:
         restore_backups(builds, driver, data)

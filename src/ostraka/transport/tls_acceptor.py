@@ -1,7 +1,7 @@
 """Accepts the connections of a port with TLS.
 
 The first byte of a connection is read before the handshake. If the caller does not use TLS, it gets an error with
-the reason. The duration and the number of handshakes are limited: above `MAX_HANDSHAKES`, the oldest one is aborted.
+the reason. The duration and the number of handshakes are limited: above the limit, the oldest one is aborted.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from typing import Any, Final
 
 from ostraka.transport.tls import Credentials, send_alert
 
 HANDSHAKE_TIMEOUT: Final = 10.0  # Seconds from the connection to the end of the handshake. As in etcd.
 MIN_HANDSHAKE_TIME: Final = 1.0  # Seconds before a handshake can be aborted for a new one.
-MAX_HANDSHAKES: Final = 512  # Maximum number of simultaneous handshakes.
+MAX_HANDSHAKES: Final = 512  # The default limit of simultaneous handshakes.
+MAX_ACCEPTS_PER_TURN: Final = 8  # New connections in one turn of the event loop.
 SHUTDOWN_TIMEOUT: Final = 2.0  # Seconds that a closed connection waits for the other side to close it, too.
 ACCEPT_RETRY_DELAY: Final = 1.0  # Seconds after a failure to accept a connection, as when too many files are open.
 CLOSE_DELAY: Final = 0.5  # Seconds before a connection with a failed handshake is closed.
@@ -73,7 +75,14 @@ class TlsAcceptor:
             sock.close()
 
     async def _accept(self) -> None:
-        while True:
+        """Accept connections, a few in each turn of the loop. The others wait in the kernel, where they cost nothing.
+
+        A handshake takes the loop some milliseconds. If thousands of clients reconnect, all their handshakes in one turn
+        would block it for seconds, and delay heartbeats and the renewals of leases.
+        """
+        for attempt in count(1):
+            if attempt % MAX_ACCEPTS_PER_TURN == 0:
+                await asyncio.sleep(0)
             await self._wait_for_room()
             try:
                 sock, address = self._socket.accept()

@@ -16,10 +16,13 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import TlsError
+from ostraka.server.process.resources import raise_file_limit
 from ostraka.transport.http2 import Status
 from ostraka.transport.tls import Credentials
+from ostraka.transport.tls_acceptor import MAX_HANDSHAKES
 from tests.certificates import Authority
 from tests.server.connections.tls_settings import alice, config
+from tests.server.machines import until
 from tests.server.ports import STATUS, a_port, in_loop
 from tests.timeouts import NEVER_REACHED
 
@@ -153,6 +156,18 @@ async def test_the_number_of_connections_with_tls_is_limited(authority, caplog):
             await third.answered(third.send(STATUS, etcd.StatusRequest()))
         for client in clients:
             await client.answered(client.send(STATUS, etcd.StatusRequest()))
+
+
+@in_loop
+async def test_many_slow_handshakes_do_not_abort_each_other_while_the_node_has_room(authority):
+    raise_file_limit()
+    count = MAX_HANDSHAKES + 10
+    async with a_port(max_connections=2 * count, credentials=Credentials(config(authority))) as port:
+        with contextlib.ExitStack() as stack:
+            for _ in range(count):
+                _, writer = await asyncio.open_connection(*port.address)
+                stack.callback(writer.close)
+            await until(lambda: port.listener.connections == count)
 
 
 @pytest.mark.parametrize("is_early", [False, True], ids=["after the first", "beside the first"])

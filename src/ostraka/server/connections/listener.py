@@ -42,7 +42,7 @@ from ostraka.transport.http2.server import MAX_STREAMS, Router
 from ostraka.transport.peers.pipe import Pipe
 from ostraka.transport.peers.wire import ClientHello
 from ostraka.transport.tls import Credentials
-from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TlsAcceptor
+from ostraka.transport.tls_acceptor import TlsAcceptor
 
 if TYPE_CHECKING:
     from ostraka.server.connections.http import Http1Server
@@ -128,7 +128,9 @@ class Listener:
                 assert credentials is not None, "a server with TLS has certificates"
                 secured = partial(detector, has_tls=True)
                 plain = partial(detector, refusal="" if sock in also_plain else TLS_REQUIRED)
-                share = min(MAX_HANDSHAKES, self.table.limit // 2) // len(with_tls) + 1
+                # A machine that reconnects thousands of clients takes seconds for each step of their handshakes. With
+                # a small, fixed limit, each would be aborted for a later one, again and again, and none would end.
+                share = self.table.limit // 2 // len(with_tls) + 1
                 acceptor = TlsAcceptor(self.loop, sock, credentials, secured, plain, self.log_problem, share)
                 self._tls_servers.append(acceptor)
                 continue

@@ -77,8 +77,8 @@ class TlsAcceptor:
     async def _accept(self) -> None:
         """Accept connections, a few in each turn of the loop. The others wait in the kernel, where they cost nothing.
 
-        A handshake takes the loop some milliseconds. If thousands of clients reconnect, all their handshakes in one turn
-        would block it for seconds, and delay heartbeats and the renewals of leases.
+        A handshake takes the loop some milliseconds. If thousands of clients reconnect, all their handshakes in one
+        turn would block it for seconds, and delay heartbeats and the renewals of leases.
         """
         for attempt in count(1):
             if attempt % MAX_ACCEPTS_PER_TURN == 0:

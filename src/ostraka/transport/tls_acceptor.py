@@ -10,17 +10,19 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from itertools import count
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from ostraka.transport.tls import Credentials, send_alert
 
-HANDSHAKE_TIMEOUT: Final = 10.0  # Seconds from the connection to the end of the handshake. As in etcd.
+HANDSHAKE_TIMEOUT: Final = 10.0  # Seconds for a caller's first byte, and then for its handshake. As in etcd.
 MIN_HANDSHAKE_TIME: Final = 1.0  # Seconds before a handshake can be aborted for a new one.
 MAX_HANDSHAKES: Final = 512  # The default limit of simultaneous handshakes.
 MAX_ACCEPTS_PER_TURN: Final = 8  # New connections in one turn of the event loop.
+MAX_RECENT_PER_ADDRESS: Final = 16  # Unfinished handshakes of one address that are younger than `MIN_HANDSHAKE_TIME`.
 SHUTDOWN_TIMEOUT: Final = 2.0  # Seconds that a closed connection waits for the other side to close it, too.
 ACCEPT_RETRY_DELAY: Final = 1.0  # Seconds after a failure to accept a connection, as when too many files are open.
 CLOSE_DELAY: Final = 0.5  # Seconds before a connection with a failed handshake is closed.
@@ -60,6 +62,7 @@ class TlsAcceptor:
         self._report: Final = report
         self._max_handshakes: Final = max_handshakes
         self._failed: set[socket.socket] = set()  # Connections with a failed handshake that are not closed yet.
+        self._slots: Final = WeakValueDictionary[str, asyncio.Semaphore]()  # By address: see `_slot_of`.
         self._one_ended: Final = asyncio.Event()
         sock.setblocking(False)
         self._accepting: Final = loop.create_task(self._accept())
@@ -126,18 +129,19 @@ class TlsAcceptor:
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 first = await self._peek(sock)
-                if first == TLS_HANDSHAKE:
+            if first == TLS_HANDSHAKE:
+                async with self._slot_of(caller), asyncio.timeout(HANDSHAKE_TIMEOUT):
                     send_alert.set(partial(self._send_alert, sock))
                     context = self._credentials.server_context()
                     await self._loop.connect_accepted_socket(
                         self._secured, sock, ssl=context, ssl_shutdown_timeout=SHUTDOWN_TIMEOUT
                     )
-                elif first:
-                    # If it were cancelled, uvloop would close the transport without telling its protocol.
-                    accepted = socket.socket(fileno=sock.detach())
-                    await asyncio.shield(self._loop.connect_accepted_socket(self._plain, accepted))
-                else:
-                    sock.close()
+            elif first:
+                # If it were cancelled, uvloop would close the transport without telling its protocol.
+                accepted = socket.socket(fileno=sock.detach())
+                await asyncio.shield(self._loop.connect_accepted_socket(self._plain, accepted))
+            else:
+                sock.close()
         except TimeoutError:
             self._report(caller, f"the connection is closed: no TLS handshake within {HANDSHAKE_TIMEOUT:.0f} s")
         except ssl.SSLError as error:
@@ -146,6 +150,23 @@ class TlsAcceptor:
                 self._on_distrusted(caller)
         except OSError:
             return  # The caller has closed the connection, as probes do.
+
+    @contextlib.asynccontextmanager
+    async def _slot_of(self, caller: str) -> AsyncIterator[None]:
+        """Wait until this address may begin another handshake.
+
+        A machine that reconnects thousands of clients is too busy to answer at first. If all their handshakes began
+        meanwhile, its answers would later arrive together, and the loop would verify them all in one turn.
+
+        A slot is free again after `MIN_HANDSHAKE_TIME` at the latest. Otherwise a few stalled clients behind a proxy
+        would keep out all others.
+        """
+        slots = self._slots.setdefault(caller, asyncio.Semaphore(MAX_RECENT_PER_ADDRESS))
+        await slots.acquire()
+        with contextlib.ExitStack() as slot:  # Closing it twice releases it once.
+            slot.callback(slots.release)
+            slot.callback(self._loop.call_later(MIN_HANDSHAKE_TIME, slot.close).cancel)
+            yield
 
     def _send_alert(self, sock: socket.socket, alert: bytes) -> None:
         """Send the TLS alert of a failed handshake, and close the connection after `CLOSE_DELAY`.

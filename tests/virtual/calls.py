@@ -28,7 +28,10 @@ class Connection(WaitingCalls):
 
 
 class Port(Connection):
-    """A connection to a node of an `InspectedCluster`: to the port of `orders`, or without a name to the usual one."""
+    """A connection to a node of an `InspectedCluster`.
+
+    It uses the port of the keyspace `orders`, or the usual client port if `keyspace` is empty.
+    """
 
     def __init__(self, cluster, number, keyspace="orders"):
         self.cluster = cluster
@@ -53,7 +56,7 @@ class Port(Connection):
 
     @contextmanager
     def together(self):
-        """The calls of this block travel in one packet, so the node reads them in one turn."""
+        """Send all calls of the `with` block in one packet, so the node reads them in one turn."""
         self._is_corked = True
         yield
         self._is_corked = False

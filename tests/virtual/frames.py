@@ -1,4 +1,4 @@
-"""Faults of single frames between nodes. Unlike a cut of the network, they leave the connections open."""
+"""Faults of single frames between nodes. Unlike a network partition, they leave the connections open."""
 
 from collections import defaultdict
 from functools import partial
@@ -11,7 +11,10 @@ def never(sender, to, frame):
 
 
 class Frames:
-    """A test may replace `lose`, `hold` and `observe`. They get the ids of sender and receiver, and the frame."""
+    """Drops, delays or observes the frames between nodes.
+
+    A test may replace `lose`, `hold` and `observe`. Each gets the ids of sender and receiver, and the frame.
+    """
 
     def __init__(self):
         self.lose = self.hold = self.observe = never
@@ -20,16 +23,16 @@ class Frames:
         self.deaf_groups = defaultdict(set)  # For each node, the groups whose messages to it are lost.
 
     def cut(self, some, others):
-        """Lose all frames between these nodes."""
+        """Drop all frames between `some` and `others`, in both directions."""
         self.cuts |= {pair for one in some for other in others for pair in ((one, other), (other, one))}
 
     def heal(self):
-        """Lose no more frames."""
+        """Stop dropping frames by `lose` and `cut`."""
         self.lose = never
         self.cuts.clear()
 
     def release(self):
-        """Send the held frames, and hold no more."""
+        """Send the held frames, and stop holding new ones."""
         self.hold = never
         while self.held:
             self.held.pop(0)()

@@ -1,4 +1,4 @@
-"""A virtual cluster for tests that look into its nodes: they propose a group's commands, read states, and lose frames.
+"""A virtual cluster for tests that need its internals: they propose commands, read a node's state, and drop frames.
 
     cluster = InspectedCluster()
     cluster.do(Put(b"a", b"1"))
@@ -11,7 +11,7 @@ The nodes are those of `cluster.py`, with their start-up, handshakes and tasks. 
 - Syncs take no time. So the test runs only between two callbacks of a node, and may call any of its objects.
 - A test can change settings that have no flag.
 
-A file that uses this module also imports its fixture `close_clusters`.
+A file that uses this module must also import its fixture `close_clusters`.
 """
 
 import itertools
@@ -55,7 +55,7 @@ def close_clusters(tmp_path):
 
 
 class Patchable:
-    """Stands for an object, so that a test can replace its methods also in the compiled build."""
+    """A proxy for an object, so that a test can replace its methods even in the compiled build."""
 
     def __init__(self, target):
         self._target = target
@@ -65,7 +65,7 @@ class Patchable:
 
 
 class InspectedNode:
-    """The objects of one process. They outlast it, but its store may then be closed."""
+    """The objects of one process. They remain after the process has ended, but its store may then be closed."""
 
     def __init__(self, number, machine, node, said, deaf_groups):
         self.number = number
@@ -76,7 +76,7 @@ class InspectedNode:
         self.default, self.keyspaces, self.buckets = node.group, node.keyspaces, node.buckets
         self.said = said  # Its warnings.
         self.deaf_groups = deaf_groups  # The groups whose messages to it are lost.
-        self.failures = []  # The reasons why it has ended by itself.
+        self.failures = []  # The reasons why the node has stopped by itself.
         node.on_failure.append(lambda reason: self.failures.append(self.host.failed or reason))
         self.is_ready = False
         node.on_ready.append(partial(setattr, self, "is_ready", True))
@@ -107,12 +107,12 @@ def flip_bit(file, offset):
 
 
 class InspectedCluster:
-    """It begins with the members 1, 2 and so on. They are ready, and know the cluster's version."""
+    """A cluster that starts with the members 1, 2 and so on. They are ready, and know the cluster's version."""
 
     has_keyspace_ports = False  # True if each node has a port for the keyspace `orders`.
 
     def __init__(self, consensus="raft", *flags, members=3, version=c.COMMAND_VERSION, tail=None, **flush_policy):
-        """`version`: the newest commands that the nodes announce.
+        """`version`: the newest command version that the nodes announce.
 
         `tail`: the number of applied entries that a log keeps in memory. `flush_policy`: fields of `FlushPolicy`.
         """
@@ -133,7 +133,7 @@ class InspectedCluster:
         _opened.close()
         self.outside = _opened.enter_context(virtual_cluster(next(_directories)))
         self.world = self.outside.platform.world
-        _opened.callback(vars(self).clear)  # pytest keeps a fixture's value, so the world could not free the nodes.
+        _opened.callback(vars(self).clear)  # pytest keeps a fixture's value, which would keep the nodes in memory.
         _opened.callback(self._check_logs)
         _opened.enter_context(patch.object(identity, "member_id", _number_of_machine))
         _opened.enter_context(patch.object(server, "ServerNode", self._assemble))
@@ -175,7 +175,7 @@ class InspectedCluster:
         time.sleep(seconds)
 
     def until(self, condition, seconds=30):
-        """Let time pass until the condition holds, and return its value. This waits up to an eighth too long."""
+        """Let time pass until the condition holds, and return its value. It may wait an eighth longer than needed."""
         began = self.now
         while not (found := condition()):
             waited = (self.now - began) / SECOND
@@ -192,7 +192,7 @@ class InspectedCluster:
         return found
 
     def result(self, begin, seconds=30):
-        """Call `begin` with a callback, and wait for that. Returns its argument, or its arguments."""
+        """Call `begin` with a callback, and wait until that is called. Returns the callback's argument or arguments."""
         answers, waiters = [], []
 
         def done(*answer):
@@ -224,7 +224,7 @@ class InspectedCluster:
         return nodes[-1]
 
     def add_data_node(self, number, zone="", machine=0):
-        """It does not run yet. With a `machine`, it counts as a further process of that node: `--processes`."""
+        """Add a data node without starting it. With `machine`, it counts as one of that node's `--processes`."""
         members = [self.machines[each.number] for each in self.nodes.values() if each.keyspaces.is_member]
         self._add_machine(number, "--join=" + ",".join(f"http://{each.endpoint}" for each in members), f"--zone={zone}")
         self._first_processes[number] = machine or number
@@ -342,7 +342,7 @@ class InspectedCluster:
         return c.decode_reply(reply)
 
     def change_members(self, members):
-        """Change the members of the default group. That is refused while the other groups follow the last change."""
+        """Change the members of the default group. Retries while other groups still apply the previous change."""
 
         def is_changed():
             leader = self.leader(DEFAULT_GROUP)
@@ -360,7 +360,7 @@ class InspectedCluster:
         return keyspace
 
     def place_keyspace(self, groups, splits=(), name="orders"):
-        """Create a keyspace whose groups are on these nodes, and wait until the first node of each one leads it."""
+        """Create a keyspace whose groups are on these nodes, and wait until each group's first node is its leader."""
         keyspace = self.do(c.CreatePlacedKeyspace(name, splits, len(groups[0]), groups)).keyspace
         self.await_keyspace(keyspace)
         leaders = {group: self.nodes[nodes[0]] for group, nodes in zip(keyspace.groups, groups, strict=True)}
@@ -372,18 +372,18 @@ class InspectedCluster:
         self.until(lambda: all(self.leader(group) for group in keyspace.groups))
 
     def at(self, number):
-        """The keyspace `orders` at a node, as soon as that has opened it."""
+        """The keyspace `orders` at a node, as soon as the node has opened it."""
         return self.until(lambda: self.nodes[number].keyspaces.get("orders"))
 
     def run(self, number, work):
-        """Run a work of a node's coordinator to its end, and return its result."""
+        """Run an operation of a node's coordinator to its end, and return its result."""
         result, error = self.result(partial(self.at(number).run, work))
         if error is not None:
             raise error
         return result
 
     def launch(self, number, work):
-        """Begin a work. Its result or error is appended to the returned list when it ends."""
+        """Start a coordinator's operation. Its result or error is appended to the returned list when it ends."""
         results = []
         self.at(number).run(work, lambda result, error: results.append(error or result))
         return results

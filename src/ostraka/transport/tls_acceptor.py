@@ -22,7 +22,7 @@ HANDSHAKE_TIMEOUT: Final = 10.0  # Seconds for a caller's first byte, and then f
 MIN_HANDSHAKE_TIME: Final = 1.0  # Seconds before a handshake can be aborted for a new one.
 MAX_HANDSHAKES: Final = 512  # The default limit of simultaneous handshakes.
 MAX_ACCEPTS_PER_TURN: Final = 8  # New connections in one turn of the event loop.
-MAX_RECENT_PER_ADDRESS: Final = 16  # Unfinished handshakes of one address that are younger than `MIN_HANDSHAKE_TIME`.
+MAX_RECENT_PER_ADDRESS: Final = 16  # Unfinished handshakes from one address, younger than `MIN_HANDSHAKE_TIME`.
 SHUTDOWN_TIMEOUT: Final = 2.0  # Seconds that a closed connection waits for the other side to close it, too.
 ACCEPT_RETRY_DELAY: Final = 1.0  # Seconds after a failure to accept a connection, as when too many files are open.
 CLOSE_DELAY: Final = 0.5  # Seconds before a connection with a failed handshake is closed.
@@ -80,8 +80,8 @@ class TlsAcceptor:
     async def _accept(self) -> None:
         """Accept connections, a few in each turn of the loop. The others wait in the kernel, where they cost nothing.
 
-        A handshake takes the loop some milliseconds. If thousands of clients reconnect, all their handshakes in one
-        turn would block it for seconds, and delay heartbeats and the renewals of leases.
+        A handshake occupies the loop for a few milliseconds. If thousands of clients reconnect, doing all their
+        handshakes in one turn would block the loop for seconds, and delay heartbeats and lease renewals.
         """
         for attempt in count(1):
             if attempt % MAX_ACCEPTS_PER_TURN == 0:
@@ -159,7 +159,7 @@ class TlsAcceptor:
         meanwhile, its answers would later arrive together, and the loop would verify them all in one turn.
 
         A slot is free again after `MIN_HANDSHAKE_TIME` at the latest. Otherwise a few stalled clients behind a proxy
-        would keep out all others.
+        would block all other clients of that proxy.
         """
         slots = self._slots.setdefault(caller, asyncio.Semaphore(MAX_RECENT_PER_ADDRESS))
         await slots.acquire()

@@ -142,7 +142,8 @@ class Database:
         for file in filter(Path.is_file, list(self._directory.glob("*"))):
             moved = shutil.move(file, self._link)  # RocksDB may still write to the files that it has open.
             shutil.copy2(moved, file)
-        # This is the flush of its closing. After the world's end, it would wait for ever for the deleted directory.
+        # RocksDB flushes when it closes, so do that flush now. After the world has ended, the directory is deleted, and
+        # the flush would wait for ever.
         self.handle.cancel_all_background(True)
 
 

@@ -25,7 +25,7 @@ class Machine:
     """A test may change each field but the address at any time."""
 
     address: str
-    sync_time: float = 0.001  # Average seconds for an fsync. With 0, no other thread runs meanwhile.
+    sync_time: float = 0.001  # Average seconds for an fsync. With 0, no other thread runs during an fsync.
     clock_error: float = 0.0  # Seconds by which its wall clock is ahead.
     disk_bytes: int = 100 << 30
     free_bytes: int = 80 << 30  # Only reported: writes neither change it nor fail.
@@ -52,7 +52,7 @@ def wall_clock(world):
 
 
 def any_clock_ns(clock, real=time.clock_gettime_ns):
-    """Servers call this for each message and timer, so it does without the detour of `replaces`."""
+    """The virtual `clock_gettime_ns`. It avoids the cost of `replaces`: servers call it for each message and timer."""
     world = this_thread.world
     if world is None:
         return real(clock)

@@ -29,7 +29,7 @@ class Thread:
         self.ident = ident
         self.wakeups = 0  # Tells the timeout of an earlier wait from that of the present one.
         self.loop = None  # The event loop that ran in it at its last wait.
-        self.deadline = math.inf  # Of its last wait.
+        self.deadline = math.inf  # The deadline of its last wait.
 
     def has_new_work(self):
         """True if its event loop has got a callback or an earlier timer while it waited."""

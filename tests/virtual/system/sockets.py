@@ -325,5 +325,5 @@ class Poll:
 @replaces(uvloop, "new_event_loop")
 def new_event_loop(world):
     loop = asyncio.SelectorEventLoop()
-    loop.time = lambda: world.now / SECOND  # The same as `time.monotonic`, with three calls less.
+    loop.time = lambda: world.now / SECOND  # The same as `time.monotonic`, with three fewer function calls.
     return loop

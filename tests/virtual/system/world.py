@@ -55,7 +55,8 @@ class World(Scheduler):
             stack.enter_context(patch.object(tempfile, "_name_sequence", tempfile._RandomNameSequence()))
             next(tempfile._name_sequence)  # Real random names: two runs of a seed may share /tmp.
             stack.enter_context(patch.multiple(client_threads, _current=None, _locks={}))
-            # As on macOS. Otherwise a thread would look at RocksDB's files fifty times after each flush.
+            # Disable early writeback, as on macOS. Otherwise a thread would check RocksDB's files fifty times after
+            # each flush.
             stack.enter_context(patch.object(writeback, "_sync_file_range", None))
             gc.collect(1)
             gc.disable()

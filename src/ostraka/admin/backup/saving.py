@@ -307,7 +307,7 @@ def _is_loading(client: Client, keyspace: str) -> bool:
 
 
 def _write_certified(client: Client, calls: QuorumCalls, part: Part, path: Path) -> int:
-    from ostraka.admin.backup.certified import save_certified  # It loads the whole database, which only PBFT needs.
+    from ostraka.admin.backup.certified import save_certified  # Only for PBFT: it imports all the database code.
 
     wait_for(client, save_certified(calls, path))
     return revision_of(BboltFile(path))

@@ -95,11 +95,12 @@ class PeerGate:
     def _is_registered_elsewhere(self, greeting: Greeting, disk: int, registered: int) -> bool:
         """True if the peer's disk is registered in another lineage. `registered`: its disk in this catalog, or 0.
 
-        A lineage has one disk for each node. This rule also serves catalogs without hashes, as those of PBFT.
+        A lineage has one disk for each node. This rule also works for catalogs without hashes, such as those of PBFT.
 
-        An unknown peer has usually just joined. But a catalog with an identity has all changes from before command
-        version 13. If it lacks a peer of that time, the members have started empty. The handshake would refuse that
-        peer only as a non-member, and it would go on serving its replicas.
+        A peer that is missing from the catalog has usually just joined. But a catalog with an identity contains all
+        changes from before command version 13. So if it lacks a peer that was registered before that version, the
+        members have started empty. Without this check, the handshake would refuse that peer only as a non-member, and
+        the peer would go on serving its replicas.
         """
         is_from_earlier = self._lineage.identity != 0 and greeting.lineage.identity == 0
         return greeting.is_registered and registered != disk and (registered != 0 or is_from_earlier)

@@ -27,7 +27,7 @@ from ostraka.server.process.membership.bootstrap import as_founder, founding_fil
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 
-if TYPE_CHECKING:  # A restore needs none of the many modules that this one imports.
+if TYPE_CHECKING:  # `survivors` imports many modules that a restore does not need.
     from ostraka.backup.recovery.survivors import Recovered
 
 _STATE_BUCKETS: Final = b"auth", b"authRoles", b"authUsers", b"key", b"lease"

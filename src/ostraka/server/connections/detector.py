@@ -104,7 +104,7 @@ class ProtocolDetector(asyncio.Protocol):
             self._listener.log_problem(address_text(transport.get_extra_info("peername")), self._refusal)
 
     def _identify(self, certificate: ClientCertificate | None) -> None:
-        """Take this as the client's certificate, or refuse the client if its key is revoked."""
+        """Record the client's certificate, or refuse the client if its key is revoked."""
         if revocation := self._listener.revocation_of(certificate):
             self._refusal = revocation
         else:

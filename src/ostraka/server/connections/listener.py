@@ -93,7 +93,7 @@ class Listener:
         member.access.on_change.append(self._disconnect_revoked)
         member.unread.measure = self._unread_by_connection
         self._to_write: list[GrpcProtocol] = []
-        self.pipes: Final[set[Pipe]] = set()  # Those of this server's further processes.
+        self.pipes: Final[set[Pipe]] = set()  # The pipes to this server's further processes.
         self._servers: list[asyncio.AbstractServer] = []
         self._tls_servers: list[TlsAcceptor] = []
         self._credentials: Credentials | None = None  # The certificates for connections with TLS.
@@ -129,7 +129,7 @@ class Listener:
                 secured = partial(detector, has_tls=True)
                 plain = partial(detector, refusal="" if sock in also_plain else TLS_REQUIRED)
                 # A machine that reconnects thousands of clients takes seconds for each step of their handshakes. With
-                # a small, fixed limit, each would be aborted for a later one, again and again, and none would end.
+                # a small, fixed limit, new handshakes would keep aborting older ones, and none would finish.
                 share = self.table.limit // 2 // len(with_tls) + 1
                 acceptor = TlsAcceptor(self.loop, sock, credentials, secured, plain, self.log_problem, share)
                 self._tls_servers.append(acceptor)
@@ -367,7 +367,7 @@ class Listener:
         dirty, self._to_write = self._to_write, []
         for protocol in dirty:
             protocol.flush()
-        for pipe in self.pipes:  # By itself, it would write in the next turn, and so after this turn's sync.
+        for pipe in self.pipes:  # Otherwise a pipe would write only in the next turn, after this turn's sync.
             pipe.flush()
 
     def _sweep(self) -> None:

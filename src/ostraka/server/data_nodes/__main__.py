@@ -15,7 +15,10 @@ from ostraka.server.process.membership.bootstrap import JoinInfo
 
 
 def main() -> int:
-    """Run the data node that the first process describes on the lifeline. Arguments: version, name, lifeline."""
+    """Run a data node with the configuration that the first process sends on the lifeline socket.
+
+    The command line has the version, the node's name, and the file descriptor of that socket.
+    """
     if sys.argv[1:2] != [__version__]:
         sys.stderr.write(f"Ostraka {__version__} was installed while the server ran: restart the server\n")
         return 1

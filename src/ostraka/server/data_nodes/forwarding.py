@@ -1,8 +1,8 @@
 """Forwarding: a data node passes the calls for the default keyspace and for the cluster to a member.
 
-Each client connection gets its own tunnel to the member, which names the client's address and certificate. The member
-serves it like any other client, so it checks revocations, permissions and limits itself. A call is never repeated here:
-only the client knows if that is safe.
+Each client connection gets its own tunnel to the member. The tunnel tells the member the client's address and
+certificate. The member serves the tunnel like any other client, so it checks revocations, permissions and limits
+itself. A call is never repeated here: only the client knows if that is safe.
 
 A tunnel is a connection to the member's peer port. The member's own further processes use their `Pipe` instead.
 
@@ -160,7 +160,8 @@ class _Upstream(asyncio.Protocol):
     def _check(self) -> None:
         now = self._clock.now()
         silence = now - self._heard
-        # A pipe checks the member once for all its tunnels. Without pings, a cancelled call may never get an answer.
+        # A pipe checks for all its tunnels that the member is alive, so they send no pings. Such a tunnel must not wait
+        # for an answer after a cancelled call, because none may ever come.
         is_piped = isinstance(self.transport, PipedTunnel)
         waits = bool(self.relays) or (self._awaits_answer and not is_piped)
         if self._client.closed or (not waits and silence > IDLE_TIMEOUT):
@@ -171,7 +172,7 @@ class _Upstream(asyncio.Protocol):
             return
         if silence > max_silence(self._member.group.engine.settings.election_timeout):
             self.close("it does not answer")
-        elif silence > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
+        elif silence > CHECK_INTERVAL:  # Only a ping can tell an idle watch from a frozen member.
             self.connection.ping(lambda: None)
 
     def _write_later(self) -> None:
@@ -276,7 +277,7 @@ class _Replies:
 
     def on_end(self, outcome: Outcome) -> None:
         relay = self._relay
-        del self._relay  # This breaks a cycle of references.
+        del self._relay  # This breaks a reference cycle.
         rpc, upstream = relay.rpc, relay.upstream
         del upstream.relays[relay]
         if rpc.call.over:

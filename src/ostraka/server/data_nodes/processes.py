@@ -3,9 +3,10 @@
 Process 2 of the node `a` is the node `a.2`, with its data in the folder `process-2`. The first process adds the others
 to the cluster itself, so they need no credentials. Each further process inherits two Unix sockets:
 
-- On its *lifeline* it gets its configuration, and it ends at once when that closes. So none outlives the first one.
-- Its standard input is the `Pipe` for the calls that it forwards. If its heartbeats there end, it is killed: the kernel
-  would go on giving it a share of all new connections.
+- The *lifeline* carries its configuration. The process exits as soon as this socket closes, so it never outlives the
+  first process.
+- Its standard input is the `Pipe` for the calls that it forwards. If the process stops sending heartbeats on the pipe,
+  it is killed. Otherwise the kernel would go on giving it a share of all new connections.
 
 Evidence: tests/process/features/test_data_nodes.py.
 """
@@ -246,7 +247,7 @@ class Processes:
 
 
 async def open_pipe(listener: Listener, config: ServerConfig, sock: socket.socket) -> Pipe:
-    """Begin to use this end of the socket between two processes."""
+    """Open a `Pipe` on this end of the socket between two processes."""
     max_silence = forwarding.max_silence(config.settings.election_timeout) / SECOND
     pipe = Pipe(listener.loop, listener.member.call_last, listener.serve_forwarded, max_silence)
     await listener.loop.create_unix_connection(lambda: pipe, sock=sock)

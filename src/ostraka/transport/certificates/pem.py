@@ -141,11 +141,11 @@ def chain_of(key: CertificateIssuerPrivateKeyTypes, certificates: Sequence[Certi
 
 
 def with_root(chain: Sequence[Certificate], trusted: Sequence[Certificate]) -> list[Certificate]:
-    """The chain to give to OpenSSL: a lone certificate gets the trusted root CA that has signed it.
+    """The chain to give to OpenSSL. If it has only one certificate, add the trusted root CA that has signed it.
 
-    OpenSSL sends that root anyway. But if it is not given, OpenSSL looks for it in each handshake and verifies the
-    signature, which is a tenth of its work. If there are several, as after a renewal, the choice depends on the time
-    of the handshake, so it is left to OpenSSL.
+    OpenSSL sends that root anyway. But if the chain lacks it, OpenSSL looks for it in each handshake and verifies the
+    signature, which is a tenth of its work for the handshake. If several trusted CAs have the issuer's name, as after a
+    renewal, the right one depends on the time of the handshake. So that choice is left to OpenSSL.
     """
     own = chain[0]
     issuers = [each for each in trusted if each.fields.subject == own.fields.issuer]

@@ -320,7 +320,8 @@ class ClientConnection(Connection[ClientCall]):
     ) -> ClientCall:
         """Start a streaming call. The parameters are as in `unary`; `caller` gets the messages and the outcome.
 
-        `only_message`: the whole request, if it is known. It then ends in its own frame, so a server can batch it.
+        `only_message`: the whole request, if it is already known. The frame with this message then also ends the
+        request, so a server can batch the call.
         """
         call = ClientCall(self, self._block(path, metadata), deadline, caller, None)
         if only_message is not None:

@@ -4,11 +4,12 @@ A header block usually depends on the connection's dynamic table (RFC 7541). We 
 peer has acknowledged this, its table is empty (§4.2), so the same bytes mean the same fields on every connection. Then
 one cache can serve the whole process.
 
-- The first fields of a block are a block, too. So **only the fields after the longest known beginning are decoded**.
+- A prefix of whole fields is itself a block. So **only the fields after the longest cached prefix are decoded**.
   The fields that change come late in most blocks: a `traceparent`, a request id, or the numbers of a session. If
-  Ostraka reads none of these fields, the call gets the head of that beginning. Calls with one head can form a batch.
-- The value of `grpc-timeout` is different in each call, and comes early. So that field is taken out of a request before
-  the cache is asked. Calls that differ in nothing else share one head.
+  Ostraka reads none of these fields, the call gets the head (`RequestHead`) of that prefix. Calls with the same head
+  can form a batch.
+- The value of `grpc-timeout` is different in each call, and comes early in the block. So that field is removed from a
+  request before the cache lookup. Calls that differ only in their timeout share one head.
 
 Evidence: tests/transport/http2/test_header_cache.py, and the fuzz target `headers`: the cache changes no result.
           benchmarks/rows/http2.py measures it.
@@ -45,8 +46,8 @@ from ostraka.transport.http2.headers import (
 MAX_CACHED_BLOCK_BYTES: Final = 2_048
 MAX_CACHED_FIELDS: Final = 64
 
-# The cache does not add up the sizes of a beginning, of the fields after it, and of a timeout. Their sum is never too
-# large: a field counts at most 60 bytes beside its literals, and Huffman code expands to less than twice its size.
+# The cache does not check the total size of a prefix, the fields after it, and a timeout. That total can't exceed the
+# limit: a field counts at most 60 bytes plus its literals, and Huffman code decodes to less than twice its size.
 assert 60 * (MAX_CACHED_FIELDS + 1) + 2 * MAX_CACHED_BLOCK_BYTES <= MAX_HEADER_LIST_BYTES
 
 MAX_CACHED_BLOCKS = 4_096
@@ -65,7 +66,7 @@ _TIMEOUT_NAMES: Final = (b"\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f", b"\x0cgrpc
 _MAX_PSEUDO_FIELDS: Final = len(EMPTY_REQUEST.pseudo_names)
 
 _REQUEST_NUMBER: Final = b"ostraka-request"
-"""The metadata with the number of a call in a session. Such a block does not come again, so it is not kept."""
+"""The metadata key for the number of a call in a session. A block with this key never repeats, so it is not cached."""
 
 _TABLE_SIZE_0: Final = b"\x20"
 """A dynamic table size update to 0. Most peers begin their first block after our settings with it."""
@@ -93,7 +94,7 @@ class BlockCache(Generic[HeadType]):
         self._decoder.forbid_table()
 
     def read(self, block: bytes) -> Entry[HeadType] | None:
-        """Decode what is new in a header block. None: it is invalid, or not suited for the cache."""
+        """Decode a header block, reusing its cached part. None: the block is invalid, or not suited for the cache."""
         known = self._find_or_learn(block)
         return None if known is None else known.entry
 
@@ -111,10 +112,10 @@ class BlockCache(Generic[HeadType]):
             return None  # The connection's own decoder reports the fault.
 
     def _learn(self, block: bytes) -> _Known[HeadType] | None:
-        """Decode the fields after the longest known beginning, and keep the block.
+        """Decode the fields after the longest cached prefix, and cache the block.
 
-        The beginning with one more field is kept, too. So the known beginning grows with each call, until it reaches a
-        field that changes. To keep all beginnings would fill the cache with those that have passed such a field.
+        The prefix with one more field is cached, too. So the cached prefix grows with each call, until it reaches a
+        field that changes. Caching all prefixes would fill the cache with useless ones that include such a field.
         """
         boundaries = field_boundaries(block)
         if boundaries is None or len(boundaries) - 1 > MAX_CACHED_FIELDS:
@@ -136,7 +137,7 @@ class BlockCache(Generic[HeadType]):
     def _extend(
         self, beginning: _Known[HeadType], new: list[Field], block: bytes, boundaries: list[int]
     ) -> _Known[HeadType]:
-        """Add fields to a known beginning, and keep the result. It is the block up to the last of these boundaries."""
+        """Add fields to a cached prefix, and cache the result. Its key is `block` up to the last of `boundaries`."""
         fields = beginning.fields.followed_by(new)
         entry = beginning.entry if fields is beginning.fields else self._read_head(fields)
         known = _Known(fields, boundaries, entry)
@@ -180,7 +181,7 @@ def _is_request_number(field: Field) -> bool:
 def _find_timeout(block: bytes) -> tuple[int, int, Duration | None]:
     """Search for bytes that look like a valid `grpc-timeout` field. Returns their start, their end and the timeout.
 
-    The timeout is None if there are none.
+    The timeout is None if the block has no such bytes.
     """
     for name in _TIMEOUT_NAMES:
         name_at = block.find(name)
@@ -197,12 +198,12 @@ def _head_with_timeout_at(position: int, known: _Known[RequestHead]) -> RequestH
     """The head of a request, if a timeout field at this position does not change it. Otherwise None.
 
     The bytes that look like a timeout may be part of another field, such as a token. A timeout before a pseudo-header
-    field makes the request malformed. And a request that is no gRPC call has it among its `plain_fields`.
+    field makes the request malformed. And if the request is not a gRPC call, its `plain_fields` must have the timeout.
     """
     head, other_timeout = known.entry
     if head.error is not None or other_timeout is not None:
         return None
-    # A valid call has at least that many fields, with its `content-type`.
+    # The index exists: a valid call has at least `_MAX_PSEUDO_FIELDS` fields, including its `content-type`.
     is_after_pseudo_fields = position >= known.boundaries[_MAX_PSEUDO_FIELDS]
     return head if is_after_pseudo_fields and position in known.boundaries else None
 
@@ -221,7 +222,7 @@ class BlockReader:
         self._is_confirmed = True
 
     def peek(self, block: bytes, cache: BlockCache[HeadType]) -> Entry[HeadType] | None:
-        """Decode a header block if this neither fails nor changes the connection. None: it must be read."""
+        """Decode a header block without raising an error or changing the connection. None: use `read` instead."""
         return cache.read(block) if self._is_confirmed else None
 
     def read(self, block: bytes, cache: BlockCache[HeadType]) -> Entry[HeadType]:

@@ -1,4 +1,4 @@
-"""Decodes header blocks into fields. This is HPACK, the compression of HTTP/2.
+"""Decodes header blocks into fields. This is HPACK, the header compression of HTTP/2.
 
 Follows:  RFC 7541 §2.3 (tables), §4 (the dynamic table's size), §5 (integers and strings), §6 (representations).
 Departs:  after we have made the table smaller, §4.2 requires a size update at the start of the peer's next block. We
@@ -24,10 +24,10 @@ MAX_HEADER_LIST_BYTES: Final = 32 * 1024
 
 MAX_INTEGER_BITS: Final = 35  # Bits of an integer after its prefix: five bytes.
 
-_FIELD_OVERHEAD: Final = 32  # Bytes that a field counts beside its name and value, in a table or a list.
+_FIELD_OVERHEAD: Final = 32  # Bytes added to a field's name and value in the size of a table or a list.
 _STATIC_TABLE: Final[list[Field]] = list(HeaderTable.STATIC_TABLE)
 
-# The lowest first byte of each representation. Below these, it is a literal that is not added to the table.
+# The lowest first byte of each representation. A lower byte begins a literal that is not added to the table.
 _INDEXED: Final = 0x80
 _LITERAL_WITH_INDEXING: Final = 0x40
 _SIZE_UPDATE: Final = 0x20
@@ -39,10 +39,10 @@ _FIVE_BITS: Final = 0x1F
 _FOUR_BITS: Final = 0x0F
 
 BEFORE_LITERAL_NAME: Final = b"\x00\x10\x40"
-"""The first bytes of the fields whose name is a string, and no index."""
+"""The possible first bytes of a field whose name is a string literal instead of an index."""
 
 _HUFFMAN_FLAG: Final = 0x80
-"""The bit in the first byte of a string that says that it is in Huffman code. The other bits begin its length."""
+"""This bit of a string's first byte is set if the string is in Huffman code. The other bits begin its length."""
 
 
 class HeaderDecoder:
@@ -52,10 +52,10 @@ class HeaderDecoder:
         self.table: list[Field] = []  # The dynamic table, with the newest field first.
         self._table_bytes = 0
         self._table_size = DEFAULT_HEADER_TABLE_SIZE  # The limit of `_table_bytes`, which the peer chooses.
-        self._max_table_size = DEFAULT_HEADER_TABLE_SIZE  # The limit of that choice.
+        self._max_table_size = DEFAULT_HEADER_TABLE_SIZE  # The largest size that the peer may choose.
 
     def forbid_table(self) -> None:
-        """Empty the dynamic table for good, because the peer has acknowledged our table size of 0."""
+        """Empty the dynamic table permanently, because the peer has acknowledged our table size of 0."""
         self._max_table_size = 0
         self._resize_table(0)
 

@@ -33,7 +33,7 @@ _CONNECTION_FIELDS: Final = frozenset(
 _GRPC_FIELDS: Final = frozenset((b"content-type", b"te", b"content-length"))
 
 _METADATA_KEYS: Final = (b"token", b"authorization", b"hasleader", b"ostraka-")
-"""The beginnings of all keys that Ostraka reads in the metadata of a call."""
+"""The prefixes of all keys that Ostraka reads in the metadata of a call."""
 _CALL_FIELDS: Final = frozenset((b"content-length", b"grpc-encoding", b"grpc-timeout"))
 """The other fields that matter once the `content-type` has shown that a request is a gRPC call."""
 
@@ -52,7 +52,7 @@ class Malformed(Exception):
 
 
 class RequestHead:
-    """The decoded header block of a request. Calls that differ in no field that matters share this object.
+    """The decoded header block of a request. Calls share this object if all their relevant fields are equal.
 
     `metadata` has only the keys that Ostraka reads: see `_METADATA_KEYS`.
 
@@ -188,7 +188,7 @@ def _is_forbidden(value: bytes) -> bool:
 
 
 class CheckedFields:
-    """The fields of a header block, or its first fields, after the checks that need no later ones.
+    """The fields of a header block, or of its prefix, after all checks that don't depend on later fields.
 
     The object never changes, so blocks that begin with the same fields share it. The fields of a call that Ostraka
     never reads are checked, and then left out. So calls that differ only in a `traceparent` share it, too.
@@ -197,16 +197,16 @@ class CheckedFields:
     __slots__ = ("_is_call", "_is_request", "fields", "malformed", "metadata", "named", "pseudo_names")
 
     def __init__(self, pseudo_names: frozenset[bytes]) -> None:
-        self.pseudo_names = pseudo_names  # The names of the pseudo-header fields that may be there.
+        self.pseudo_names = pseudo_names  # The names of the allowed pseudo-header fields.
         self.fields: list[Field] = []
         self.named: dict[bytes, bytes] = {}  # The last value of each name.
         self.metadata: dict[str, str] = {}  # For the application. Several values of a key are joined with commas.
         self.malformed = ""  # The reason why the field after `fields` is malformed; "" if all are valid.
         self._is_request = b":path" in pseudo_names
-        self._is_call = False  # True for a request from its first `content-type` of gRPC on, as in grpc-go.
+        self._is_call = False  # True once a request has had a gRPC `content-type`, as in grpc-go.
 
     def followed_by(self, fields: list[Field]) -> CheckedFields:
-        """Check further fields, up to the first malformed one. Returns this very object if none of them matters."""
+        """Check further fields, up to the first malformed one. Returns `self` if none of them is relevant."""
         if self.malformed:
             return self
         longer = self
@@ -231,7 +231,7 @@ class CheckedFields:
         return copy
 
     def _find_fault(self, name: bytes, value: bytes) -> str:
-        """The reason why this field is malformed as the next one; "" if it is valid."""
+        """The reason why this field is malformed if it follows `fields`; "" if it is valid."""
         if _is_forbidden(value):
             return f"the value of {name!r} contains a line break or a zero byte"
         if name.startswith(b":"):

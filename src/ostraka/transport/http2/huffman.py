@@ -1,7 +1,7 @@
 """Decodes strings in the Huffman code of HPACK. (RFC 7541 §5.2, Appendix B)
 
 The decoder is a state machine that takes four bits in each step. Its state stands for the bits of an incomplete code.
-No code is shorter than five bits, so a step completes at most one. The machine's table is that of the `hpack` library.
+No code is shorter than five bits, so a step completes at most one code. The table comes from the `hpack` library.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _STEPS: Final[list[tuple[int, int]]] = [
     (_FAILED if flags & HUFFMAN_FAIL else 16 * state, symbol if flags & HUFFMAN_EMIT_SYMBOL else _NO_SYMBOL)
     for state, flags, symbol in HUFFMAN_TABLE
 ] + [(_FAILED, _NO_SYMBOL)] * 16
-"""For each step, the next state and the decoded byte. A state is the position of the first of its 16 steps."""
+"""For each step, the next state and the decoded byte. A state is the index of the first of its 16 steps here."""
 
 _FINAL_STATES: Final[set[int]] = {16 * state for state, flags, _ in HUFFMAN_TABLE if flags & HUFFMAN_COMPLETE}
 """The states in which a string may end: after a complete code, and at most seven bits of padding."""

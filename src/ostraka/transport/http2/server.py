@@ -230,7 +230,7 @@ class ServerCall(Stream):
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """The request's metadata, as far as Ostraka reads it. It is read-only, because calls share it."""
+        """The request's metadata, with only the keys that Ostraka reads. It is read-only, because calls share it."""
         return self.head.metadata
 
     @property

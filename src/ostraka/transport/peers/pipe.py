@@ -1,11 +1,11 @@
 """The pipe between a server's first process and a further one: the tunnels of all clients share one Unix socket.
 
 A tunnel on the peer port costs the member a socket and a TLS handshake, and two system calls for each request. On the
-pipe, one read brings it the requests of many clients. The socket has no name, so only these two processes can use it.
+pipe, one read returns the requests of many clients. The socket has no name, so only these two processes can use it.
 
-A `PipedTunnel` behaves like a connection of its own, so that no client delays another:
+A `PipedTunnel` behaves like a separate connection, so that no client delays another:
 
-- The pipe is always read. If a tunnel's protocol does not take its input, the other side is told to pause that tunnel.
+- The pipe is always read. If a tunnel's protocol stops reading, the other side is told to pause that tunnel.
 - If the socket is full, the output waits in each tunnel, and the tunnels take turns.
 
 Both processes run the same code, so the frames have no version, and are not verified.
@@ -27,7 +27,7 @@ from ostraka.transport.peers.peer_network import TunnelOpened
 from ostraka.transport.peers.wire import ClientHello
 
 MAX_PART_BYTES: Final = 64 << 10  # Output that one tunnel may send before the next one has its turn.
-MAX_WRITE_BYTES: Final = 256 << 10  # Frames for one write to the socket, roughly.
+MAX_WRITE_BYTES: Final = 256 << 10  # Approximate limit of the frames in one write to the socket.
 MAX_HELD_BYTES: Final = 256 << 10  # If a tunnel's protocol leaves more input unread, the other side pauses.
 HEARTBEAT_INTERVAL = 1.0  # Seconds.
 
@@ -37,7 +37,7 @@ _ACCEPT: Final = 1
 _DATA: Final = 2
 _PAUSE: Final = 3  # The receiver sends no more data until _RESUME.
 _RESUME: Final = 4
-_CLOSE: Final = 5  # Input that the receiver's protocol has not taken yet is dropped: its caller has left.
+_CLOSE: Final = 5  # The receiver drops the input that its protocol has not read yet, because the caller has left.
 _HEARTBEAT: Final = 6  # It belongs to no tunnel.
 _HEADER: Final = Struct(">BQI")
 _HEADER_BYTES: Final[int] = _HEADER.size
@@ -65,7 +65,8 @@ class Pipe(asyncio.Protocol):
         self.loop: Final = loop
         self.is_connected = False
         self.has_heard = False  # True once the other process has sent a byte.
-        self.silence = 0.0  # Seconds since its last one. Our heartbeats count them, so our own stall adds none.
+        # Seconds since the last received byte. Our heartbeat timer counts them, so a stall of this process adds none.
+        self.silence = 0.0
         self.tunnels: Final[dict[int, PipedTunnel]] = {}
         self._call_last: Final = call_last
         self._serve: Final = serve
@@ -86,7 +87,7 @@ class Pipe(asyncio.Protocol):
         self._send_heartbeat()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End all tunnels. The silence goes on growing, so a process that has lost its pipe is replaced."""
+        """End all tunnels. `silence` keeps growing, so a process that has lost its pipe is replaced."""
         self.is_connected = False
         self._end_tunnels("its process has ended")
 
@@ -96,7 +97,7 @@ class Pipe(asyncio.Protocol):
             self._transport.abort()
 
     def _send_heartbeat(self) -> None:
-        """Tell the other process that this one runs, and check the same for it. So no tunnel needs pings."""
+        """Send a heartbeat, and check that the other process is not silent. So no tunnel needs its own pings."""
         self._timer = self.loop.call_later(HEARTBEAT_INTERVAL, self._send_heartbeat)
         if self.is_connected:
             self.send(_HEARTBEAT, 0)
@@ -109,7 +110,7 @@ class Pipe(asyncio.Protocol):
             tunnel.end(ConnectionAbortedError(reason))
 
     def fail_tunnel(self, number: int, error: Exception) -> None:
-        """Report an exception of a tunnel's protocol. As with a socket of its own, it ends only that tunnel."""
+        """Report an exception of a tunnel's protocol. As with a separate socket, only that tunnel ends."""
         tunnel = self.tunnels.get(number)
         report = {"message": "a client's tunnel has failed", "exception": error, "transport": tunnel}
         self.loop.call_exception_handler(report)
@@ -121,8 +122,8 @@ class Pipe(asyncio.Protocol):
     def open_tunnel(self, hello: ClientHello, protocol: asyncio.Protocol, done: TunnelOpened) -> Callable[[], object]:
         """Like `PeerNetwork.open_tunnel`.
 
-        The caller gets the tunnel only when the other process has accepted it. If it could write at once, a member that
-        hangs or refuses the client would leave the outcome of its call unknown. Now the call is certainly not executed.
+        The caller gets the tunnel only after the other process has accepted it. So if the member hangs or refuses the
+        client, the call is certainly not executed. If the caller could write at once, the outcome would be unknown.
         """
         if not self.is_connected or self.silence > self._max_silence:
             return self.loop.call_soon(done, ConnectionAbortedError(_SILENT)).cancel
@@ -153,7 +154,7 @@ class Pipe(asyncio.Protocol):
 
     def _frame_arrived(self, kind: int, number: int, body: bytes) -> None:
         tunnel = self.tunnels.get(number)
-        if tunnel is None:  # Numbers are not used again, so a frame that has crossed our _CLOSE does no harm.
+        if tunnel is None:  # Tunnel numbers are never reused, so a frame that arrives after our _CLOSE does no harm.
             if kind == _OPEN:
                 self._accept(number, _decode_hello(body))
         elif kind == _DATA:
@@ -189,7 +190,7 @@ class Pipe(asyncio.Protocol):
         self._flush_later()
 
     def await_turn(self, tunnel: PipedTunnel) -> None:
-        """Call the tunnel's `send_part` after those of the tunnels that wait already."""
+        """Queue the tunnel. Its `send_part` is called after the tunnels ahead of it have had their turn."""
         self._turns[tunnel] = None
         self._flush_later()
 
@@ -224,7 +225,8 @@ class Pipe(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._is_congested = False
-        self._give_turns()  # At the end of this turn, new writes might have taken all room, and so in every turn.
+        # Serve the waiting tunnels now. Otherwise new writes could take all the room first, in every turn of the loop.
+        self._give_turns()
         self._flush_later()
 
 
@@ -253,7 +255,7 @@ class PipedTunnel:
         on_opened(cast(asyncio.Transport, self))
 
     def get_extra_info(self, name: str) -> None:
-        """Nothing. A tunnel must not give away the socket: shutting that down would end all other tunnels."""
+        """Always None. A tunnel must not expose the socket, because shutting it down would end all other tunnels."""
 
     def get_protocol(self) -> asyncio.Protocol:
         return self._protocol
@@ -344,7 +346,7 @@ class PipedTunnel:
     def get_write_buffer_size(self) -> int:
         return self._unsent_bytes
 
-    # The end.
+    # Closing.
 
     def can_write_eof(self) -> bool:
         return False

@@ -1,1 +1,1 @@
-"""A process's place in its cluster: its identity, and founding, joining or replacing a member at its start."""
+"""Membership at start-up: a process gets its identity, and founds a cluster, joins one, or replaces a member."""

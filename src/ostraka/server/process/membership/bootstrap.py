@@ -124,7 +124,7 @@ class Inquiry:
 def load_credentials(config: ServerConfig, tls: TlsConfig, urls: Sequence[str]) -> Credentials:
     """Load the certificates of a port with these URLs. With --auto-tls, they are generated."""
     if tls.auto:
-        # Few members need its library.
+        # Imported late, because few members need the library that generates certificates.
         from ostraka.transport.certificates.self_signed import with_generated_certificate
 
         directory = config.data_dir / "fixtures" / ("peer" if tls.is_peer else "client")

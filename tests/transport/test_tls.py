@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import logging
 import shutil
@@ -156,7 +157,7 @@ def test_openssl_gets_the_root_with_the_certificate(authority, monkeypatch):
     client.do_handshake()
     sent = [each.public_bytes() for each in client._sslobj.get_unverified_chain()]
     assert sent == [files[0].read_text(), authority.ca_file.read_text()]
-    assert credentials.in_use("cert-file") == ssl.PEM_cert_to_DER_cert(sent[0])
+    assert credentials.in_use("cert-file") == sent[0]
 
 
 def test_clients_find_the_renewed_intermediate_ca(authority: Authority, tmp_path: Path) -> None:
@@ -390,3 +391,15 @@ def test_a_generated_certificate_is_used_until_it_expires(tmp_path: Path) -> Non
     with_generated_certificate(config, tmp_path / "made", ["localhost"])
     renewed = ssl.create_default_context(cadata=config.cert_file.read_text())
     assert handshake(Credentials(config).server_context(), renewed)
+
+
+def test_certificates_are_loaded_after_an_earlier_error_of_openssl(authority: Authority) -> None:
+    """OpenSSL has one queue of errors for each thread, and Python does not always clear it."""
+    library = ctypes.CDLL(getattr(ssl._ssl, "__file__", None))
+    if not hasattr(library, "BIO_new_file"):
+        pytest.skip("this Python hides the functions of OpenSSL")
+    settings = server(
+        authority.issue("server", ["localhost"]), trusted_ca_file=authority.ca_file, client_cert_auth=True
+    )
+    assert not library.BIO_new_file(bytes(authority.directory / "missing"), b"r")
+    assert Credentials(settings).in_use("trusted-ca-file") == authority.ca_file.read_text()

@@ -216,9 +216,9 @@ class Credentials:
         """A context with the server's certificates, if it has any. Each renewal makes a new one."""
         return self._contexts.current()[0]
 
-    def in_use(self, flag: str) -> bytes:
-        """The loaded certificates of a flag such as `cert-file`, in DER format."""
-        return b"".join(each.data for each in self._in_use[self.config.flag(flag)])
+    def in_use(self, flag: str) -> str:
+        """The loaded certificates of a flag such as `cert-file`, in PEM format."""
+        return _as_pem(self._in_use[self.config.flag(flag)])
 
     def load_errors(self) -> dict[str, str]:
         """The reasons why changed files are not in use, by the kind of file."""
@@ -377,7 +377,7 @@ class Credentials:
         flag = self.config.flag("trusted-ca-file")
         certificates = pem.read_certificates(flag, path)
         self._loaded[flag] = certificates
-        context.load_verify_locations(cadata=b"".join(each.data for each in certificates))
+        context.load_verify_locations(cadata=_as_pem(certificates))
         _log_flaws(flag, path, certificate_flaws.find_usage_flaws(certificates, purpose is ssl.Purpose.SERVER_AUTH))
         return certificates
 
@@ -470,6 +470,15 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return ipaddress.ip_address(text.strip())
     except ValueError:
         return None
+
+
+def _as_pem(certificates: Sequence[pem.Certificate]) -> str:
+    """Encode certificates for `load_verify_locations`.
+
+    It would take DER, too. But then it raises any error that an earlier handshake has left in OpenSSL's queue, so a
+    node could fail to reload its valid certificates.
+    """
+    return "".join(ssl.DER_cert_to_PEM_cert(each.data) for each in certificates)
 
 
 def _verified_chain(connection: Any) -> list[tuple[str, int]]:

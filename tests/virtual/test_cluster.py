@@ -1,16 +1,20 @@
 """The rig itself: its faults are real ones, a seed repeats a run, and nothing of a world remains."""
 
 import gc
+import os
 import threading
 import time
+from contextlib import closing
 from datetime import UTC, datetime
 
 import psutil
 import pytest
+import rocksdict
 
 from ostraka.errors import OstrakaError
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.real import real_cluster
+from tests.virtual.system.world import World
 
 
 @pytest.mark.parametrize("make", [virtual_cluster, pytest.param(real_cluster, marks=pytest.mark.process)])
@@ -88,3 +92,24 @@ def test_a_world_leaves_no_files_threads_or_clocks_behind(tmp_path):
     assert not [each for each in psutil.Process().open_files() if each.path.startswith(folders)]
     assert set(threading.enumerate()) <= threads
     assert datetime.now(UTC).year == time.gmtime().tm_year < virtual_year
+
+
+def test_a_virtual_process_does_not_see_the_real_output(capfd):
+    """A backup's process syncs its output if that is a file. A run must not depend on where the test's output goes."""
+    assert os.path.isfile("/dev/fd/1")
+    with World() as world:
+        _, writer = os.pipe()
+        world.process.open(world.process.endpoints[writer], 1)
+        assert not os.path.isfile("/dev/fd/1")
+
+
+def test_compactions_end_before_a_virtual_thread_continues(tmp_path):
+    """A restarted node enables them after its first flush. They must not change its files while a test copies them."""
+    options = rocksdict.Options(raw_mode=True)
+    options.set_disable_auto_compactions(True)
+    with World(), closing(rocksdict.Rdict(str(tmp_path), options)) as database:
+        for _ in range(8):
+            database[b"a"] = database[b"z"] = os.urandom(1 << 20)
+            database.flush(True)
+        database.set_options({"disable_auto_compactions": "false"})
+        assert len(list(tmp_path.glob("*.sst"))) == 1

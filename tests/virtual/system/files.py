@@ -5,8 +5,10 @@ import errno
 import fcntl
 import io
 import os
+import re
 import shutil
 from contextlib import suppress
+from glob import glob
 from pathlib import Path
 from time import sleep as really_sleep
 
@@ -65,6 +67,12 @@ def open_file(world, file, mode="r", *arguments, **named):
     opened = open_file.real(file, mode, *arguments, **named)
     world.descriptors.discard(opened.fileno())  # The object closes it.
     return opened
+
+
+@replaces(os.path, "isfile")
+def is_file(world, path):
+    folder, _, name = str(path).rpartition("/")
+    return False if folder == "/dev/fd" and int(name) in world.process.endpoints else NotImplemented
 
 
 @replaces(os, "open")
@@ -164,8 +172,27 @@ def open_database(world, path, *arguments, **named):
 
 def finish_compactions(database):
     """Wait for RocksDB's threads, which are real, while the virtual time stands still."""
-    while any(database.property_int_value(f"rocksdb.num-running-{job}") for job in ("flushes", "compactions")):
+    counters = "rocksdb.num-running-flushes", "rocksdb.num-running-compactions"
+    while is_rocksdb_awake() or any(map(database.property_int_value, counters)):
         really_sleep(0.001)
+
+
+def is_rocksdb_awake():
+    """True if one of its threads does not sleep. Its counters miss a job whose thread still waits for a core.
+
+    Only Linux shows this.
+    """
+    for file in glob("/proc/self/task/*/stat"):
+        with suppress(OSError), io.FileIO(file) as status:  # The thread may have ended.
+            if re.match(rb"\d+ \(rocksdb:.*\) [^S]", status.read()):
+                return True
+    return False
+
+
+@replaces(Rdict, "set_options")
+def set_options(world, database, options):
+    set_options.real(database, options)  # They may enable compactions.
+    finish_compactions(database)
 
 
 @replaces(Rdict, "flush")

@@ -14,6 +14,7 @@ from ostraka.sharding import commands as c
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Pause
 from tests.node.remote.spread import RIGHT, Spread
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 CALLERS = 100
 CALLS = 600

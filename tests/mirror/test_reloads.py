@@ -11,8 +11,9 @@ from ostraka.database.mirror import actions as a
 from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.server.rpc.router import Pipeline
 from tests.mirror.local_mirror import created
-from tests.node.small_cluster import Cluster
-from tests.server.placed import RANGE, Port
+from tests.server.placed_keyspace import RANGE
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 RELOAD = a.Load([created(b"x", 5)], 9), a.Loaded(9, 9)
 ALL = {"key": b"a", "range_end": b"z"}
@@ -27,14 +28,19 @@ READS = [
 ]
 
 
-class Mirror(Cluster):
+def refuse_backup(*_, **__):
+    raise AssertionError("a backup has begun")
+
+
+class Mirror(InspectedCluster):
+    has_keyspace_ports = True
+
     def __init__(self):
         super().__init__()
         self.join(4)
-        self.do(c.CreateMirrorKeyspace("orders", (b"m",), 3, ((1, 2, 3),) * 2))
-        self.wait(4)
+        self.await_keyspace(self.do(c.CreateMirrorKeyspace("orders", (b"m",), 3, ((1, 2, 3),) * 2)).keyspace)
         for node in self.nodes.values():
-            node.server.member.start_backup = lambda *_, **__: pytest.fail("a backup has begun")
+            node.member.start_backup = refuse_backup
         self.numbers = count()
         self.copy(a.ClaimSharded(99, 1), a.Load([created(b"a", 2)], 0), a.Loaded(2, 0))
 
@@ -53,6 +59,7 @@ def test_a_load_begins_between_the_check_of_the_phase_and_the_read(node, steps, 
         calls = [port.call(path, METHODS[path].request(**fields)) for path, fields in READS]
         port.until(lambda: len(held) == len(READS))
     mirror.copy(*RELOAD[:steps])
+    mirror.wait(0.05)  # The followers apply it.
     for arguments in held:
         Pipeline._handle(*arguments)
     port.until(lambda: all(calls))
@@ -66,11 +73,12 @@ def test_revisions_within_a_load_are_refused_by_a_lagging_replica_and_by_backups
     mirror.copy(RELOAD[0])
     mirror.wait(1)
     node = next(each for each in (2, 3) if each != mirror.leader(3).number)
-    mirror.networks[node].deaf_groups.add(3)
+    mirror.nodes[node].deaf_groups.add(3)
     mirror.copy(RELOAD[1])
     port = Port(mirror, node)
     outcomes = port.call(RANGE, METHODS[RANGE].request(key=b"x", revision=5))
-    mirror.wait(0.1)
-    mirror.networks[node].deaf_groups.clear()
+    port.wait(0.1)
+    assert not outcomes, "the replica lags"
+    mirror.nodes[node].deaf_groups.clear()
     assert port.until(lambda: outcomes)[0].message == COMPACTED.message
     assert port.ask(READS[-1][0], {AT_REVISION: "5"}) == COMPACTED.message

@@ -1,6 +1,8 @@
-"""A small cluster with a bucket, and requests to it."""
+"""A bucket in an `InspectedCluster`, and requests to it."""
 
 from __future__ import annotations
+
+from functools import partial
 
 from ostraka.buckets.operations import Add
 from ostraka.buckets.requests import Change, Changed
@@ -19,10 +21,7 @@ def with_bucket(cluster, quorum=2):
 
 def ask(cluster, node, request):
     """The reply to a request, or its error."""
-    answers = []
-    cluster.nodes[node].buckets.ask(request, lambda *got: answers.append(got))
-    cluster.until(lambda: answers)
-    [(reply, error)] = answers
+    reply, error = cluster.result(partial(cluster.nodes[node].buckets.ask, request))
     return error or reply
 
 
@@ -33,4 +32,4 @@ def add(cluster, node, key, amount=1):
 
 
 def ring(cluster):
-    return cluster.leader(DEFAULT_GROUP).buckets.known().ring
+    return cluster.until(lambda: cluster.leader(DEFAULT_GROUP)).buckets.known().ring

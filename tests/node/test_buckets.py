@@ -8,35 +8,32 @@ from ostraka.buckets.operations import Add
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get
 from ostraka.buckets.ring_changes import drop, join, leave
-from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, Overloaded, Refused, TooFewReplicas
 from ostraka.model.buckets import RingMember, ValueType
-from ostraka.model.engine import Settings
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND
 from ostraka.model.requesters import GONE, SendDeadline
 from ostraka.model.requests import Members
 from ostraka.node import buckets
 from ostraka.node.durable_log import MAX_SEGMENTS
+from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # noqa: F401
 
 from .bucket_requests import add, ask, ring, with_bucket
-from .interventions import copy_of, roll_back
-from .small_cluster import Cluster
 
 
 @pytest.fixture
 def cluster():
-    return with_bucket(Cluster())
+    return with_bucket(InspectedCluster())
 
 
 def test_data_survive_the_crash_of_all_nodes_and_the_log_is_shortened():
-    cluster = with_bucket(Cluster(segment_size=5000, flush_interval=SECOND))
+    cluster = with_bucket(InspectedCluster(segment_size=5000, flush_interval=SECOND))
     for number in range(300):
         add(cluster, 1 + number % 3, b"%d" % (number % 10))
     cluster.wait(5)
     for node in [cluster.kill(number) for number in (1, 2, 3)]:
-        assert len([name for name in node.disk.files if name.startswith("wal-")]) <= MAX_SEGMENTS + 2
-        cluster.start(node.number, node.disk.files, node.store)
+        assert len(node.segments()) <= MAX_SEGMENTS + 2
+    cluster.start_all((1, 2, 3))
     cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(10)] == [30] * 10
 
@@ -44,7 +41,7 @@ def test_data_survive_the_crash_of_all_nodes_and_the_log_is_shortened():
 @pytest.mark.parametrize("lost", ["log", "table"])
 def test_a_node_that_has_lost_writes_names_its_next_ones_differently(lost):
     """Otherwise the others would take its next writes for those that they have seen."""
-    cluster = with_bucket(Cluster(RAFT, Settings(tail=1, compact_every=1), segment_size=500, flush_interval=SECOND))
+    cluster = with_bucket(InspectedCluster(tail=1, segment_size=500, flush_interval=SECOND))
     for _ in range(50):
         add(cluster, 1, b"k")
     for _ in range(20):
@@ -54,9 +51,10 @@ def test_a_node_that_has_lost_writes_names_its_next_ones_differently(lost):
     actor = cluster.nodes[1].buckets.driver.replica.disk
     node = cluster.kill(1)
     if lost == "log":
-        name = min(name for name in node.disk.files if name.startswith("wal-"))
-        node.disk.files[name][200] ^= 1
-    cluster.start(1, node.disk.files, node.store if lost == "log" else None)
+        flip_bit(node.segments()[0], 200)
+    else:
+        node.lose_table()
+    cluster.start(1)
     cluster.until(lambda: cluster.nodes[1].buckets.get("hits"))
     renamed = cluster.nodes[1].buckets.driver.replica.disk
     assert renamed != actor
@@ -70,11 +68,11 @@ def test_a_node_that_has_lost_writes_names_its_next_ones_differently(lost):
 
 def test_a_node_with_an_older_disk_loses_no_write_and_leaves_the_reads_until_it_has_caught_up(cluster):
     add(cluster, 1, b"k")
-    copy = copy_of(cluster.nodes[1])
+    copy = cluster.copy_of(1)
     cluster.wait(1)
     add(cluster, 1, b"k")
     cluster.wait(2)
-    replica = roll_back(cluster, 1, copy).buckets.driver.replica
+    replica = cluster.start_from(1, copy).buckets.driver.replica
     cluster.until(lambda: not replica.knowledge(1, partition_of(b"k")).whole)
     assert add(cluster, 1, b"k") == 3
     cluster.wait(5)
@@ -90,19 +88,18 @@ def test_a_node_forwards_a_change_to_a_sick_owner_last(cluster):
     owners = {key: replica.owners(hits, partition_of(key)).now for key in (b"%d" % each for each in range(100))}
     key = next(key for key in owners if 1 not in owners[key])
     sick = owners[key][0]
-    node.host.health.avoid(sick, cluster.loop.time)
-    cluster.networks[sick].deaf_groups.add(BUCKETS)
-    began = cluster.loop.time
+    node.host.health.avoid(sick, cluster.now)
+    cluster.nodes[sick].deaf_groups.add(BUCKETS)
+    began = cluster.now
     assert add(cluster, 1, key) == 1
-    assert cluster.loop.time - began < SECOND // 4
+    assert cluster.now - began < SECOND // 4
 
 
 def test_the_ring_follows_the_members(cluster):
     for key in range(20):
         add(cluster, 1, b"%d" % key)
-    cluster.start(4, voters=(1, 2, 3))
-    cluster.do(c.AddMember(4, ("http://4",), False))
-    change_members(cluster, 1, 2, 3, 4)
+    cluster.add_member(4)
+    cluster.change_members(Members((1, 2, 3, 4)))
     cluster.until(lambda: [each.member for each in ring(cluster).members] == [1, 2, 3, 4] and not ring(cluster).before)
 
     cluster.do(c.CreateBucket("wide", ValueType.COUNTER, 4, 4, 4, 4, True, (1, 2, 3, 4)))
@@ -112,7 +109,7 @@ def test_the_ring_follows_the_members(cluster):
     assert leader.removal_refusal(2).startswith("member 2 hands over its data of buckets to the others first")
     cluster.until(lambda: not cluster.leader(DEFAULT_GROUP).buckets.removal_refusal(2))
     assert [each.member for each in ring(cluster).members] == [1, 3, 4]
-    change_members(cluster, 1, 3, 4)
+    cluster.change_members(Members((1, 3, 4)))
     cluster.kill(2)
     assert [ask(cluster, 4, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
 
@@ -120,7 +117,7 @@ def test_the_ring_follows_the_members(cluster):
 @pytest.mark.parametrize(("quorum", "leaving"), [(2, [3]), (1, [2, 3])])
 def test_a_member_that_is_lost_during_a_handover_is_dropped_although_too_few_remain(quorum, leaving):
     """No other member can join before the handover ends, and the handover waits for the lost one."""
-    cluster = with_bucket(Cluster(), quorum)
+    cluster = with_bucket(InspectedCluster(), quorum)
     for key in range(20):
         add(cluster, 2, b"%d" % key)
     for member in leaving:
@@ -138,29 +135,28 @@ def test_a_member_that_is_lost_during_a_handover_is_dropped_although_too_few_rem
 
 
 def test_a_spare_member_takes_over_if_all_owners_are_lost_during_a_handover():
-    cluster = with_bucket(Cluster(), 1)
+    cluster = with_bucket(InspectedCluster(), 1)
     cluster.do(c.ChangeRing(leave(ring(cluster), 3)))
     cluster.until(lambda: not ring(cluster).before)
     cluster.kill(1)
     cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
     for lost in (2, 1):
         assert cluster.do(c.ChangeRing(drop(ring(cluster), lost, [RingMember(2), RingMember(3)]))) == c.Done()
-    cluster.until(lambda: not ring(cluster).before)
+    cluster.until(lambda: not ring(cluster).before and cluster.nodes[3].buckets.known().ring == ring(cluster))
     assert add(cluster, 3, b"k") == 1
 
 
 def test_a_member_whose_removal_was_allowed_does_not_join_the_ring(cluster):
     """The check of a removal and the change of the configuration are two steps."""
-    cluster.start(4, voters=(1, 2, 3))
-    cluster.do(c.AddMember(4, ("http://4",), False))
+    cluster.add_member(4)
     cluster.until(lambda: not cluster.leader(DEFAULT_GROUP).buckets.removal_refusal(4))
-    change_members(cluster, 1, 2, 3, 4)
+    cluster.change_members(Members((1, 2, 3, 4)))
     cluster.wait(4)
     assert ring(cluster).holders == {1, 2, 3}
 
 
 def test_the_first_bucket_gives_no_data_to_a_member_whose_removal_was_allowed():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     cluster.until(lambda: not cluster.leader(DEFAULT_GROUP).buckets.removal_refusal(3))
     cluster.do(c.CreateBucket("single", ValueType.COUNTER, 1, 1, 1, 1, False, (1, 2, 3)))
     cluster.until(lambda: all(node.buckets.get("single") for node in cluster.nodes.values()))
@@ -168,7 +164,7 @@ def test_the_first_bucket_gives_no_data_to_a_member_whose_removal_was_allowed():
         add(cluster, 1, b"%d" % key)
     assert not cluster.leader(DEFAULT_GROUP).keyspaces.placer.overview().nodes[3].takes_replicas
     assert "is leaving" in cluster.do(c.ChangeRing(join(ring(cluster), RingMember(3)))).message
-    change_members(cluster, 1, 2)
+    cluster.change_members(Members((1, 2)))
     cluster.kill(3)
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
 
@@ -178,21 +174,19 @@ def test_the_earlier_owners_keep_their_data_if_the_new_owner_is_removed_during_t
     cluster.until(lambda: all(node.buckets.get("single") for node in cluster.nodes.values()))
     for key in range(20):
         assert isinstance(ask(cluster, 1, Change(2, b"%d" % key, Add(1))), Changed)
-    cluster.start(4, voters=(1, 2, 3))
-    cluster.do(c.AddMember(4, ("http://4",), False))
-    change_members(cluster, 1, 2, 3, 4)
+    cluster.add_member(4)
+    cluster.change_members(Members((1, 2, 3, 4)))
     cluster.kill(4)
     cluster.until(lambda: 4 in ring(cluster).holders)
-    change_members(cluster, 1, 2, 3)
+    cluster.change_members(Members((1, 2, 3)))
     cluster.until(lambda: ring(cluster).holders == {1, 2, 3} and not ring(cluster).before)
     cluster.wait(2)
     assert [ask(cluster, 1, Get(2, b"%d" % key)).value for key in range(20)] == [1] * 20
 
 
 def test_nobody_waits_for_a_member_whose_disk_is_lost(cluster):
-    cluster.start(4, voters=(1, 2, 3))
-    cluster.do(c.AddMember(4, ("http://4",), False))
-    change_members(cluster, 1, 2, 3, 4)
+    cluster.add_member(4)
+    cluster.change_members(Members((1, 2, 3, 4)))
     cluster.until(lambda: len(ring(cluster).members) == 4 and not ring(cluster).before)
     for key in range(20):
         add(cluster, 1, b"%d" % key)
@@ -207,7 +201,7 @@ def test_nobody_waits_for_a_member_whose_disk_is_lost(cluster):
 
 
 def test_a_dropped_member_can_join_the_ring_again():
-    cluster = with_bucket(Cluster())
+    cluster = with_bucket(InspectedCluster())
     cluster.do(c.DeleteBucket("hits"))
     cluster.do(c.CreateBucket("pairs", ValueType.COUNTER, 2, 2, 2, 2, False, (1, 2, 3)))
     for change in (lambda now: drop(now, 3), lambda now: join(now, RingMember(3))):
@@ -227,7 +221,7 @@ def test_a_request_can_be_withdrawn_until_it_begins(cluster):
 
 
 def test_a_member_that_lags_in_the_default_group_acknowledges_no_write_to_a_deleted_bucket(monkeypatch):
-    cluster = with_bucket(Cluster(), quorum=1)
+    cluster = with_bucket(InspectedCluster(), quorum=1)
     leader = cluster.leader(DEFAULT_GROUP)
     lagging = next(node for node in cluster.nodes.values() if node is not leader)
     monkeypatch.setattr(lagging.buckets, "_configure", lambda driver: None)
@@ -245,10 +239,3 @@ def test_the_number_of_pending_requests_is_limited(cluster, monkeypatch):
         cluster.nodes[1].buckets.ask(Get(1, b"k"), lambda *got: answers.append(got))
     cluster.until(lambda: len(answers) == 3)
     assert [type(error) for _, error in answers if error] == [Overloaded]
-
-
-def change_members(cluster, *voters):
-    answers = []
-    cluster.leader(DEFAULT_GROUP).default.change_members(Members(voters), answers.append)
-    cluster.until(lambda: answers)
-    assert answers == [None]

@@ -1,4 +1,4 @@
-"""Data nodes in a small cluster: their copies of the catalog, their requests, and their place in the buckets' ring."""
+"""Data nodes in a cluster: their copies of the catalog, their requests, and their place in the buckets' ring."""
 
 from __future__ import annotations
 
@@ -14,16 +14,13 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Request
 from ostraka.node.catalog import publisher
 from ostraka.node.placement import placer
-from ostraka.storage.table.memory_store import MemoryStore
-
-from .interventions import copy_of, roll_back
-from .small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 
 @pytest.fixture
 def cluster():
-    cluster = Cluster()
-    cluster.join(7, "east")
+    cluster = InspectedCluster()
+    cluster.join(7, zone="east")
     return cluster
 
 
@@ -57,10 +54,10 @@ def test_a_node_gets_the_changes_that_it_has_missed(cluster, monkeypatch, rememb
     monkeypatch.setattr(publisher, "MAX_CHANGES", remembered)
     cluster.do(c.UserAdd("old"))
     cluster.wait(2)
-    down = cluster.kill(7)
+    cluster.kill(7)
     for command in (c.UserDelete("old"), c.UserAdd("a"), c.UserAdd("b")):
         cluster.do(command)
-    node = cluster.start(7, down.disk.files, down.store)
+    node = cluster.start(7)
     assert users(node) == ["old"], "the copy is durable"
     cluster.until(lambda: users(node) == ["a", "b"])
 
@@ -76,7 +73,7 @@ def test_the_errors_of_proposals_are_truthful(cluster):
     node = cluster.nodes[7]
     cluster.until(lambda: node.default.leader)
     lost = propose(node, c.UserAdd("a"))
-    node.default.step(cluster.loop.time)  # The proposal is on its way now.
+    node.default.step(cluster.now)  # The proposal is on its way now.
     cluster.kill(node.default.engine.source)
     assert isinstance(cluster.until(lambda: lost)[0], OutcomeUnknown)
     cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
@@ -93,10 +90,10 @@ def test_the_ring_follows_nodes_and_zones(cluster):
         found = cluster.nodes[1].buckets.known().ring
         return found and not found.before and {each.member: each.domain for each in found.members}
 
-    cluster.join(8, "east", machine=7)
+    cluster.join(8, zone="east", machine=7)
     cluster.do(c.CreateBucket("b", next(iter(ValueType)), 3, 2, 2, 2, True, (1, 2, 3)))
     assert cluster.until(ring) == {1: "", 2: "", 3: "", 7: "east"}
-    cluster.join(9, "west")
+    cluster.join(9, zone="west")
     cluster.until(lambda: ring() == {1: "", 2: "", 3: "", 7: "east", 9: "west"})
     for node in (1, 7, 9):
         cluster.do(c.SetNodeState(node, c.NodeState.DRAINING))
@@ -108,18 +105,21 @@ def test_the_ring_follows_nodes_and_zones(cluster):
 @pytest.mark.parametrize("loss", ["older copy", "log", "table"])
 def test_a_data_node_recovers_its_replicas(cluster, monkeypatch, loss):
     monkeypatch.setattr(placer, "plan", lambda overview: [])
-    cluster.join(8)
-    cluster.join(9)
+    cluster.join(8, 9)
     cluster.wait(2)
-    early = copy_of(cluster.nodes[7])
+    early = cluster.copy_of(7)
     cluster.do(c.CreatePlacedKeyspace("orders", (), 3, ((8, 7, 9),)))
     cluster.until(lambda: cluster.leader(2))
     cluster.put(8, b"k", b"1")
     cluster.wait(2)
-    files, store = early if loss == "older copy" else copy_of(cluster.nodes[7])
+    copy = early if loss == "older copy" else cluster.copy_of(7)
+    down = cluster.kill(7)
+    cluster.machines[7].restore_disk(copy)
     if loss == "log":
-        files = {name: bytes(len(data)) if name.startswith("wal-") else data for name, data in files.items()}
-    node = roll_back(cluster, 7, (files, MemoryStore(cluster.loop.call_soon) if loss == "table" else store))
+        down.erase_log()
+    elif loss == "table":
+        down.lose_table()
+    node = cluster.start(7)
     cluster.wait(10)
     assert loss == "table" or any("has recovered" in line for line in node.said)
     assert not node.failures and not node.host.log.own.loss

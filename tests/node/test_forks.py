@@ -2,28 +2,29 @@
 
 import pytest
 
-from ostraka.consensus.multipaxos import MULTIPAXOS
-from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
-from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Entry
 from ostraka.node.divergence.forks import Eras
 from tests.database.dict_table import DictTable
-from tests.node.small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
+
+FIRST_PUT = 25  # Its index. Each member that starts adds entries, but only the keys shall make a lineage longer.
 
 
 def continue_from(cluster, images, keys, flushes=True):
     """Start members from these disks, and put keys. Returns the disks afterwards."""
-    for number, image in images.items():
-        cluster.start_from(number, image)
-    cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+    nodes = cluster.start_all_from(images)
+    cluster.until(lambda: all(each.is_ready for each in nodes))
+    leader = cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+    while leader.default.applied < FIRST_PUT - 1:
+        cluster.do(c.DeleteRange(b"none"))
+    assert leader.default.applied == FIRST_PUT - 1
     for key in keys:
         cluster.do(c.Put(key.encode(), b""))
-    cluster.wait(1)
-    for node in cluster.nodes.values() if flushes else ():
-        node.host.flusher.flush(lambda: None)
-    cluster.wait(0.1)
+    cluster.wait(0.2)
+    if flushes:
+        cluster.flush()
     return {number: cluster.stop_and_copy(number) for number in images}
 
 
@@ -33,31 +34,31 @@ def keys_of(node):
 
 def serving(cluster, images):
     """The keys of each member that serves after a start from these disks."""
-    for number, image in images.items():
-        cluster.start_from(number, image).default.catch_up()
-    cluster.wait(8)
+    cluster.start_all_from(images)
+    cluster.until(lambda: any(node.default.role == "leader" for node in cluster.nodes.values()))
+    cluster.wait(3)  # Longer than any election timeout.
     return {number: keys_of(node) for number, node in cluster.nodes.items() if not node.default.read_waiters.is_behind}
 
 
 @pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_the_member_with_another_lineage_serves_nothing_and_keeps_its_keys(consensus, later):
-    cluster = Cluster(consensus)
+    cluster = InspectedCluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc")
     forked = continue_from(cluster, {1: old[1], 2: old[2]}, later)
     assert serving(cluster, newest | forked) == {1: later, 2: later}
     assert keys_of(cluster.nodes[3]) == "abc"
     reports = [each.what for node in cluster.nodes.values() for each in node.host.problems.values()]
-    assert reports and all("different lineages" in each and "side of 3 has no quorum" in each for each in reports)
+    assert reports and all("different lineages" in each and "side of n3 has no quorum" in each for each in reports)
     kept = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
 
 
 @pytest.mark.parametrize("later", ["x", "xy", "xyz", "uvwxyz"])
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_member_applies_no_entry_of_a_lineage_whose_last_era_begins_later(consensus, later):
-    cluster = Cluster(consensus)
+    cluster = InspectedCluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc")
     forked = continue_from(cluster, {1: old[1], 2: old[2]}, later)
@@ -68,9 +69,9 @@ def test_a_member_applies_no_entry_of_a_lineage_whose_last_era_begins_later(cons
 
 
 @pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_member_whose_log_has_another_lineage_in_the_same_epoch_serves_no_mixture(consensus, later):
-    cluster = Cluster(consensus)
+    cluster = InspectedCluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc", flushes=False)
     serving(cluster, continue_from(cluster, {1: old[1], 2: old[2]}, later))
@@ -80,18 +81,17 @@ def test_a_member_whose_log_has_another_lineage_in_the_same_epoch_serves_no_mixt
     assert len(set(serving(cluster, again).values())) == 1
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_no_snapshot_of_another_lineage_replaces_a_state(consensus, monkeypatch):
     monkeypatch.setattr(Eras, "earlier_for", lambda eras, receivers: ())  # Like release 0.4.0.
-    cluster = Cluster(consensus, Settings(tail=1, compact_every=1))
+    cluster = InspectedCluster(consensus, tail=1)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc")
     forked = continue_from(cluster, {1: old[1], 2: old[2]}, "uvwxyz")
     assert set(serving(cluster, forked)) == {1, 2}  # Their era begins after the last entry of the third.
     for _ in range(20):
         cluster.do(c.Put(b"z", b""))
-        for node in cluster.nodes.values():
-            node.host.flusher.flush(lambda: None)
+        cluster.flush()
         cluster.wait(0.1)
     assert set(serving(cluster, {3: newest[3]})) == {1, 2}
     assert keys_of(cluster.nodes[3]) == "abc"
@@ -102,7 +102,7 @@ def test_no_snapshot_of_another_lineage_replaces_a_state(consensus, monkeypatch)
 
 
 def test_earlier_eras_are_sent_only_to_a_process_that_may_be_behind():
-    cluster = Cluster(RAFT)
+    cluster = InspectedCluster()
     serving(cluster, continue_from(cluster, {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}, "a"))
     leader, *others = sorted(cluster.nodes, key=lambda number: cluster.nodes[number].default.role != "leader")
     eras = cluster.nodes[leader].default.eras

@@ -1,26 +1,22 @@
-"""Groups of sharded keyspaces on a small cluster: opening, restarts, lost tables, members, leaders."""
+"""Groups of sharded keyspaces in a cluster: opening, restarts, lost tables, members, leaders."""
 
 from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.multipaxos import MULTIPAXOS
-from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
-from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
 from ostraka.server.tasks.member_lifecycle import was_removed
+from ostraka.storage.table.rocks_store import RocksStore
 from tests.conftest import replaces_compiled_code
-
-from .interventions import change_default_group
-from .small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # noqa: F401
 
 
-@pytest.fixture(params=[RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+@pytest.fixture(params=["raft", "multipaxos"])
 def cluster(request):
-    return Cluster(request.param)
+    return InspectedCluster(request.param)
 
 
 def test_all_nodes_open_a_new_keyspace_and_serve_it(cluster):
@@ -42,8 +38,12 @@ def test_a_killed_node_opens_its_groups_again(cluster):
 
 
 def change_members(cluster, members):
-    """Change the members of the default group, and wait until all groups have them."""
-    change_default_group(cluster, members)
+    cluster.change_members(members)
+    await_members(cluster, members)
+
+
+def await_members(cluster, members):
+    """Wait until all groups have these members."""
     wanted = {*members.voters}, {*members.learners}
 
     def all_groups_have_them():
@@ -57,8 +57,8 @@ def change_members(cluster, members):
 def test_all_groups_follow_the_members_of_the_default_group(cluster):
     cluster.create()
     cluster.put(1, b"a", b"1")
-    node = cluster.start(4, voters=())
-    change_members(cluster, Members((1, 2, 3), (4,)))
+    node = cluster.add_member(4)
+    await_members(cluster, Members((1, 2, 3), (4,)))
     cluster.until(lambda: node.keyspaces.get("orders"))
     cluster.until(lambda: all(4 in group.status().everyone for group in node.host.groups.values()))
     assert cluster.get(4, b"a") == b"1", "a learner gets the state of all groups"
@@ -79,20 +79,25 @@ def test_a_removed_member_votes_until_all_groups_have_removed_it(cluster):
     cluster.kill(3)
     leader = cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
     other = cluster.nodes[3 - leader.number]
-    change_default_group(cluster, Members((leader.number,)))
+    cluster.change_members(Members((leader.number,)))
     assert not was_removed(leader.host, leader.default, other.number)
     cluster.until(lambda: was_removed(leader.host, leader.default, other.number))
     cluster.kill(other.number)
     cluster.put(leader.number, b"a", b"1")
 
 
-def test_the_only_voter_of_all_groups_is_replaced(cluster):
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
+def test_the_only_voter_of_all_groups_is_replaced(consensus, monkeypatch):
     """The new one belongs to none of the groups when the old one is removed from the default group."""
-    cluster.create()
+    cluster = InspectedCluster(consensus, members=1)
+    keyspace = cluster.create()
     cluster.put(1, b"a", b"1")
-    change_members(cluster, Members((1,)))
-    cluster.until(lambda: cluster.leader(DEFAULT_GROUP) is cluster.nodes[1])
-    change_members(cluster, Members((2,)))
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.nodes[1].keyspaces, "_follow_default_group", lambda: None)
+        patch.setattr(cluster.nodes[1].keyspaces, "change_refusal", lambda: "")  # It waits for the groups.
+        cluster.add_member(2)
+        cluster.change_members(Members((2,)))
+        assert all(cluster.nodes[1].host.groups[group].status().everyone == (1,) for group in keyspace.groups)
     cluster.until(lambda: was_removed(cluster.nodes[2].host, cluster.nodes[2].default, 1))
     cluster.kill(1)
     assert cluster.get(2, b"a") == b"1"
@@ -107,20 +112,21 @@ def test_leaders_are_spread_over_the_members(cluster):
     cluster.until(lambda: all(cluster.leader(group) is cluster.nodes[expected[group]] for group in expected))
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_node_without_its_table_keeps_the_log_of_all_groups_until_it_knows_them_again(consensus):
     """Its rows come back with the log of the default group. Until then, segments of the log may begin and end."""
-    cluster = Cluster(consensus, segment_size=1000)
+    cluster = InspectedCluster(consensus, segment_size=1000)
     cluster.create()
     for number in range(20):
         cluster.put(1, b"a", b"%d" % number)
-    cluster.wait(60)  # The table is flushed.
+    cluster.flush()
+    cluster.wait(2)  # The log drops what the table has.
     cluster.do(c.Put(b"k", bytes(2000)))  # So the next record begins a new segment.
     nodes = [cluster.kill(number) for number in (1, 2, 3)]
-    one = cluster.start(1, nodes[0].disk.files)
+    nodes[0].lose_table()
+    one = cluster.start(1)
     assert sorted(one.host.groups) == [1]
-    for node in nodes[1:]:
-        cluster.start(node.number, node.disk.files, node.store)
+    cluster.start_all((2, 3))
     cluster.until(lambda: one.keyspaces.get("orders") and all(cluster.leader(group) for group in (1, 2, 3, 4)))
     assert cluster.get(1, b"a") == b"19"
     cluster.restart(1)
@@ -129,17 +135,17 @@ def test_a_node_without_its_table_keeps_the_log_of_all_groups_until_it_knows_the
     assert not one.failures
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_group_with_few_writes_keeps_no_old_segments_of_the_log(consensus):
     """The other group's puts fill the log. After a restart, both logs and states are complete."""
-    cluster = Cluster(consensus, Settings(tail=40, compact_every=1), flush_interval=SECOND, segment_size=2000)
+    cluster = InspectedCluster(consensus, tail=40, flush_interval=SECOND, segment_size=2000)
     cluster.create()
     cluster.put(1, b"z", b"1")
     for number in range(300):
         cluster.do(c.Put(b"k", b"%d" % number * 50))
     cluster.wait(3)
     for number in (1, 2, 3):
-        assert len([name for name in cluster.nodes[number].disk.files if name.startswith("wal-")]) <= MAX_SEGMENTS + 2
+        assert len(cluster.nodes[number].segments()) <= MAX_SEGMENTS + 2
         node = cluster.restart(number)
         cluster.until(lambda: all(cluster.leader(group) for group in (1, 2, 3, 4)))
         assert cluster.get(number, b"z") == b"1"
@@ -147,35 +153,37 @@ def test_a_group_with_few_writes_keeps_no_old_segments_of_the_log(consensus):
 
 
 def test_a_start_reads_few_segments_if_the_other_groups_have_short_logs():
-    cluster = Cluster(settings=Settings(tail=4, compact_every=1), flush_interval=SECOND, segment_size=100_000)
+    cluster = InspectedCluster(tail=4, flush_interval=SECOND, segment_size=100_000)
     cluster.create()
     cluster.put(1, b"z", b"1")
     for _ in range(60):
         cluster.do(c.Put(b"k", bytes(10_000)))
     cluster.wait(3)
-    segments = [name for name in cluster.nodes[1].disk.files if name.startswith("wal-")]
-    assert len(segments) <= MAX_SEGMENTS_FOR_SHORT_LOGS + 1
+    assert len(cluster.nodes[1].segments()) <= MAX_SEGMENTS_FOR_SHORT_LOGS + 1
     cluster.restart(1)
     assert cluster.get(1, b"z") == b"1"
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 @pytest.mark.parametrize("lost", ["table", "log"])
 def test_a_node_recovers_all_groups_from_the_others(consensus, lost):
     """The logs of busy groups were compacted, so their states can't be filled from them."""
-    cluster = Cluster(consensus, Settings(tail=1, compact_every=1), flush_interval=SECOND, segment_size=500)
+    cluster = InspectedCluster(consensus, tail=1, flush_interval=SECOND, segment_size=500)
     cluster.create()
     for number in range(100):
         cluster.put(1, b"a", b"%d" % number)
         cluster.do(c.Put(b"k"))
+        if number % 25 == 0:
+            cluster.flush()  # Otherwise the ledger's whole log would be appended again before its first compaction.
     cluster.wait(5)
     cluster.put(1, b"a", b"last")
     node = cluster.kill(1)
     if lost == "log":
-        name = min(name for name in node.disk.files if name.startswith("wal-"))
-        node.disk.files[name][400] ^= 1
-    one = cluster.start(1, node.disk.files, node.store if lost == "log" else None)
-    cluster.until(lambda: one.keyspaces.get("orders"))
+        flip_bit(node.segments()[0], 400)
+    else:
+        node.lose_table()
+    one = cluster.start(1)
+    cluster.until(lambda: len(one.host.groups) == 4)
     assert len([line for line in one.said if "recovers its log" in line]) >= (4 if lost == "log" else 2)
     cluster.until(lambda: not any(group.log_damage for group in one.host.groups.values()))
     cluster.kill(2)
@@ -218,8 +226,7 @@ def test_each_member_of_a_group_can_replace_a_leader_that_was_removed(cluster, m
 
 def gone(node, groups):
     """True if a node has no data of these groups."""
-    prefixes = [b"g" + group.to_bytes(8, "big") for group in groups]
-    return not any(node.store.live_size(prefix) for prefix in prefixes) and not node.host.groups.keys() & {*groups}
+    return not any(map(node.has_rows, groups)) and not node.host.groups.keys() & {*groups}
 
 
 def test_a_deleted_keyspace_ends_on_all_nodes_and_its_name_can_be_used_again(cluster):
@@ -261,15 +268,16 @@ def test_a_node_that_died_during_a_deletion_completes_it(cluster):
     assert not node.failures and not node.host.log.hard_states.groups.keys() & {*keyspace.groups}
 
 
-def test_a_restart_does_not_compact_the_store_for_an_earlier_deletion(cluster):
+def test_a_restart_does_not_compact_the_store_for_an_earlier_deletion(cluster, monkeypatch):
     """The log may have old records of the deleted groups for a long time."""
     cluster.create()
     cluster.do(c.DeleteKeyspace("orders"))
     cluster.wait(1)
     cluster.do(c.Put(b"k"))
-    cluster.wait(60)  # The table is flushed.
+    cluster.flush()
+    cluster.wait(2)  # The log drops what the table has.
     compactions = []
-    cluster.nodes[1].store.compact = compactions.append
+    monkeypatch.setattr(RocksStore, "compact", lambda store, done: compactions.append(done))
     cluster.restart(1)
     cluster.wait(1)
     assert not compactions
@@ -315,7 +323,7 @@ def test_idle_groups_and_single_writes_need_few_turns(cluster):
 
 
 def test_removed_members_that_only_reach_each_other_end():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     cluster.create()
     node = cluster.nodes[1]
     for group in node.host.groups.values():  # Like a learner, which never forgets its last leader.

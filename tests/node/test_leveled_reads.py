@@ -19,8 +19,7 @@ from ostraka.errors import FutureRevision, Outdated, StorageError
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, REVISION_TIMEOUT, LeveledReads
-
-from .small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 counts_requests = pytest.mark.skipif(ostraka.is_compiled(), reason="methods of a compiled group can't be replaced")
 
@@ -40,11 +39,11 @@ class Follower:
     """A follower, with reads at all levels. It records a history of all writes and reads, as of one session."""
 
     def __init__(self):
-        self.cluster = Cluster()
+        self.cluster = InspectedCluster()
         leader = self.cluster.leader(1).number
         self.number = next(each for each in self.cluster.nodes if each != leader)
         self.group = self.cluster.nodes[self.number].default
-        self.reads = LeveledReads(self.cluster.loop, self.group, self.revision)
+        self.reads = LeveledReads(self.cluster.nodes[self.number].host.clock, self.group, self.revision)
         self.requested = 0  # Number of read indexes that were requested.
         self.history = []
         read_index = self.group.read_index
@@ -60,21 +59,21 @@ class Follower:
 
     def put(self, value):
         """Write a value at the leader, and return its revision."""
-        began = self.cluster.loop.time
+        began = self.cluster.now
         revision = self.cluster.do(c.Put(b"k", value)).revision
-        self.history.append(Operation(1, "write", value, None, began, self.cluster.loop.time))
+        self.history.append(Operation(1, "write", value, None, began, self.cluster.now))
         self.cluster.wait(0.001)  # The checkers take operations that touch for concurrent ones.
         return revision
 
     def begin(self, level):
         """Begin a read. The returned list gets the value, or the error."""
-        answers, began = [], self.cluster.loop.time
+        answers, began = [], self.cluster.now
 
         def ready(error):
             found = self.group.query(c.Range(b"k")).kvs
             answers.append(error or (found[0].value if found else None))
             if error is None:
-                self.history.append(Operation(1, "read", None, answers[0], began, self.cluster.loop.time))
+                self.history.append(Operation(1, "read", None, answers[0], began, self.cluster.now))
 
         self.reads.wait(level, ready)
         return answers
@@ -97,6 +96,10 @@ class Follower:
 
     def cut_off(self):
         self.cluster.disconnect(self.number)
+
+    def hold_frames(self):
+        """Cut it off until `frames.release`. A new connection would take longer than a read waits."""
+        self.cluster.frames.hold = lambda sender, to, frame: self.number in (sender, to)
 
 
 @counts_requests
@@ -146,7 +149,7 @@ def test_an_eventual_read_may_miss_the_writes_of_its_session():
 @counts_requests
 def test_a_session_read_waits_for_its_revision():
     follower = Follower()
-    follower.cut_off()
+    follower.hold_frames()
     revision = follower.put(b"new")
     answers = (
         follower.begin(session(revision)),
@@ -154,7 +157,7 @@ def test_a_session_read_waits_for_its_revision():
         follower.begin(session(revision)),
     )
     assert answers == ([], [None], [])
-    follower.cluster.connect(follower.number)
+    follower.cluster.frames.release()
     follower.cluster.until(lambda: all(answers))
     assert answers == ([b"new"], [None], [b"new"])
     assert not follower.group.read_waiters.on_applied
@@ -165,10 +168,10 @@ def test_a_revision_that_the_cluster_does_not_have():
     """As after a restore from an older backup."""
     follower = Follower()
     revision = follower.put(b"v")
-    began = follower.cluster.loop.time
+    began = follower.cluster.now
     with pytest.raises(FutureRevision, match=f"revision {revision + 9}, but the cluster has only {revision}"):
         follower.read(session(revision + 9))
-    assert REVISION_TIMEOUT <= follower.cluster.loop.time - began < DEFAULT_MAX_WAIT
+    assert REVISION_TIMEOUT <= follower.cluster.now - began < DEFAULT_MAX_WAIT
 
 
 @counts_requests
@@ -183,12 +186,12 @@ def test_the_client_can_limit_the_time_of_waiting():
 def test_a_bounded_read_of_a_session_also_waits_for_its_revision():
     follower = Follower()
     assert follower.read(LINEARIZABLE) is None
-    follower.cut_off()
+    follower.hold_frames()
     revision = follower.put(b"new")
     assert follower.begin(bounded(SECOND)) == [None]
     answers = follower.begin(bounded(SECOND, revision))
     assert answers == []
-    follower.cluster.connect(follower.number)
+    follower.cluster.frames.release()
     follower.cluster.until(lambda: answers)
     assert answers == [b"new"]
 
@@ -217,7 +220,7 @@ def test_waiting_bounded_reads_share_a_read_index():
     answers = []
     for _ in range(5):
         answers.append(follower.begin(bounded(SECOND)))
-        follower.cluster.loop.turn()
+        follower.cluster.wait(0.00005)  # A turn, but no round trip.
     follower.cluster.until(lambda: all(answers))
     assert len(turns) == 1
 
@@ -242,7 +245,9 @@ def test_a_failed_node_refuses_without_reading_its_state():
         follower.reads.wait(level, answers.append)
     follower.reads._revision = None  # A call of it would fail.
     follower.group.read_waiters.on_applied.clear()
-    follower.cluster.nodes[follower.number].host.fail(StorageError("broken"))
+    node = follower.cluster.nodes[follower.number]
+    node.server.on_failure.clear()  # Its process would end before the last read has timed out.
+    node.host.fail(StorageError("broken"))
     follower.cluster.wait(3)
     assert [type(each) for each in answers] == [Outdated] * 3
 
@@ -250,33 +255,33 @@ def test_a_failed_node_refuses_without_reading_its_state():
 def test_the_age_counts_from_the_request_of_the_read_index():
     """A process that stalls while it waits for the answer must not take its state for new."""
     follower = Follower()
-    began = follower.cluster.loop.time
+    began = follower.cluster.now
     answers = follower.begin(LINEARIZABLE)
-    while not follower.group.read_waiters.asked:
-        follower.cluster.loop.turn()
-    requested_at = follower.cluster.loop.time
+    follower.cluster.step_until(lambda: follower.group.read_waiters.asked)
+    requested_at = follower.cluster.now
     assert follower.reads.age() is None
     follower.cluster.until(lambda: answers)
     at = follower.group.read_waiters.current_at
-    assert began <= at <= requested_at < follower.cluster.loop.time
+    assert began <= at <= requested_at < follower.cluster.now
     drift = follower.group.engine.settings.clock_drift
-    assert follower.reads.age() == outlasting(follower.cluster.loop.time - at, drift)
+    assert follower.reads.age() == outlasting(follower.cluster.now - at, drift)
 
 
 def test_after_a_restart_only_an_eventual_read_is_served_before_the_member_has_caught_up():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     keyspace = cluster.create()
     cluster.do(c.Put(b"k", b"v"))
-    disks = [cluster.kill(number) for number in (1, 2, 3)]
-    node = cluster.start(1, disks[0].disk.files, disks[0].store)
-    reads, answers = LeveledReads(cluster.loop, node.default, lambda: 1), []
+    for number in (1, 2, 3):
+        cluster.kill(number)
+    node = cluster.start(1)
+    reads, answers = LeveledReads(node.host.clock, node.default, lambda: 1), []
     assert reads.is_served(EVENTUAL)
     reads.wait(session(0), answers.append)
     cluster.wait(10)
     assert isinstance(answers.pop(), Outdated)
     groups = [node.host.groups[each] for each in keyspace.groups]
     assert all(group.read_waiters.is_behind for group in groups)
-    cluster.start(2, disks[1].disk.files, disks[1].store)
+    cluster.start(2)
     reads.wait(session(0), answers.append)
     cluster.until(lambda: answers and not any(group.read_waiters.is_behind for group in groups))
     assert answers == [None] and node.default.query(c.Range(b"k")).kvs

@@ -1,49 +1,34 @@
 """Nodes that start from older copies, from empty disks, or twice."""
 
-import copy
-
 import pytest
 from msgspec.structs import replace
 
-from ostraka.consensus.multipaxos import MULTIPAXOS
-from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
 from ostraka.database.cluster import catalog, lineage
 from ostraka.errors import NotExecuted
-from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.divergence import clones
 from ostraka.node.placement import placer
 from ostraka.node.placement.findings import problems
 from ostraka.transport.peers.wire import Objection
-from tests.node.small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 GROUP = 2
 MEMBERS = 1, 2, 3
+SETTLING_TIME = 0.2  # Seconds in which all nodes apply a command.
 
 
-class Site(Cluster):
+class Site(InspectedCluster):
     """Three members, the data nodes 4 and 5, and a keyspace with one replica."""
 
-    def __init__(self, consensus=RAFT, version=c.COMMAND_VERSION, holder=4):
-        super().__init__(consensus, Settings(heartbeat=SECOND // 3), version)
-        self.register()
-        self.join(4)
-        self.join(5)
+    def __init__(self, consensus="raft", version=c.COMMAND_VERSION, holder=4):
+        super().__init__(consensus, version=version)
+        self.join(4, 5)
         self.place("orders", holder)
         self.put(holder, b"k", b"1")
 
-    def do(self, command):
-        self.until(lambda: self.leader(DEFAULT_GROUP))
-        return super().do(command)
-
-    def register(self):
-        for each in MEMBERS:
-            self.do(c.Publish(c.MemberInfo(each, f"n{each}", (), ()), self.nodes[each].host.identity.disk))
-
     def place(self, name, node):
-        self.do(c.CreatePlacedKeyspace(name, (), 1, ((node,),)))
-        self.wait(2)
+        self.place_keyspace(((node,),), name=name)
 
     @property
     def placement(self):
@@ -52,14 +37,11 @@ class Site(Cluster):
     def move(self, *nodes):
         assert self.do(c.BeginPlacement(GROUP, self.placement.version, nodes, "a test")) == c.Done()
         self.until(lambda: self.placement.nodes == nodes and not self.placement.is_changing)
-        self.wait(2)
+        self.wait(1)
 
     def copies(self, *numbers):
-        self.wait(2 if numbers else 0)
-        found = {each: (copy.deepcopy(self.nodes[each].disk.files), self.nodes[each].store.copy()) for each in numbers}
-        for _, store in found.values():
-            store.crash()
-        return found
+        self.wait(SETTLING_TIME)
+        return {each: self.copy_of(each) for each in numbers}
 
     def stop(self, *numbers):
         copies = self.copies(*numbers)
@@ -69,11 +51,10 @@ class Site(Cluster):
 
     def restore(self, copies):
         """Restart the whole site, so that no node remembers how long the logs were."""
-        disks = self.stop(*self.nodes) | copies
-        self.loop.heap.clear()  # Frames in flight end with their connections.
-        for number, (files, store) in sorted(disks.items()):
-            self.start(number, copy.deepcopy(files), store.copy())
-        self.wait(5)
+        self.start_all_from(self.stop(*self.nodes) | copies)
+        if MEMBERS[0] in self.nodes:
+            self.until(lambda: self.leader(DEFAULT_GROUP))
+        self.wait(3)
 
     def suspended(self):
         return {number for number, node in self.nodes.items() if node.host.suspension}
@@ -90,7 +71,7 @@ def by_hand(monkeypatch):
     monkeypatch.setattr(placer, "plan", lambda overview: [])
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 @pytest.mark.parametrize("new_keyspaces", [0, 1, 4], ids=["prefix", "shorter fork", "longer fork"])
 def test_members_from_older_copies_serve_and_delete_nothing_until_their_latest_disks_return(consensus, new_keyspaces):
     site = Site(consensus, holder=1)
@@ -166,17 +147,15 @@ def test_data_nodes_follow_members_that_have_lost_only_keys():
 def test_old_data_nodes_serve_nothing_beside_members_that_started_empty(version):
     site = Site(version=version)
     data_nodes, members = site.stop(4, 5), site.stop(*MEMBERS)
-    site.disks = {each: 200 + each for each in MEMBERS}
     for each in MEMBERS:
-        site.start(each)
-    site.do(c.InitialMembers(tuple((each, (f"http://{each}:2380",)) for each in MEMBERS)))
-    site.register()
-    site.do(c.ClusterVersion(c.VERSION_13))
+        site.machines[each].lose_disk()
+    site.version = c.VERSION_13
+    site.found(*MEMBERS)
     site.place("orders", 1)
+    site.version = version
     site.restore(data_nodes)
     assert site.suspended() == {4, 5} and "are refused: n4, n5" in site.problems(1)
     assert site.get(1, b"k") is None
-    site.disks = {}
     site.restore(members)
     assert site.get(1, b"k") == b"1"
 
@@ -244,26 +223,28 @@ def test_a_removed_replica_is_kept_if_its_group_has_lost_entries():
 def test_a_second_process_is_a_clone_only_if_the_first_one_answers(monkeypatch):
     monkeypatch.setattr(clones, "REPORT_TIME", 2 * SECOND)
     site = Site()
-    gate, first = site.networks[1].gate, site.networks[4].gate.greeting()
-    assert gate.objection(4, 104, replace(first, life=2, age=0)) is Objection.PROBING
-    site.wait(1)
+    gate, first = site.nodes[1].host.network.gate, site.nodes[4].host.network.gate.greeting()
+    disk = site.nodes[4].host.identity.disk
+    for _ in range(2):  # At the first probe, the linked process begins to call its own URL.
+        assert gate.objection(4, disk, replace(first, life=2, age=0)) is Objection.PROBING
+        site.wait(0.5)
     older = replace(first, life=2, age=first.age + 9 * SECOND, is_at_url=True)
-    assert not gate.objection(4, 104, older)
+    assert not gate.objection(4, disk, older)
     for loser in (replace(older, is_at_url=False), replace(older, age=SECOND)):
-        assert gate.objection(4, 104, loser) is Objection.CLONE
+        assert gate.objection(4, disk, loser) is Objection.CLONE
     assert "a clone of n4" in site.problems(1)
-    site.nodes[4].host.stop()  # As after a power cut, its connections stay open.
-    assert gate.objection(4, 104, replace(first, life=3, age=0)) is Objection.PROBING
+    site.machines[4].pause()  # As after a power cut, its connections stay open.
+    assert gate.objection(4, disk, replace(first, life=3, age=0)) is Objection.PROBING
     site.wait(3)
-    assert not gate.objection(4, 104, replace(first, life=3, age=3 * SECOND)) and not site.problems(1)
+    assert not gate.objection(4, disk, replace(first, life=3, age=3 * SECOND)) and not site.problems(1)
 
 
 def test_a_clone_with_changes_of_its_own_is_stopped_and_suspends_nothing():
     """A clone of the only member leads itself. As a mere stranger, it would go on serving the default keyspace."""
     site = Site()
-    gate, first = site.networks[4].gate, site.networks[1].gate.greeting()
+    gate, first = site.nodes[4].host.network.gate, site.nodes[1].host.network.gate.greeting()
     clone = replace(first, life=2, age=0, is_at_url=False, lineage=replace(first.lineage, hash=1))
-    for objection in (Objection.PROBING, Objection.CLONE):
+    for objection in (Objection.PROBING, Objection.PROBING, Objection.CLONE):
         assert gate.objection(1, site.nodes[1].host.identity.disk, clone) is objection
-        site.wait(1)
+        site.wait(0.5)
     assert not site.nodes[4].host.suspension

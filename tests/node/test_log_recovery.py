@@ -6,13 +6,12 @@ import pytest
 
 from ostraka.errors import Corruption, MissingEntries, RecoveringLog
 from ostraka.model import effects, events
-from ostraka.model.engine import Settings
 from ostraka.model.ids import BUCKETS
 from ostraka.model.requests import Entry, Kind, Members, Request
 from ostraka.storage.log.hard_state import FILE, HardStates, Kept
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.node.scripted import MEMBERS, ManualDisk, Note, Scene, Word
-from tests.node.small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 SEGMENT = "wal-0000000000000001"
 
@@ -180,14 +179,15 @@ def test_an_engine_without_log_recovery_refuses_a_damaged_log() -> None:
 
 
 def test_a_group_whose_log_is_empty_recovers_after_the_loss_of_the_table() -> None:
-    cluster = Cluster(settings=Settings(tail=0, compact_every=1), segment_size=4096, flush_interval=0)
+    cluster = InspectedCluster(tail=0, segment_size=4096, flush_interval=0)
     cluster.create()
     for number in range(40):  # The default group is idle, so the segments with its entries are deleted.
         cluster.put(1, b"a", bytes(500))
         cluster.wait(number % 10 // 9 * 2)
-    files = cluster.kill(1).disk.files
-    assert SEGMENT not in files
-    node = cluster.start(1, files)
+    down = cluster.kill(1)
+    assert down.segments()[0].name > SEGMENT
+    down.lose_table()
+    node = cluster.start(1)
     assert node.default.status().last == 0, "the log has no entry that would show the gap"
     assert node.default.status().recovering_log
     cluster.until(lambda: node.keyspaces.get("orders") and not any(g.log_damage for g in node.host.groups.values()))

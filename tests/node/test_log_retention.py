@@ -1,14 +1,14 @@
 """The log stays on disk for a lagging member while it is smaller than a snapshot, and there is room."""
 
+import os
+
 import pytest
 
-from ostraka.consensus.engines import ENGINES
 from ostraka.database import commands
-from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.model.requests import Request
 from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
-from tests.node.small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 crash_engines = pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 
@@ -103,17 +103,17 @@ def test_a_lagging_member_that_alone_reaches_a_quorum_learns_and_then_leads():
     assert world.run_until(lambda: world.leads(world.absent.node), 20 * SECOND)
 
 
-def small_cluster(engine):
+def with_short_logs(engine):
     upkeep = {"flush_interval": 100 * MILLISECOND, "check_interval": 100 * MILLISECOND}
-    return Cluster(ENGINES[engine], Settings(tail=4, compact_every=1), segment_size=20_000, **upkeep)
+    return InspectedCluster(engine, tail=4, segment_size=20_000, **upkeep)
 
 
 @crash_engines
 def test_the_groups_of_a_keyspace_catch_up_from_the_shared_log(engine):
-    cluster = small_cluster(engine)
+    cluster = with_short_logs(engine)
     keyspace = cluster.create()
     for key in (b"a", b"z"):
-        cluster.put(1, key, bytes(500_000))
+        cluster.put(1, key, os.urandom(500_000))
     cluster.wait(1)
     image = cluster.stop_and_copy(3)
     cluster.until(lambda: all(cluster.leader(group) for group in keyspace.groups))
@@ -131,7 +131,7 @@ def test_the_groups_of_a_keyspace_catch_up_from_the_shared_log(engine):
 
 def deposed_leader(cluster):
     """Cut the leader off with entries that will never be committed."""
-    cluster.do(commands.Put(b"large", bytes(500_000)))
+    cluster.do(commands.Put(b"large", os.urandom(500_000)))
     cluster.wait(1)
     old = cluster.leader(DEFAULT_GROUP)
     cluster.disconnect(old.number)
@@ -145,7 +145,7 @@ def deposed_leader(cluster):
 
 @crash_engines
 def test_a_deposed_leader_needs_no_snapshot(engine):
-    cluster = small_cluster(engine)
+    cluster = with_short_logs(engine)
     old = deposed_leader(cluster)
     cluster.connect(old.number)
     cluster.until(lambda: old.default.applied > MISSED)
@@ -155,7 +155,7 @@ def test_a_deposed_leader_needs_no_snapshot(engine):
 @crash_engines
 def test_records_before_an_installed_snapshot_are_never_sent(engine):
     """They may be proposals that were never decided."""
-    cluster = small_cluster(engine)
+    cluster = with_short_logs(engine)
     old = deposed_leader(cluster)
     undecided = old.default.status().last
     cluster.leader(DEFAULT_GROUP).host.disk_room = lambda: 0
@@ -170,7 +170,7 @@ def test_records_before_an_installed_snapshot_are_never_sent(engine):
 
 def test_multi_paxos_drops_such_records_at_its_start():
     """Unlike Raft and PBFT, it can't tell them from decided ones by itself."""
-    cluster = small_cluster("multipaxos")
+    cluster = with_short_logs("multipaxos")
     cluster.do(commands.Put(b"before", b""))
     node = cluster.leader(DEFAULT_GROUP)
     installed = node.default.applied

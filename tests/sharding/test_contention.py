@@ -16,6 +16,7 @@ from ostraka.sharding.groups import deletions
 from ostraka.sharding.permissions import permitted, require
 from ostraka.sharding.recovery import propose
 from tests.node.remote.spread import Spread
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 from .local_keyspace import LEDGER, RIGHT, LocalKeyspace
 from .sweeps import SEEDS

@@ -2,11 +2,12 @@
 
 import socket
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 from ostraka.transport.http2.client import ClientConnection
 from tests.server.scripted import WaitingCalls
 from tests.virtual.cluster import until
+from tests.virtual.inside import KEYSPACE_PORT
 
 
 class Connection(WaitingCalls):
@@ -24,3 +25,39 @@ class Connection(WaitingCalls):
 
     def until(self, condition, seconds=30):
         return until(lambda: self.deliver() or condition(), seconds)
+
+
+class Port(Connection):
+    """A connection to a node of an `InspectedCluster`.
+
+    It uses the port of the keyspace `orders`, or the usual client port if `keyspace` is empty.
+    """
+
+    def __init__(self, cluster, number, keyspace="orders"):
+        self.cluster = cluster
+        self.member = cluster.nodes[number].member
+        self._is_corked = False
+        super().__init__(cluster.machines[number], KEYSPACE_PORT if keyspace else 2379)
+
+    def until(self, condition, seconds=30):
+        return self.cluster.until(lambda: self.deliver() or condition(), seconds)
+
+    def step_until(self, condition):
+        return self.cluster.step_until(lambda: self.deliver() or condition())
+
+    def wait(self, seconds):
+        """Let time pass, and exchange bytes meanwhile."""
+        end = time.monotonic() + seconds
+        self.until(lambda: time.monotonic() >= end, 2 * seconds)
+
+    def deliver(self):
+        if not self._is_corked:
+            super().deliver()
+
+    @contextmanager
+    def together(self):
+        """Send all calls of the `with` block in one packet, so the node reads them in one turn."""
+        self._is_corked = True
+        yield
+        self._is_corked = False
+        self.deliver()

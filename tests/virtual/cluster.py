@@ -16,11 +16,13 @@ import itertools
 import shutil
 import signal
 import sys
+import tempfile
 import time
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from ostraka.server.tasks.disk_space import RESERVE_FILE
 from tests.virtual.system.world import OWN_ADDRESS, World
 
 OSTRAKA = (sys.executable, "-P", "-m", "ostraka")
@@ -98,6 +100,16 @@ class Node:
         self.kill()
         with suppress(FileNotFoundError):
             shutil.rmtree(self.data)
+
+    def copy_disk(self):
+        """A copy of its data directory, as from a snapshot of the volume."""
+        copy = tempfile.mkdtemp(prefix=f"{self.name}-copy-", dir=self.cluster.directory)
+        return shutil.copytree(self.data, copy, ignore=shutil.ignore_patterns(RESERVE_FILE), dirs_exist_ok=True)
+
+    def restore_disk(self, copy):
+        assert not self.is_running
+        shutil.rmtree(self.data, ignore_errors=True)
+        shutil.copytree(copy, self.data)
 
     def output(self):
         return self.log.read_text() if self.log.exists() else ""

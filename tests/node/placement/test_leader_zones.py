@@ -1,14 +1,12 @@
 """Leaders go to their keyspace's zones, and stay in them when a node fails."""
 
-from functools import partial
+import itertools
 
 import pytest
 
-from ostraka.consensus.multipaxos import MULTIPAXOS
-from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
 from ostraka.model.ids import MILLISECOND
-from tests.node.small_cluster import Cluster, Network
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 GROUP = 2
 
@@ -21,10 +19,10 @@ def add_sites(cluster):
         assert cluster.do(c.SetNodeState(member, c.NodeState.DRAINING)) == c.Done()
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 @pytest.mark.parametrize("second", [4, 5])
 def test_the_next_zone_leads_while_the_first_one_is_down(consensus, second):
-    cluster = Cluster(consensus)
+    cluster = InspectedCluster(consensus)
     add_sites(cluster)
     cluster.do(c.CreatePlacedKeyspace("orders", (), 3, ((4, 5, 6),)))
     assert cluster.do(c.SetLeaderZones("orders", ("z6", f"z{second}"))) == c.Done()
@@ -40,30 +38,26 @@ def test_the_next_zone_leads_while_the_first_one_is_down(consensus, second):
 
 
 def test_zones_need_the_new_command_version_and_a_placed_keyspace():
-    cluster = Cluster(version=c.VERSION_13)
+    cluster = InspectedCluster(version=c.VERSION_13)
     cluster.create()
     assert isinstance(cluster.do(c.SetLeaderZones("orders", ())), c.Failure)
     cluster.do(c.ClusterVersion(c.VERSION_14))
     assert "keyspace update orders --replicas" in cluster.do(c.SetLeaderZones("orders", ())).message
 
 
-def test_in_the_zone_of_the_leaders_a_get_takes_one_round_trip_and_a_put_at_most_two(monkeypatch):
+def test_in_the_zone_of_the_leaders_a_get_takes_one_round_trip_and_a_put_at_most_two():
     round_trips = {(4, 5): 30, (5, 6): 120, (4, 6): 150}
 
-    def send_late(network, to, *frame, send=Network.send):
-        delay = round_trips.get((min(network.node, to), max(network.node, to)), 0) * MILLISECOND // 2
-        cluster.loop.call_at(cluster.loop.time + delay, partial(send, network, to, *frame))
-
     def milliseconds(work):
-        began, ended = cluster.loop.time, []
-        keyspace.run(work, lambda result, error: ended.append(error or cluster.loop.time))
-        while not ended:
-            cluster.loop.turn()
-        return (ended[0] - began) / MILLISECOND
+        began = cluster.now
+        cluster.run(4, work)
+        return (cluster.now - began) / MILLISECOND
 
-    cluster = Cluster()
-    monkeypatch.setattr(Network, "send", send_late)
+    cluster = InspectedCluster()
     add_sites(cluster)
+    for pair, round_trip in round_trips.items():
+        for one, other in itertools.permutations(cluster.machines[each].address for each in pair):
+            cluster.world.network.links[one, other].delay = round_trip / 2000
     cluster.do(c.CreatePlacedKeyspace("orders", (b"m",), 3, ((6, 4, 5), (5, 6, 4))))
     cluster.do(c.SetLeaderZones("orders", ("z4",)))
     cluster.wait(10)

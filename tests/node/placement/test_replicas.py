@@ -1,13 +1,12 @@
 """The life of placed replicas on five members: they are added, removed, and added again."""
 
+from pathlib import Path
+
 import pytest
 
-from ostraka.consensus.multipaxos import MULTIPAXOS
-from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
 from ostraka.errors import MembersChanged, Overloaded
-from ostraka.model.engine import Settings
-from ostraka.model.ids import SECOND
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS
 from ostraka.node.health import Condition
@@ -15,12 +14,53 @@ from ostraka.node.links import LEAVE_DELAY
 from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems
 from ostraka.node.snapshots import group_snapshots
-from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.server.tasks.member_lifecycle import was_removed
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from ostraka.transport.peers import wire
-from tests.node.interventions import change_default_group
-from tests.node.placement.five_members import EVERYONE, GROUP, Five
-from tests.node.small_cluster import Cluster, Network
+from tests.node.placement.reported_space import report_space
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
+
+GROUP = 2
+EVERYONE = (1, 2, 3, 4, 5)
+
+
+class Five(InspectedCluster):
+    """Five members with one placed group."""
+
+    def __init__(self, *flags, **options):
+        super().__init__(*flags, members=5, **options)
+
+    @property
+    def planner(self):
+        return self.until(lambda: self.leader(DEFAULT_GROUP))
+
+    @property
+    def placement(self):
+        return self.planner.default.query(c.ListPlacements()).groups[GROUP]
+
+    def place(self, *nodes):
+        self.do(c.CreatePlacedKeyspace("orders", (), len(nodes), (nodes,)))
+        self.settle()
+        self.put(nodes[0], b"k", b"1")
+        return self
+
+    def begin(self, *nodes):
+        assert self.do(c.BeginPlacement(GROUP, self.placement.version, nodes, "a test")) == c.Done()
+
+    def move(self, *nodes):
+        self.begin(*nodes)
+        self.settle()
+
+    def holders(self):
+        return {number for number, node in self.nodes.items() if GROUP in node.host.groups}
+
+    def settle(self):
+        self.until(lambda: not self.placement.is_changing and self.holders() == {*self.placement.nodes})
+        self.until(lambda: self.leader(GROUP) is self.nodes[self.placement.leader])
+
+
+def is_of_group(frame):
+    return getattr(frame, "group", None) == GROUP
 
 
 @pytest.fixture
@@ -28,14 +68,14 @@ def by_hand(monkeypatch):
     monkeypatch.setattr(placer, "plan", lambda overview: [])
 
 
-@pytest.fixture(params=[RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+@pytest.fixture(params=["raft", "multipaxos"])
 def cluster(request):
     return Five(request.param)
 
 
 def test_a_group_moves_away_and_back_and_survives_restarts(cluster, by_hand):
     cluster.place(1, 2, 3).move(4, 5, 3)
-    assert not cluster.nodes[1].store.live_size(group_prefix(GROUP))
+    assert not cluster.nodes[1].has_rows(GROUP)
     assert GROUP not in cluster.nodes[1].host.log.log_ids()
     cluster.put(4, b"k", b"2")
     cluster.move(1)
@@ -45,36 +85,34 @@ def test_a_group_moves_away_and_back_and_survives_restarts(cluster, by_hand):
     assert cluster.get(1, b"k") == b"2"
 
 
-def test_a_replica_that_comes_back_gives_no_vote_to_a_stale_one(cluster, by_hand, monkeypatch):
+def test_a_replica_that_comes_back_gives_no_vote_to_a_stale_one(cluster, by_hand):
     """For node 1, the voters are still 1, 2 and 3. The new replica on node 2 is empty, and would elect anybody."""
-    stale = cluster.place(3, 1, 2).kill(1)
+    cluster.place(3, 1, 2).kill(1)
     cluster.move(3, 4, 5)
-    send, asked = Network.send, []
+    asked = []
 
-    def send_few(network, to, frame, *channel):
-        pair, is_of_group = {network.node, to}, getattr(wire.decode_frame(frame), "group", None) == GROUP
-        if is_of_group and pair == {1, 2}:
-            asked.append(network.node)
-        elif 1 in pair or (is_of_group and 2 in pair):
-            return
-        send(network, to, frame, *channel)
+    def is_lost(sender, to, frame):
+        if is_of_group(frame) and {sender, to} == {1, 2}:
+            asked.append(sender)
+            return False
+        return 1 in (sender, to) or (is_of_group(frame) and 2 in (sender, to))
 
-    monkeypatch.setattr(Network, "send", send_few)
+    cluster.frames.lose = is_lost
     cluster.begin(3, 4, 2)
     cluster.until(lambda: 2 in cluster.holders())
-    replica = cluster.revive(stale).host.groups[GROUP]
+    replica = cluster.start(1).host.groups[GROUP]
     cluster.wait(5)
     assert set(asked) == {1} and replica.role != "leader"
-    monkeypatch.setattr(Network, "send", send)
+    cluster.frames.heal()
     cluster.settle()
     assert cluster.holders() == {2, 3, 4}, "node 1 learns from the catalog that its replica is removed"
 
 
 def test_a_node_that_has_missed_its_removal_begins_the_next_replica_from_nothing(cluster, by_hand):
-    absent = cluster.place(3, 1, 2).kill(1)
+    cluster.place(3, 1, 2).kill(1)
     cluster.move(3, 2, 4)
     cluster.begin(1, 2, 3)
-    node = cluster.revive(absent)
+    node = cluster.start(1)
     cluster.settle()
     assert node.host.groups[GROUP].ids.since and GROUP not in node.host.log.log_ids()
     assert cluster.get(1, b"k") == b"1"
@@ -83,13 +121,16 @@ def test_a_node_that_has_missed_its_removal_begins_the_next_replica_from_nothing
 def test_a_node_that_lost_its_table_does_not_open_a_deleted_replica(by_hand):
     cluster = Five().place(3, 1, 2)
     cluster.restart(1)
-    old_table = cluster.nodes[1].store.copy()  # A replay of the default group's log goes through this state.
+    old = Path(cluster.copy_of(1))  # A replay of the default group's log goes through the state of this table.
     cluster.move(3, 2, 4)
     cluster.wait(1)
-    node = cluster.start(1, cluster.kill(1).disk.files, old_table)
+    down = cluster.kill(1)
+    down.lose_table()
+    (old / TABLE_DIRECTORY).rename(down.data / TABLE_DIRECTORY)
+    node = cluster.start(1)
     assert GROUP not in node.host.groups
     cluster.until(lambda: node.keyspaces.get("orders"))
-    assert GROUP not in node.host.groups and not node.store.live_size(group_prefix(GROUP))
+    assert GROUP not in node.host.groups and not node.has_rows(GROUP)
 
 
 def test_a_replica_leaves_only_after_the_new_one_has_caught_up(cluster, by_hand):
@@ -112,15 +153,15 @@ def test_a_leader_that_is_cut_off_from_the_catalog_changes_nothing(by_hand, monk
 
 def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch):
     monkeypatch.setattr(group_snapshots, "MOVE_BYTES_PER_SECOND", 4000)
-    cluster = Five(settings=Settings(tail=1, compact_every=1), chunk_bytes=1000, flush_bytes=1, segment_size=2000)
+    cluster = Five(tail=1, chunk_bytes=1000, flush_bytes=1, segment_size=2000)
     cluster.place(1, 2, 3)
     for number in range(20):
         cluster.put(1, b"%d" % number, bytes(1000))
     cluster.wait(2)
-    began = cluster.loop.time
+    began = cluster.now
     monkeypatch.setattr(reports, "STALLED_REPORTS", 4)
     cluster.move(1, 2, 4)
-    assert cluster.loop.time - began > 5 * SECOND and not findings(cluster), "a slow copy has not stalled"
+    assert cluster.now - began > 5 * SECOND and not findings(cluster), "a slow copy has not stalled"
     log_id = cluster.nodes[4].host.groups[GROUP].log_id
     for _ in range(20):
         cluster.do(c.Put(b"k", bytes(1000)))
@@ -128,42 +169,35 @@ def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch
     assert not cluster.nodes[3].host.log.wal.holders(3) and log_id not in cluster.nodes[4].host.log.wal.holders(3)
 
 
-@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_group_without_a_quorum_keeps_no_old_segments_of_the_log(consensus, by_hand):
-    cluster = Five(consensus, Settings(tail=1, compact_every=1), flush_interval=SECOND, segment_size=2000)
-    absent = cluster.place(1, 4).kill(4)
+    cluster = Five(consensus, tail=1, flush_interval=SECOND, segment_size=2000)
+    cluster.place(1, 4).kill(4)
     keyspace = cluster.nodes[1].keyspaces.get("orders")
     keyspace.run(keyspace.coordinator.execute(c.Put(b"k", b"undecided")), lambda result, error: None)
     for _ in range(2 * MAX_SEGMENTS):
         cluster.do(c.Put(b"k", bytes(2000)))
     cluster.wait(3)
-    assert len([name for name in cluster.nodes[1].disk.files if name.startswith("wal-")]) <= MAX_SEGMENTS + 2
+    assert len(cluster.nodes[1].segments()) <= MAX_SEGMENTS + 2
     cluster.restart(1)
-    cluster.revive(absent)
+    cluster.start(4)
     cluster.settle()
     assert cluster.get(1, b"k") == b"undecided"
 
 
-def test_only_the_catalog_creates_a_replica(by_hand, monkeypatch):
-    cluster, send, arrived = Five().place(1, 2, 3), Network.send, []
-
-    def send_no_catalog(network, to, frame, *channel):
-        if to != 4 or getattr(wire.decode_frame(frame), "group", None) == GROUP:
-            arrived.append(to)
-            send(network, to, frame, *channel)
-
-    monkeypatch.setattr(Network, "send", send_no_catalog)
+def test_only_the_catalog_creates_a_replica(by_hand):
+    cluster, arrived = Five().place(1, 2, 3), []
+    cluster.frames.lose = lambda sender, to, frame: to == 4 and not is_of_group(frame)
+    cluster.frames.observe = lambda sender, to, frame: is_of_group(frame) and arrived.append(to)
     cluster.begin(1, 2, 4)
     cluster.wait(3)
     assert 4 in arrived and 4 not in cluster.holders()
-    monkeypatch.setattr(Network, "send", send)
+    cluster.frames.heal()
     cluster.settle()
 
 
 def test_a_restart_moves_nothing_but_a_dead_node_is_replaced():
-    cluster = Five().place(1, 2, 3)
-    for node in cluster.nodes.values():
-        node.keyspaces.placer.reports.repair_after = 12 * SECOND
+    cluster = Five("raft", "--repair-after=12s").place(1, 2, 3)
     before = cluster.placement
     cluster.kill(3)
     cluster.wait(10)
@@ -173,10 +207,9 @@ def test_a_restart_moves_nothing_but_a_dead_node_is_replaced():
 
 
 def test_a_node_that_stays_stalled_is_replaced_but_a_slow_one_is_not():
-    cluster = Five().place(1, 2, 3)
-    for node in cluster.nodes.values():
-        node.keyspaces.placer.reports.repair_after = 12 * SECOND
+    cluster = Five("raft", "--repair-after=12s").place(1, 2, 3)
     before, health = cluster.placement, cluster.nodes[3].host.health
+    cluster.nodes[3].server.monitor.health.tick = lambda now, due: None  # It would find the node healthy.
     health.enter(Condition.SLOW_DISK)
     cluster.wait(15)
     health.enter(Condition.STALLED)
@@ -199,7 +232,7 @@ def test_a_keyspace_has_a_replica_on_every_member_until_it_gets_a_number(cluster
 
 def test_a_removed_member_is_replaced_at_once(cluster):
     cluster.place(1, 2, 3)
-    change_default_group(cluster, Members((2, 3, 4, 5)))
+    cluster.change_members(Members((2, 3, 4, 5)))
     assert not was_removed(cluster.nodes[5].host, cluster.nodes[5].default, 1)
     cluster.until(lambda: was_removed(cluster.nodes[5].host, cluster.nodes[5].default, 1))
     cluster.kill(1)
@@ -236,12 +269,12 @@ def test_members_that_missed_the_end_of_their_group_do_not_keep_each_other_runni
 
 
 def test_a_removed_member_hands_its_group_to_the_last_one(cluster):
-    change_default_group(cluster, Members((1, 2)))
+    cluster.change_members(Members((1, 2)))
     for number in (3, 4, 5):
         cluster.kill(number)
     assert cluster.planner.number < 3
     cluster.place(2, 1)
-    change_default_group(cluster, Members((1,)))
+    cluster.change_members(Members((1,)))
     cluster.until(lambda: was_removed(cluster.nodes[1].host, cluster.nodes[1].default, 2))
     cluster.kill(2)
     assert cluster.get(1, b"k") == b"1"
@@ -260,7 +293,7 @@ def test_the_member_with_the_only_replica_must_be_drained_first():
     assert "ostraka node drain" in str(cluster.until(lambda: answers)[0])
     cluster.do(c.SetNodeState(4, c.NodeState.DRAINING))
     cluster.until(lambda: 4 not in cluster.holders())
-    change_default_group(cluster, Members((1, 2, 3, 5)))
+    cluster.change_members(Members((1, 2, 3, 5)))
     cluster.settle()
     assert cluster.get(cluster.placement.leader, b"k") == b"1"
 
@@ -275,15 +308,10 @@ def test_full_nodes_stop_only_keyspaces_that_depend_on_them(by_hand):
         assert keyspaces.placer.lacks_space(keyspaces.known()[0], alarmed) == refuses
 
 
-def test_an_empty_replica_on_the_node_of_a_founder_serves_no_step(by_hand, monkeypatch):
-    cluster, send = Five().place(1), Network.send
+def test_an_empty_replica_on_the_node_of_a_founder_serves_no_step(by_hand):
+    cluster = Five().place(1)
     cluster.move(2)
-
-    def send_no_state(network, to, frame, *channel):
-        if not isinstance(wire.decode_frame(frame), wire.ReplicaMessage):
-            send(network, to, frame, *channel)
-
-    monkeypatch.setattr(Network, "send", send_no_state)
+    cluster.frames.lose = lambda sender, to, frame: isinstance(frame, wire.ReplicaMessage)
     cluster.begin(1)
     cluster.until(lambda: 1 in cluster.holders())
     assert cluster.get(1, b"k") == b"1"
@@ -319,7 +347,7 @@ def test_a_member_stays_while_a_group_needs_another_of_its_processes(by_hand):
 
 
 def test_a_group_may_have_fewer_replicas_than_the_quorum_of_the_members_assumes(by_hand):
-    cluster = Five(MULTIPAXOS, Settings(phase2_quorum=2)).place(1)
+    cluster = Five("multipaxos", "--phase2-quorum=2").place(1)
     cluster.move(2, 3, 4)
     cluster.move(5)
     assert cluster.get(5, b"k") == b"1"
@@ -327,41 +355,40 @@ def test_a_group_may_have_fewer_replicas_than_the_quorum_of_the_members_assumes(
 
 def test_a_data_node_is_no_member_before_its_first_catalog():
     """Otherwise it would raise the alarm for a full disk, which stops all puts, and never clear it."""
-    cluster = Cluster()
-    cluster.data_nodes.add(7)
-    assert not cluster.start(7).keyspaces.is_member
+    cluster = InspectedCluster(members=1)
+    cluster.frames.cut((1,), (7,))
+    cluster.add_data_node(7)
+    node = cluster.start(7)
+    cluster.wait(1)
+    assert not node.default.query(c.FindNode(7)) and not node.keyspaces.is_member
 
 
 def findings(cluster):
     return [each.what for each in problems(cluster.planner.keyspaces.placer.overview())]
 
 
-@pytest.mark.parametrize(("consensus", "first", "nodes"), [(RAFT, 1, (4,)), (MULTIPAXOS, 4, (4,)), (RAFT, 4, (4, 5))])
+@pytest.mark.parametrize(
+    ("consensus", "first", "nodes"), [("raft", 1, (4,)), ("multipaxos", 4, (4,)), ("raft", 4, (4, 5))]
+)
 def test_a_log_that_no_other_replicas_can_repair_stops_only_its_keyspace(by_hand, consensus, first, nodes):
     cluster = Five(consensus).place(first)
     cluster.move(*nodes)
-    old = cluster.kill(4)
-    files = {name: bytes(len(data)) if name.startswith("wal-") else data for name, data in old.disk.files.items()}
-    node = cluster.start(4, files, old.store)
+    cluster.kill(4).erase_log()
+    node = cluster.start(4)
     cluster.wait(12)
-    assert findings(cluster) == ["the keyspace orders has too few replicas to repair the log of 4"]
+    assert findings(cluster) == ["the keyspace orders has too few replicas to repair the log of n4"]
     assert not node.failures and not node.default.log_damage and not cluster.leader(GROUP)
     cluster.do(c.DeleteClosedKeyspace("orders", 1, 0))
     cluster.until(lambda: not cluster.holders() and not findings(cluster))
 
 
 def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
-    cluster, send = Five().place(1), Network.send
-
-    def send_nothing_to_2(network, to, frame, *channel):
-        if to != 2 or getattr(wire.decode_frame(frame), "group", 0) != GROUP:
-            send(network, to, frame, *channel)
-
-    monkeypatch.setattr(Network, "send", send_nothing_to_2)
+    cluster = Five().place(1)
+    cluster.frames.lose = lambda sender, to, frame: to == 2 and is_of_group(frame)
     monkeypatch.setattr(reports, "STALLED_REPORTS", 3)
     cluster.do(c.SetNodeState(1, c.NodeState.DRAINING))
     cluster.until(lambda: cluster.holders() == {3})
-    assert findings(cluster) == ["a move to 2 has made no progress, and is tried again later"]
+    assert findings(cluster) == ["a move to n2 has made no progress, and is tried again later"]
     assert cluster.get(3, b"k") == b"1"
 
 
@@ -373,14 +400,15 @@ def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
     """If the move were canceled in favor of 1 and 4, the group would elect a leader with 5, and then wait for 4."""
     monkeypatch.setattr(reports, "STALLED_REPORTS", 3)
     cluster.place(1, 4, 5)
-    down = {number: cluster.kill(number) for number in (4, 5)}
+    for number in (4, 5):
+        cluster.kill(number)
     cluster.begin(1, 4, 2)
     if target_drains:
         cluster.do(c.SetNodeState(2, c.NodeState.DRAINING))
     cluster.wait(8)
     assert findings(cluster)[0] == "there is no quorum in the keyspace orders"
     monkeypatch.setattr(placer, "plan", lambda overview: [])  # The group may be faster than the planner.
-    cluster.revive(down[returning])
+    cluster.start(returning)
     cluster.until(lambda: not cluster.placement.is_changing)
     cluster.put(1, b"k", b"2")
 
@@ -394,17 +422,17 @@ def test_an_empty_replacement_does_not_hide_the_loss_of_a_quorum(by_hand, nodes,
     cluster.kill(5)
     cluster.wait(6)
     if is_removed:
-        change_default_group(cluster, Members((1, 2, 3, 4)))
+        cluster.change_members(Members((1, 2, 3, 4)))
     cluster.begin(1, 2)
     cluster.wait(3)
     assert findings(cluster)[0] == f"there is no quorum in the keyspace orders{detail}"
 
 
-def test_a_replica_that_fills_a_node_unexpectedly_does_not_move_back():
+def test_a_replica_that_fills_a_node_unexpectedly_does_not_move_back(monkeypatch):
     cluster = Five()
     cluster.do(c.CreatePlacedKeyspace("orders", (), 1, ((1,), (2,), (2,), (3,), (4,), (5,))))
     small = cluster.nodes[1]
-    small.keyspaces.placer.reports.space = lambda: (10**6, 0) if len(small.host.groups) > 1 else (0, 10**6)
+    report_space(monkeypatch, small, lambda: (10**6, 0) if len(small.host.groups) > 1 else (0, 10**6))
     cluster.until(lambda: 1 not in cluster.placement.nodes)
     settled = cluster.planner.default.query(c.ListPlacements())
     cluster.wait(6)

@@ -15,7 +15,8 @@ from ostraka.node.placement.overview import Contact, NodeView, Overview
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.ring import next_ring
 from tests.node.bucket_requests import add, ask, ring, with_bucket
-from tests.node.small_cluster import Cluster
+from tests.node.placement.reported_space import report_space
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 DEAD, SILENT, FULL = {"contact": Contact.DEAD}, {"contact": Contact.SILENT}, {"room": 0}
 
@@ -51,7 +52,7 @@ def test_a_full_node_stops_writes_only_if_it_can_not_leave_and_returns_only_with
 @pytest.fixture
 def cluster():
     """The data node 7 owns `cluster.key`, whose value is 1."""
-    cluster = Cluster()
+    cluster = InspectedCluster()
     cluster.join(7)
     replica = with_bucket(cluster).nodes[7].buckets.driver.replica
     cluster.wait(1)
@@ -102,13 +103,17 @@ def test_a_node_that_restarts_while_it_deletes_its_partitions_frees_its_disk(clu
     assert node.buckets.driver.table.get(row_key(1, cluster.key)) is None and len(compactions) == 1
 
 
-def test_a_full_node_hands_over_its_partitions_and_frees_its_disk(cluster):
+def test_a_full_node_hands_over_its_partitions_and_frees_its_disk(cluster, monkeypatch):
     node, compactions = cluster.nodes[7], []
-    node.keyspaces.placer.reports.space, node.store.compact = lambda: (100, 0), compactions.append
+    node.store.compact = compactions.append
+    report_space(monkeypatch, node, lambda: (100, 0))
     replica, rows = node.buckets.driver.replica, node.buckets.driver.table
-    while not replica.has_dropped_all(epoch=3):
-        cluster.loop.turn()
-        assert not compactions and not node.buckets.lack_space(()) and cluster.loop.time < 30 * SECOND
+
+    def has_dropped_all():
+        assert not compactions and not node.buckets.lack_space(())
+        return replica.has_dropped_all(epoch=3)
+
+    cluster.step_until(has_dropped_all)
     assert rows.get(row_key(1, cluster.key)) is None and cluster.until(lambda: compactions)
     assert add(cluster, 7, cluster.key) == 2
 

@@ -7,25 +7,23 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database import commands as c
-from ostraka.model.engine import Settings
-from ostraka.model.ids import SECOND
 from ostraka.model.placement import KeyspaceSettings, PlacedReplica, Placement, Placements
 from ostraka.node.placement.shrinking import surplus_groups
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import RetireGroup
 from ostraka.sharding.groups.ledger import RANGE_CHANGED
 from ostraka.sharding.recovery import propose
-from tests.node.small_cluster import Cluster
 from tests.seeds import IS_SOAK
-from tests.server.scripted import Caller
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 KEYS = [bytes([letter]) for letter in b"abcdef"]
 
 
 def with_groups(nodes, splits, data_nodes=()):
-    cluster = Cluster(settings=Settings(heartbeat=SECOND // 3))
-    for number in data_nodes:
-        cluster.join(number)
+    cluster = InspectedCluster()
+    if data_nodes:
+        cluster.join(*data_nodes)
     cluster.do(c.CreatePlacedKeyspace("orders", tuple(splits), len(nodes[0]), nodes))
     cluster.until(lambda: all(node.keyspaces.get("orders") for node in cluster.nodes.values()))
     cluster.wait(4)
@@ -39,7 +37,7 @@ def test_groups_end_while_keys_history_and_watches_stay(seed):
     catalog, watches = cluster.nodes[1].default, []
 
     def watch(node, first_key):
-        caller = Caller(cluster.nodes[node].server)
+        caller = Port(cluster, node, "")
         create = {"key": first_key, "range_end": b"z", "start_revision": 1, "prev_kv": True}
         request, keyspace = etcd.WatchRequest(create_request=create), {"ostraka-keyspace": "orders"}
         watches.append((caller, first_key, caller.stream("/etcdserverpb.Watch/Watch", request, **keyspace)))
@@ -74,7 +72,7 @@ def test_groups_end_while_keys_history_and_watches_stay(seed):
     written += [(key, cluster.put(1, key, b"last").revision) for key in KEYS]
     cluster.wait(2)
     for caller, first_key, stream in watches:
-        caller.deliver()
+        caller.wait(0.01)
         events = [event for reply in stream.heard for event in reply.events]
         assert [(each.kv.key, each.kv.mod_revision) for each in events] == [
             each for each in written if each[0] >= first_key

@@ -1,6 +1,7 @@
 import pytest
 
 from ostraka.node.placement import placer
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 from .spread import Spread
 

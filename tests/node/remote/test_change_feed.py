@@ -28,6 +28,7 @@ class Watches:
 
     def __init__(self, cluster, node=5):
         self.cluster, self.keyspace, self.events = cluster, cluster.at(node), {}
+        self.clock = cluster.nodes[node].host.clock
         self.watchers = Watchers(self, 0, WatchLimits())
         self.feed = feed.ChangeFeed(
             cluster.at(node), self.watchers, self.schedule, lambda: self.permissions, lambda: self.watchers.count > 0
@@ -40,7 +41,7 @@ class Watches:
         self.events[watcher] = []
         self.watchers.add(watcher)
         self.feed.advance()
-        self.cluster.loop.call_soon(self.turn)
+        self.clock.call_soon(self.turn)
         return self.events[watcher]
 
     def turn(self):
@@ -48,7 +49,7 @@ class Watches:
             pass
 
     def schedule(self):
-        self.cluster.loop.call_soon(self.turn)
+        self.clock.call_soon(self.turn)
 
     def read_history(self, first):
         return self.feed.read_history(first, 3, 1 << 20)
@@ -82,7 +83,7 @@ def test_moves_and_lagging_replicas_neither_lose_nor_repeat_an_event(cluster, mo
             with suppress(Refused):
                 cluster.run(4, coordinator.change_ranges(BeginMove(owned.start, owned.epoch, dice.choice([*NODES]))))
         if node == 3 and number % 7 == 0:  # It has all replicas. One of them lags, or none.
-            cluster.nodes[3].host.network.deaf_groups = {dice.choice([LEDGER, MIDDLE, 0] if number < 50 else [0])}
+            cluster.frames.deaf_groups[3] = {dice.choice([LEDGER, MIDDLE, 0] if number < 50 else [0])}
         new = {
             key: None if values[key] and dice.random() < 0.3 else b"%d" % number for key in dice.sample([*values], 2)
         }
@@ -117,10 +118,10 @@ def test_each_change_travels_once(cluster, monkeypatch, delay):
     monkeypatch.setattr(feed, "MAX_RECENT_BYTES", 3000 if "memory" in delay else 1 << 20)
     watches, sizes = Watches(cluster), count_reads(monkeypatch)
     events = None if delay == "start" else watches.watch(b"a", b"z")
-    watches.full, cluster.hold = "client" in delay, lambda sender, to, frame: to == 5 and delay == "link"
+    watches.full, cluster.frames.hold = "client" in delay, lambda sender, to, frame: to == 5 and delay == "link"
     revisions = [cluster.put(1, bytes([key]), b"1").revision for key in b"kkkakkkx" * 3]
     events = watches.watch(b"a", b"z", revisions[0]) if events is None else events
-    cluster.release()
+    cluster.frames.release()
     cluster.pause(100)
     watches.full = False
     watches.watchers.resume(watches)
@@ -184,14 +185,14 @@ def test_only_groups_with_watched_changes_are_asked_and_the_revision_still_advan
     assert all(len(each) == 1 for each in all_events)
     groups = [group for group, _ in cluster.steps_of(5)]
     assert groups.count(MIDDLE) <= 5 and RIGHT not in groups
-    cluster.frames.clear()
+    cluster.calls.clear()
     revision = cluster.put(1, b"x", b"1").revision
     cluster.pause(20)
     assert {group for group, _ in cluster.steps_of(5)} == {LEDGER} and watches.watchers.revision >= revision
     for watcher in watches.events:
         watches.watchers.remove(watcher)
     cluster.wait(2)
-    cluster.frames.clear()
+    cluster.calls.clear()
     cluster.wait(2)
     assert not cluster.steps_of(5), "without watches, the feed sleeps"
 
@@ -211,12 +212,12 @@ def test_a_watch_that_begins_during_a_read_gets_its_changes(cluster):
     watches = Watches(cluster)
     watches.watch(b"k")
     cluster.pause(20)
-    cluster.hold = lambda sender, to, frame: (sender, to) == (2, 5)
+    cluster.frames.hold = lambda sender, to, frame: (sender, to) == (2, 5)
     both = c.Txn((), (c.Put(b"k", b"1"), c.Put(b"x", b"1")))
     revision = cluster.run(1, cluster.at(1).coordinator.execute(both)).revision
     cluster.pause(20)
     events = watches.watch(b"x", start=revision)
-    cluster.release()
+    cluster.frames.release()
     cluster.pause(100)
     assert events == [(revision, b"x", b"0", b"1")]
 
@@ -227,11 +228,11 @@ def test_watches_that_resume_one_after_the_other_do_not_fetch_the_history_of_all
     watches = Watches(cluster)
     watches.watch(b"a")
     cluster.wait(1)
-    sizes, cluster.hold = count_reads(monkeypatch), lambda sender, to, frame: to == 5
+    sizes, cluster.frames.hold = count_reads(monkeypatch), lambda sender, to, frame: to == 5
     early = watches.watch(b"k", start=first)
     cluster.pause(20)
     late = watches.watch(b"l", start=first)
-    cluster.release()
+    cluster.frames.release()
     cluster.wait(1)
     assert [each[0] for each in early + late] == [first, last] and sum(sizes) < 15
 
@@ -253,13 +254,13 @@ def test_a_compaction_ends_only_the_watches_of_a_node_that_is_seconds_behind(clu
     watches, coordinator = Watches(cluster), cluster.at(1).coordinator
     events = watches.watch(b"k")
     cluster.pause(20)
-    cluster.hold = lambda sender, to, frame: to == 5
+    cluster.frames.hold = lambda sender, to, frame: to == 5
     first, last = [cluster.put(1, b"k", value).revision for value in (b"1", b"2")]
     cluster.run(1, coordinator.compact(last))
     if moves:
         cluster.run(1, coordinator.change_ranges(BeginMove(b"h", 1, RIGHT)))
     cluster.wait(seconds)
-    cluster.release()
+    cluster.frames.release()
     cluster.wait(1)
     late = watches.watch(b"k", start=first)
     cluster.pause(100)
@@ -291,12 +292,12 @@ def test_a_large_revision_is_read_in_parts_that_outlast_the_time_limit_of_a_roun
     before, _ = put_many(cluster, b"old")
     events = watches.watch(b"k", b"z", before + 1) if is_live else None
     cluster.pause(100)
-    cluster.hold = lambda sender, to, frame: to == 5
+    cluster.frames.hold = lambda sender, to, frame: to == 5
     revision, keys = put_many(cluster, b"new")
     events = events if is_live else watches.watch(b"k", b"z", revision)
     for _ in range(60):  # Each answer takes so long that one round gets only some of the parts.
         cluster.pause(600)
-        held, cluster.held = cluster.held, []
+        held, cluster.frames.held = cluster.frames.held, []
         for send in held:
             send()
     assert events == [(revision, key, b"old", b"new") for key in keys] and max(sizes) == 2

@@ -2,17 +2,14 @@
 
 import pytest
 
-from ostraka.api import etcd
 from ostraka.api.services import LOCAL_KEYS
 from ostraka.server.services import routing
-from tests.server.scripted import Caller
 from tests.server.sharded import ORDERS
+from tests.virtual.calls import Port
 
 
 def keys_at(cluster, node):
-    [outcome] = Caller(cluster.nodes[node].server).call(LOCAL_KEYS, b"", **ORDERS)
-    assert not outcome.status
-    found = etcd.LocalKeysResponse.FromString(outcome.body)
+    found = Port(cluster, node, "").ask(LOCAL_KEYS, ORDERS)
     return list(found.reads), list(found.writes)
 
 

@@ -53,9 +53,9 @@ def costs_of(size, patch):
             assert run(coordinator.read(replace(QUERIES["a count"], revision=at))).count == total + 2
         for name, query in QUERIES.items():
             rows.clear()
-            cluster.frames.clear()
+            cluster.calls.clear()
             assert len(run(coordinator.read(replace(query, revision=at))).kvs) == query.limit
-            sent = sum(len(wire.encode(frame)) for _, to, frame in cluster.frames if to == 5)
+            sent = sum(len(wire.encode(frame)) for _, to, frame in cluster.calls if to == 5)
             costs[name, bool(at)] = sum(rows), sent
     patch.setattr(Table, "scan", scan)
     patch.setattr(Table, "count", count)

@@ -1,6 +1,7 @@
 """A node without replicas serves a keyspace, and never sees a group go back in time."""
 
 import ast
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -35,13 +36,13 @@ from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
 def lag(cluster, node, group):
     """Let a replica get no messages of its group."""
-    cluster.hold = lambda sender, to, frame: to == node and getattr(frame, "group", 0) == group
+    cluster.frames.hold = lambda sender, to, frame: to == node and getattr(frame, "group", 0) == group
 
 
 def only_reach(cluster, caller, callee):
     """Let a node's calls reach only one node."""
-    held = cluster.hold
-    cluster.hold = lambda sender, to, frame: (
+    held = cluster.frames.hold
+    cluster.frames.hold = lambda sender, to, frame: (
         held(sender, to, frame) or (sender == caller and to != callee and isinstance(frame, wire.Calls))
     )
     for node in cluster.nodes:
@@ -92,7 +93,7 @@ def test_a_lagging_replica_waits_for_what_the_node_has_seen(cluster):
     only_reach(cluster, 5, 4)
     asked = cluster.launch(5, step(Ask(MIDDLE, HasLocks(TXN))))
     cluster.pause(10)
-    cluster.release()
+    cluster.frames.release()
     assert cluster.until(lambda: asked) == [True]
 
 
@@ -103,7 +104,7 @@ def test_a_lagging_replica_waits_for_what_a_former_local_one_has_shown(cluster):
     only_reach(cluster, 3, 4)
     asked = cluster.launch(3, step(Ask(MIDDLE, HasLocks(TXN))))
     cluster.pause(10)
-    cluster.release()
+    cluster.frames.release()
     assert cluster.until(lambda: asked) == [True]
 
 
@@ -114,7 +115,7 @@ def test_a_new_local_replica_waits_for_what_others_have_shown(cluster):
     cluster.run(4, step(LOCK))
     cluster.at(4).add_replica(group)
     asked = cluster.launch(4, step(Ask(MIDDLE, HasLocks(TXN))))
-    cluster.release()
+    cluster.frames.release()
     assert cluster.until(lambda: asked) == [True]
 
 
@@ -124,7 +125,7 @@ def test_a_lagging_replica_waits_for_the_entry_that_the_snapshot_needs(cluster):
     only_reach(cluster, 5, 3)
     read = cluster.launch(5, cluster.at(5).coordinator.read(c.Range(b"k")))
     cluster.pause(10)
-    cluster.release()
+    cluster.frames.release()
     assert cluster.until(lambda: read)[0].kvs[0].value == b"new"
 
 
@@ -137,7 +138,7 @@ def test_outcomes_come_from_a_ledger_that_is_as_new_as_the_snapshot(cluster):
     asked = cluster.launch(5, step(Ask(LEDGER, ReadOutcomes((TXN,)))))
     read = cluster.launch(5, cluster.at(5).coordinator.read(c.Range(b"k"), snapshot.timestamp))
     cluster.pause(10)
-    cluster.release()
+    cluster.frames.release()
     assert cluster.until(lambda: asked) == [(outcome,)]
     assert cluster.until(lambda: read)[0].kvs[0].value == b"locked"
 
@@ -167,13 +168,13 @@ def test_gets_go_to_a_replica_in_the_same_zone_unless_it_has_just_failed(cluster
         cluster.pause(pause)
         [[[pair]]] = cluster.until(get(cluster).copy)
         assert pair.value == b"new"
-        cluster.release()
-    frames = [(to, frame) for sender, to, frame in cluster.frames if sender == 5 and isinstance(frame, wire.Calls)]
+        cluster.frames.release()
+    frames = [(to, frame) for sender, to, frame in cluster.calls if sender == 5 and isinstance(frame, wire.Calls)]
     assert [to for to, frame in frames for _, group, _ in frame.calls if group == MIDDLE] == [4, 2, 2, 2, 4]
 
 
 def test_a_proposal_whose_connection_breaks_has_an_unknown_outcome(cluster):
-    cluster.hold = lambda sender, to, frame: isinstance(frame, wire.Answers)
+    cluster.frames.hold = lambda sender, to, frame: isinstance(frame, wire.Answers)
     proposed = cluster.launch(5, step(LOCK))
     cluster.pause(20)
     cluster.disconnect(5)
@@ -194,16 +195,16 @@ def test_the_readers_of_a_turn_share_a_snapshot_and_a_frame_for_each_node(cluste
     reads = [cluster.launch(5, cluster.at(5).coordinator.read(c.Range(key))) for key in (b"k", b"x") * 50]
     cluster.until(lambda: all(reads))
     assert [each.action for group, each in cluster.steps_of(5) if group == LEDGER] == [Action.READ_INDEX]
-    assert [to for sender, to, _ in cluster.frames if sender == 5] == [1, 2, 3]
+    assert [to for sender, to, _ in cluster.calls if sender == 5] == [1, 2, 3]
 
 
 def test_a_reader_shares_no_read_index_that_has_left(cluster):
-    cluster.hold = lambda sender, to, frame: to == 5
+    cluster.frames.hold = lambda sender, to, frame: to == 5
     cluster.launch(5, cluster.at(5).coordinator.snapshot())
     cluster.pause(10)
     revision = cluster.put(1, b"a", b"new").revision
     later = cluster.launch(5, cluster.at(5).coordinator.snapshot())
-    cluster.release()
+    cluster.frames.release()
     assert cluster.until(lambda: later)[0].timestamp >= revision
 
 
@@ -212,7 +213,7 @@ def test_the_range_map_travels_only_after_a_change(cluster):
     for _ in range(3):
         cluster.put(5, b"k", b"1")
         assert len(cluster.run(5, cluster.at(5).coordinator.snapshot()).ranges) == 4
-    results = [decode_result(each) for _, to, frame in cluster.frames if to == 5 for _, each in frame.answers]
+    results = [decode_result(each) for _, to, frame in cluster.calls if to == 5 for _, each in frame.answers]
     assert sum(b"boundary" in each.snapshot for each in results) == 1
 
 
@@ -244,7 +245,7 @@ def test_a_step_goes_on_elsewhere_if_its_replica_vanishes(cluster):
     only_reach(cluster, 5, 4)
     waits = [cluster.launch(node, step(Released(MIDDLE, TXN, SECOND))) for node in (4, 5)]
     cluster.pause(10)
-    cluster.release()
+    cluster.frames.release()
     cluster.at(4).remove_replica(MIDDLE)
     cluster.pause(10)
     assert not any(waits)
@@ -286,9 +287,21 @@ def test_the_balancer_sees_the_writes_of_groups_on_other_nodes(cluster):
     assert len(cluster.at(1).ledger.last_snapshot().ranges) > 3
 
 
+def measure_exactly(cluster):
+    """RocksDB estimates sizes from its files, which lack new rows, and still have those that have moved away."""
+
+    def live_size(store, prefix):
+        history = sum(len(row) for _, row in store.table(prefix).scan(b"h", b"i"))
+        return 2 * history  # The present rows have the same values.
+
+    for node in cluster.nodes.values():
+        node.store.live_size = partial(live_size, node.store)
+
+
 def test_no_range_moves_while_a_node_of_the_keyspace_has_no_room(cluster, monkeypatch):
     monkeypatch.setattr(balancing, "ROUNDS_PER_DECISION", 1)
     monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)
+    measure_exactly(cluster)
     cluster.do(c.AddDataGroup(1, 3, (5, 4, 2)))
     cluster.do(c.SetFullNodes((5,)))
     for number in range(30):
@@ -301,6 +314,7 @@ def test_no_range_moves_while_a_node_of_the_keyspace_has_no_room(cluster, monkey
 
 def test_a_new_group_gets_its_share_of_the_stored_data_and_then_nothing_moves(cluster, monkeypatch):
     monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)
+    measure_exactly(cluster)
     for number in range(90):
         cluster.put(5, b"%c%d" % (b"akx"[number % 3], number), bytes(10_000))
     cluster.wait(10)

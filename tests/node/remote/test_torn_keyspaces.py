@@ -5,22 +5,17 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.errors import Refused
 from tests.node.remote.fixed_placement import no_moves as no_moves
-from tests.node.small_cluster import Cluster
+from tests.virtual.inside import InspectedCluster
 
 LEDGER_NODE, GROUP_NODE = 4, 5
 
 
-class Bank(Cluster):
+class Bank(InspectedCluster):
     def __init__(self, **options):
         super().__init__(**options)
-        for number in (LEDGER_NODE, GROUP_NODE):
-            self.join(number)
-        self.do(c.CreatePlacedKeyspace("orders", (b"m",), 1, ((LEDGER_NODE,), (GROUP_NODE,))))
-        self.wait(2)
+        self.join(LEDGER_NODE, GROUP_NODE)
+        self.place_keyspace(((LEDGER_NODE,), (GROUP_NODE,)), (b"m",))
         self.transfer(1)
-
-    def at(self, node):
-        return self.nodes[node].keyspaces.get("orders")
 
     def transfer(self, moved):
         puts = c.Put(b"a", b"%d" % (100 - moved)), c.Put(b"x", b"%d" % moved)
@@ -32,7 +27,7 @@ class Bank(Cluster):
 
     def copy(self, number):
         image = self.stop_and_copy(number)
-        self.start_from(number, image)
+        self.start(number)
         self.wait(2)
         return image
 
@@ -51,7 +46,6 @@ def test_no_node_serves_a_torn_keyspace_until_the_newest_disk_is_back(older, tex
             bank.balances(node)
         with pytest.raises(Refused, match="newest disks"):
             bank.put(node, b"a", b"0")
-    bank.kill(older)
     bank.start_from(older, newest)
     bank.wait(3)
     assert [bank.balances(node) for node in bank.nodes] == [[98, 2]] * 5
@@ -62,7 +56,6 @@ def test_a_ledger_serves_without_a_group_and_finds_the_tear_when_that_returns():
     old = bank.copy(LEDGER_NODE)
     bank.transfer(2)
     bank.disconnect(GROUP_NODE)
-    bank.kill(LEDGER_NODE)
     bank.start_from(LEDGER_NODE, old)
     bank.wait(2)
     for _ in range(20):
@@ -78,9 +71,7 @@ def test_copies_of_one_moment_are_served_also_by_nodes_that_have_seen_more():
     copies = {number: bank.copy(number) for number in (LEDGER_NODE, GROUP_NODE)}
     for moved in range(2, 20):
         bank.transfer(moved)
-    for number, image in copies.items():
-        bank.kill(number)
-        bank.start_from(number, image)
+    bank.start_all_from(copies)
     bank.wait(2)
     assert bank.balances(1) == [99, 1]
 
@@ -89,7 +80,6 @@ def test_the_groups_are_compared_when_an_upgrade_ends():
     bank = Bank(version=c.VERSION_12)
     old = bank.copy(LEDGER_NODE)
     bank.transfer(2)
-    bank.kill(LEDGER_NODE)
     bank.start_from(LEDGER_NODE, old)
     bank.wait(2)
     assert not bank.at(LEDGER_NODE).checks.tears

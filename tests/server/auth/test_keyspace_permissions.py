@@ -10,8 +10,10 @@ from ostraka.server.keyspaces.readiness import confirm_node
 from ostraka.server.rpc.options import SHARDED_METHODS
 from ostraka.sharding.permissions import permitted
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
-from tests.server.placed import MEMBERS, SPARE, Placed, Port
+from tests.server.placed_keyspace import MEMBERS, SPARE, Placed
 from tests.server.users import AUTH
+from tests.virtual.calls import Port
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 REQUESTS = {
     "Range": {"key": b"x"},
@@ -40,11 +42,12 @@ def enable_users(cluster):
 
 @pytest.mark.parametrize("number", [6, SPARE])
 def test_no_method_of_a_sharded_keyspace_uses_outdated_permissions(number):
-    cluster = Placed()
+    cluster = Placed(spares=(number,))
     port = Port(cluster, number)
-    port.member.start_backup = lambda *arguments, **options: pytest.fail("the backup has begun")
+    backups = []
+    port.member.start_backup = lambda *arguments, **options: backups.append(arguments)
     port.ask("/etcdserverpb.Lease/LeaseGrant", ID=7, TTL=600)
-    cluster.cut((number,), MEMBERS)
+    cluster.frames.cut((number,), MEMBERS)
     enable_users(cluster)
     coordinator, version = (
         cluster.nodes[1].keyspaces.get("orders").coordinator,
@@ -63,21 +66,22 @@ def test_no_method_of_a_sharded_keyspace_uses_outdated_permissions(number):
     port.until(lambda: run.heard and all(each.outcome for each in calls.values()))
     assert {name: each.outcome.message for name, each in calls.items() if "no leader" not in each.outcome.message} == {}
     assert "no leader" in run.heard[0].error.message and "secret" not in str(watch.heard)
+    assert not backups
     local = port.ask(LOCAL_KEYS)
     assert {*local.reads, *local.writes} <= {b""}  # No keys, or all.
     assert "users or roles have changed" in cluster.result(partial(confirm_node, port.member))
 
 
 def test_buckets_are_served_without_the_members_until_a_node_announces_newer_users():
-    cluster = Placed()
+    cluster = Placed(members=3)
     assert Port(cluster, 1, "").ask("/ostraka.v1.Buckets/Create", name="cart").header
     cluster.wait(2)
     get = partial(Port(cluster, 6, "").ask, "/ostraka.v1.Buckets/Get", bucket="cart", key=b"k", read=1)
-    cluster.cut((6,), MEMBERS)
+    cluster.frames.cut((6,), MEMBERS)
     cluster.wait(3)
     assert get().header
     enable_users(cluster)
     cluster.wait(1)
     assert "users or roles have changed" in get()
-    cluster.cuts.clear()
+    cluster.frames.heal()
     assert "user name is empty" in get()

@@ -5,15 +5,16 @@ import asyncio
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database.commands import MemberInfo, Publish
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.translation.refusals import DEPARTING
-from tests.node.small_cluster import Cluster
 from tests.server.forwarded_calls import call
 from tests.server.machines import Machines, until
-from tests.server.placed import PUT, Port
+from tests.server.placed_keyspace import PUT
 from tests.server.ports import in_loop
+from tests.server.sharded import ORDERS
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 
@@ -42,17 +43,10 @@ async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
         await until(lambda: node.id not in member.server.host.network.members)
 
 
-def registered():
-    cluster = Cluster()
-    for number, node in cluster.nodes.items():
-        cluster.do(Publish(MemberInfo(number, f"n{number}", (), ()), node.host.identity.disk))
-    return cluster
-
-
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("is_asked", [False, True])
 def test_each_put_at_a_departing_member_succeeds_or_can_be_repeated(leads, is_asked):
-    cluster = registered()
+    cluster = InspectedCluster()
     leader = cluster.leader(1).number
     staying, follower = {1, 2, 3} - {leader}
     leaving = leader if leads else follower
@@ -71,14 +65,12 @@ def test_each_put_at_a_departing_member_succeeds_or_can_be_repeated(leads, is_as
 
 
 def test_a_member_serves_again_if_its_removal_fails():
-    cluster = registered()
+    cluster = InspectedCluster()
     asked, leaving = {1, 2, 3} - {cluster.leader(1).number}
     port, admin = Port(cluster, leaving, ""), Port(cluster, asked, "")
     removal = admin.call(REMOVE, etcd.MemberRemoveRequest(ID=leaving))
-    while not port.member.is_departing:
-        assert not removal
-        cluster.loop.turn()
-        admin.deliver()
+    admin.step_until(lambda: port.member.is_departing or removal)
+    assert not removal
     cluster.kill(asked)
     assert port.ask(PUT, key=b"k") == DEPARTING[1]
     cluster.wait(port.member.request_timeout / SECOND)
@@ -86,7 +78,7 @@ def test_a_member_serves_again_if_its_removal_fails():
 
 
 def test_two_members_of_version_11_create_no_keyspace_that_a_removal_leaves_without_a_quorum():
-    cluster, ends = Cluster(version=11), []
+    cluster, ends = InspectedCluster(version=11), []
     leader = cluster.leader(1)
     other, third = {1, 2, 3} - {leader.number}
     leader.default.change_members(Members(tuple(sorted((leader.number, other)))), ends.append)
@@ -94,10 +86,9 @@ def test_two_members_of_version_11_create_no_keyspace_that_a_removal_leaves_with
     cluster.kill(third)
     port = Port(cluster, leader.number, "")
     outcomes = port.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True))
-    while not outcomes and not any(each.rpc.writes for each in port.member.pending_calls):
-        cluster.loop.turn()
-        port.deliver()
-    cluster.wait(0.00005)  # The creation is in the log, but not applied.
+    last = leader.default.engine.status().last
+    port.step_until(lambda: outcomes or leader.default.engine.status().last > last)
+    assert not leader.keyspaces.known(), "the creation is in the log, but not applied"
     leader.default.change_members(Members((leader.number,)), ends.append)
     port.until(lambda: outcomes and ends == [None, None])
     cluster.kill(other)
@@ -108,7 +99,7 @@ def test_two_members_of_version_11_create_no_keyspace_that_a_removal_leaves_with
 
 def test_a_keyspace_that_is_created_just_before_the_removal_of_one_of_two_members_works(monkeypatch):
     """The removed member never learns of the keyspace, so its groups must not need that member."""
-    cluster = registered()
+    cluster = InspectedCluster()
     leader = cluster.leader(1)
     leaving, third = {1, 2, 3} - {leader.number}
     port = Port(cluster, leader.number, "")
@@ -120,10 +111,8 @@ def test_a_keyspace_that_is_created_just_before_the_removal_of_one_of_two_member
         port.until(lambda: held)
     creation = port.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True))
     last = leader.default.engine.status().last
-    while leader.default.engine.status().last == last and not creation:
-        cluster.loop.turn()
-        port.deliver()
+    port.step_until(lambda: creation or leader.default.engine.status().last > last)
     leader.default.change_members(*held[0])  # The creation is in the log, but not applied.
     port.until(lambda: removal and creation)
     assert (removal[0].message, creation[0].message) == ("", "")
-    assert isinstance(Port(cluster, leader.number).ask(PUT, key=b"k"), etcd.PutResponse)
+    assert isinstance(port.ask(PUT, ORDERS, key=b"k"), etcd.PutResponse)

@@ -15,13 +15,12 @@ from ostraka.node.tasks.steps import proposal
 from ostraka.server.keyspaces.readiness import lag
 from ostraka.server.process.platform import NEWCOMER_FILE
 from tests.node.bucket_requests import ring
-from tests.node.interventions import change_default_group
-from tests.node.small_cluster import Cluster
 from tests.server.machines import Machines, until
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 
 def unready(cluster, number):
-    return lag(cluster.nodes[number].server.member)
+    return lag(cluster.nodes[number].member)
 
 
 def await_ready(cluster):
@@ -44,13 +43,11 @@ def lose_third_member(cluster):
     cluster.wait(4)
     if ring(cluster):
         cluster.do(c.ChangeRing(drop(ring(cluster), 3)))
-    change_default_group(cluster, Members((1, 2)))
+    cluster.change_members(Members((1, 2)))
 
 
 def add_member(cluster):
-    cluster.do(c.AddMember(4, ("http://4:2380",), True))
-    node = cluster.start(4, voters=())
-    change_default_group(cluster, Members((1, 2), (4,)))
+    node = cluster.add_member(4)
     cluster.wait(1)
     unready(cluster, 4)  # A probe of the learner must not end its wait.
     return node
@@ -58,7 +55,7 @@ def add_member(cluster):
 
 @pytest.mark.parametrize("kind", ["placed", "on every member"])
 def test_a_keyspace_survives_the_next_loss_as_soon_as_the_new_member_is_ready(kind):
-    cluster = Cluster()
+    cluster = InspectedCluster()
     if kind == "placed":
         place(cluster, 1, 2, 3)
     else:
@@ -66,12 +63,12 @@ def test_a_keyspace_survives_the_next_loss_as_soon_as_the_new_member_is_ready(ki
     cluster.put(1, b"key", b"kept")
     lose_third_member(cluster)
     node = add_member(cluster)
-    node.host.network.deaf_groups.add(node.keyspaces.known()[0].ledger)
-    change_default_group(cluster, Members((1, 2, 4)))
+    node.deaf_groups.add(node.keyspaces.known()[0].ledger)
+    cluster.change_members(Members((1, 2, 4)))
     cluster.wait(3)
-    assert "keyspace orders" in unready(cluster, 4) and node.server.member.served.get("orders").lag()
+    assert "keyspace orders" in unready(cluster, 4) and node.member.served.get("orders").lag()
     assert not unready(cluster, 1)
-    node.host.network.deaf_groups.clear()
+    node.deaf_groups.clear()
     cluster.until(lambda: not unready(cluster, 4))
     cluster.kill(2)
     cluster.wait(4)
@@ -79,27 +76,27 @@ def test_a_keyspace_survives_the_next_loss_as_soon_as_the_new_member_is_ready(ki
 
 
 def test_a_new_node_waits_for_a_repair_elsewhere_and_a_serving_one_does_not():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     group = place(cluster, 1, 2, 3)
     spare = cluster.join(7)
-    spare.host.network.deaf_groups.add(group)
-    spawn(spare.host, spare.server.member.awaited_copies.follow(lambda: None))
+    spare.deaf_groups.add(group)
+    await_ready(cluster)
     lose_third_member(cluster)
     cluster.until(lambda: group in spare.host.groups)
     cluster.join(8)
     cluster.wait(3)
     assert "lacks a replica" in unready(cluster, 8) and not unready(cluster, 7)
-    spare.host.network.deaf_groups.clear()
+    spare.deaf_groups.clear()
     await_ready(cluster)
 
 
 @pytest.mark.parametrize("available", [False, True])
 def test_a_new_node_is_ready_only_with_its_part_of_a_bucket(available):
-    cluster = Cluster()
+    cluster = InspectedCluster()
     create_bucket(cluster, available=available)
     lose_third_member(cluster)
-    node = cluster.join(7)
-    node.host.network.deaf_groups.add(BUCKETS)
+    cluster.frames.deaf_groups[7].add(BUCKETS)
+    cluster.join(7)
     cluster.wait(8)
     assert "bucket hits" in unready(cluster, 7) and not unready(cluster, 1)
     node = cluster.restart(7)
@@ -109,33 +106,33 @@ def test_a_new_node_is_ready_only_with_its_part_of_a_bucket(available):
 
 
 def test_a_further_process_waits_for_the_bucket_of_the_server_whose_port_it_shares():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     create_bucket(cluster)
     lose_third_member(cluster)
-    cluster.join(7).host.network.deaf_groups.add(BUCKETS)
+    cluster.frames.deaf_groups[7].add(BUCKETS)
+    cluster.join(7)
     cluster.join(8, machine=7)
     cluster.wait(8)
     assert "bucket hits" in unready(cluster, 8)
-    cluster.nodes[7].host.network.deaf_groups.clear()
+    cluster.nodes[7].deaf_groups.clear()
     await_ready(cluster)
 
 
 def test_an_owner_that_has_lost_rows_fetches_them_first():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     create_bucket(cluster)
     node = cluster.restart(3)
-    node.default.catch_up()
-    node.host.network.deaf_groups.add(BUCKETS)
+    node.deaf_groups.add(BUCKETS)
     node.buckets.driver.add_event(DataLost())
     cluster.wait(4)
     assert "still fetches the bucket hits" in unready(cluster, 3)
-    node.host.network.deaf_groups.clear()
+    node.deaf_groups.clear()
     await_ready(cluster)
 
 
 @pytest.mark.parametrize("state", ["complete", "too few machines", "a stuck handover", "a lost keyspace", "draining"])
 def test_all_running_nodes_get_ready_after_a_full_restart(state):
-    cluster = Cluster()
+    cluster = InspectedCluster()
     create_bucket(cluster, available=True)
     if state == "a lost keyspace":
         cluster.join(7)
@@ -152,9 +149,8 @@ def test_all_running_nodes_get_ready_after_a_full_restart(state):
         cluster.wait(4)
         cluster.join(7)
         cluster.until(lambda: ring(cluster).before)
-    images = {number: cluster.stop_and_copy(number) for number in [*cluster.nodes]}
-    for number, image in images.items():
-        cluster.start_from(number, image).default.catch_up()
+    running = [cluster.kill(number).number for number in [*cluster.nodes]]
+    cluster.start_all(running)
     await_ready(cluster)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.api import etcd
+from ostraka.api.services import METHODS
 from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database import commands as c
 from ostraka.errors import OstrakaError, StorageError
@@ -12,18 +13,31 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.sharding.permissions import close
 from ostraka.sharding.steps import Pause
 from ostraka.transport.http2.errors import Status
-from tests.node.small_cluster import Cluster
-from tests.server.served import DELETE, NAMED, Served
 from tests.server.sharded import ORDERS
 from tests.server.sharded_calls import COMMIT, CREATE, GET, PUT, RANGE, REQUEST_ID, SET, WATCH
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+DELETE = "/ostraka.v1.Keyspaces/Delete"
+NAMED = etcd.KeyspaceDeleteRequest(name="orders")
 FORCED = etcd.KeyspaceDeleteRequest(name="orders", force=True)
 NEW = etcd.KeyspaceCreateRequest(name="orders", sharded=True, splits=[b"m"])
 
 
+class Served(Port):
+    def __init__(self, cluster, number):
+        super().__init__(cluster, number, "")
+
+    def end(self, path, request):
+        """The reply to a call in the keyspace `orders`, or its status."""
+        outcomes = self.call(path, request, **ORDERS)
+        [outcome] = self.until(lambda: outcomes)
+        return outcome.status or METHODS[path].response.FromString(outcome.body)
+
+
 @pytest.fixture
 def cluster():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     cluster.create()
     cluster.put(1, b"k", b"old")
     cluster.wait(3)
@@ -49,12 +63,13 @@ def replace_keyspace(served):
 
 @pytest.mark.parametrize("version", [11, c.COMMAND_VERSION])
 def test_a_put_after_a_deletion_and_a_creation_goes_to_the_new_keyspace(version):
-    cluster = Cluster(version=version)
+    cluster = InspectedCluster(version=version)
     cluster.create()
     served = Served(cluster, 1)
-    releases = [hold_flushes(node) for node in cluster.nodes.values()]
+    releases = {node: hold_flushes(node) for node in cluster.nodes.values()}
     replace_keyspace(served)
-    cluster.loop.call_at(cluster.loop.time + SECOND, lambda: [release() for release in releases])
+    for node, release in releases.items():
+        node.host.clock.call_at(cluster.now + SECOND, release)
     while (put := served.end(PUT, SET)) == Status.UNAVAILABLE:  # The new groups have no leader yet.
         cluster.wait(1)
     cluster.wait(5)
@@ -64,7 +79,7 @@ def test_a_put_after_a_deletion_and_a_creation_goes_to_the_new_keyspace(version)
 def test_a_member_that_has_not_applied_the_deletion_answers_no_call(cluster):
     leader = cluster.leader(DEFAULT_GROUP)
     lagging = Served(cluster, leader.number % 3 + 1)
-    lagging.host.network.deaf_groups.add(DEFAULT_GROUP)
+    cluster.frames.deaf_groups[lagging.member.id].add(DEFAULT_GROUP)
     for node in cluster.nodes.values():
         hold_flushes(node)
     replace_keyspace(Served(cluster, leader.number))
@@ -76,7 +91,7 @@ def test_a_member_that_has_not_applied_the_deletion_answers_no_call(cluster):
 def test_a_forced_deletion_closes_a_ledger_that_has_its_quorum(cluster):
     leader = cluster.leader(DEFAULT_GROUP)
     lagging = Served(cluster, leader.number % 3 + 1)
-    lagging.host.network.deaf_groups.add(DEFAULT_GROUP)
+    cluster.frames.deaf_groups[lagging.member.id].add(DEFAULT_GROUP)
     for node in cluster.nodes.values():
         hold_flushes(node)
     assert Served(cluster, leader.number).end(DELETE, FORCED).HasField("header")
@@ -86,7 +101,7 @@ def test_a_forced_deletion_closes_a_ledger_that_has_its_quorum(cluster):
 
 def test_a_forced_deletion_needs_no_answer_of_the_ledger(cluster):
     for node in cluster.nodes.values():
-        node.host.groups[node.keyspaces.known()[0].ledger].received = lambda sender, message: None
+        node.deaf_groups.add(node.keyspaces.known()[0].ledger)
     assert Served(cluster, 1).end(DELETE, FORCED).HasField("header")
     cluster.wait(6)
     assert not any(node.keyspaces.known() or node.failures for node in cluster.nodes.values())
@@ -103,8 +118,7 @@ def test_no_revision_of_a_deleted_keyspace_is_valid_in_the_new_one(cluster):
     assert served.end(RANGE, etcd.RangeRequest(key=b"k", revision=read)) == Status.OUT_OF_RANGE
     asks = [etcd.WatchRequest(create_request={"key": b"z", "start_revision": start}) for start in (read + 1, 1)]
     resumed, whole = [served.stream(WATCH, ask, **ORDERS) for ask in asks]
-    cluster.wait(1)
-    served.deliver()
+    served.wait(1)
     assert read + 1 < resumed.heard[-1].compact_revision < first
     assert whole.heard[1].events[0].kv.mod_revision == first
     cluster.restart(1)

@@ -6,11 +6,13 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
-from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.model.ids import MILLISECOND
 from ostraka.server.admission import large_requests
 from ostraka.sharding.writes.batches import GROUP_TIMEOUT
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
-from tests.server.placed import PUT, RANGE, Placed, Port
+from tests.server.placed_keyspace import PUT, RANGE, Placed
+from tests.virtual.calls import Port
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 TXN = "/etcdserverpb.KV/Txn"
 PROMPT = 50 * MILLISECOND  # Virtual time.
@@ -48,10 +50,9 @@ def listing(key):
 class Program:
     """One connection to a member. Keys from "m" on need node 6, and the others don't."""
 
-    def __init__(self, groups=((4, 5), (5, 6))):
-        self.cluster = Placed(groups)
+    def __init__(self, groups=((4, 5), (5, 6)), members=1):
+        self.cluster = Placed(groups, members=members)
         self.port = Port(self.cluster, 1, "")
-        self.port.server.on_large_request = self.port.member.gates.large_requests.handle
         self.numbers = itertools.count()
 
     def call(self, make, prefix, keyspace="orders"):
@@ -63,26 +64,24 @@ class Program:
         calls = []
         for _ in range(100):
             calls.append(self.call(make, prefix, keyspace))
-            self.cluster.wait(0.02)
+            self.port.wait(0.02)
         return calls
+
+    def set_sync_time(self, seconds):
+        self.cluster.machines[6].machine.sync_time = seconds
 
     def finish(self, calls):
         """Returns the errors of these calls."""
-        loop = self.cluster.loop
-        end = loop.time + 30 * SECOND
-        while not all(calls):  # `until` would go on for some turns.
-            assert loop.time < end
-            loop.turn()
-            self.port.deliver()
+        self.port.until(lambda: all(calls))
         return [outcome.message for [outcome] in calls if outcome.status]
 
     def longest_wait(self, make, keyspaces=("orders", "")):
         waits = []
         for keyspace in keyspaces * 3:
-            began = self.cluster.loop.time
+            began = self.cluster.now
             assert not self.finish([self.call(make, b"c", keyspace) for _ in range(2)])
-            waits.append(self.cluster.loop.time - began)
-            self.cluster.wait(0.15)
+            waits.append(self.cluster.now - began)
+            self.port.wait(0.15)
         return max(waits)
 
 
@@ -97,19 +96,18 @@ def test_writes_to_a_group_without_a_quorum_delay_no_others(write):
 
 def test_writes_to_a_group_with_a_slow_disk_succeed_and_delay_only_their_batch():
     program = Program()
-    loop, disk = program.cluster.loop, program.cluster.nodes[6].disk
-    disk.sync_dir = lambda done, point: loop.call_at(loop.time + 600 * MILLISECOND, lambda: done(None))
+    program.set_sync_time(0.6)
     calls = program.crowd(put)
     assert program.longest_wait(put, ("",)) < PROMPT
     assert program.longest_wait(put, ("orders",)) < GROUP_TIMEOUT + PROMPT, "they may share a batch"
-    del disk.sync_dir
+    program.set_sync_time(0)
     assert not program.finish(calls[-50:])
 
 
 def test_writes_to_a_default_keyspace_without_a_quorum_delay_no_sharded_ones():
-    program = Program()
-    program.cluster.cut((1,), (2, 3))
-    program.cluster.wait(6)
+    program = Program(members=3)
+    program.cluster.frames.cut((1,), (2, 3))
+    program.port.wait(6)
     program.crowd(large_put, keyspace="")
     assert program.longest_wait(large_put, ("orders",)) < PROMPT
 
@@ -119,10 +117,10 @@ def test_lists_that_reach_a_group_without_a_quorum_delay_no_others():
     assert not program.finish([program.call(many_puts, b"a") for _ in range(20)])
     program.cluster.kill(6)
     program.call(listing, b"x")
-    program.cluster.wait(1)
+    program.port.wait(1)
     for _ in range(40):
         program.call(listing, b"x")
-    program.cluster.wait(0.2)
+    program.port.wait(0.2)
     assert program.longest_wait(listing, ("orders",)) < PROMPT
 
 
@@ -140,11 +138,10 @@ def test_a_group_that_becomes_slow_keeps_the_window_that_its_writes_had():
     program = Program()
     for _ in range(3):
         assert not program.finish([program.call(put, b"x") for _ in range(100)])
-    loop, disk = program.cluster.loop, program.cluster.nodes[6].disk
-    disk.sync_dir = lambda done, point: loop.call_at(loop.time + 600 * MILLISECOND, lambda: done(None))
+    program.set_sync_time(0.6)
     assert not program.finish([program.call(put, b"x")])
     calls = [program.call(put, b"x") for _ in range(50)]
-    program.cluster.wait(0.1)
+    program.port.wait(0.1)
     assert not any(calls), "the group is slow"
     assert not program.port.member.gates.waiting.calls
     assert not program.finish(calls)

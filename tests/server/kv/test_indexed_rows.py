@@ -13,27 +13,27 @@ from ostraka.database.rows import indexed
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
 from ostraka.server.services.watch.service import PATH as WATCH
-from tests.node.indexed_cluster import EVERYTHING, IndexedCluster, no_cache  # noqa: F401
-from tests.node.stored_rows import KEYS, NEW, OLD, stored, values
-from tests.server.scripted import Caller, Listening
+from tests.node.stored_rows import EVERYTHING, KEYS, NEW, OLD, outdate, stored, values, with_index  # noqa: F401
+from tests.server.scripted import Listening
 from tests.server.services.maintenance_methods import DEFRAGMENT
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 RANGE = "/etcdserverpb.KV/Range"
 OLD_REVISION = 1 + len(OLD)
 """The revision at which all keys have the values `OLD`."""
 
 
-class IndexedWorld(Caller):
-    """The leader of a small cluster whose stored rows are all outdated, and one client."""
+class IndexedWorld(Port):
+    """A member whose stored rows are all outdated, and one client."""
 
     def __init__(self) -> None:
-        self.cluster = IndexedCluster()
-        self.leader = self.cluster.outdate()
-        super().__init__(self.leader.server)
+        cluster = InspectedCluster(members=1)
+        self.leader = outdate(cluster)
+        super().__init__(cluster, 1, "")
 
     def settle(self) -> None:
-        self.cluster.wait(0.1)
-        self.deliver()
+        self.wait(0.1)
 
     def reply(self, path: str, request: Any) -> Any:
         outcomes = self.call(path, request)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from ostraka.api import etcd
@@ -14,6 +16,7 @@ from ostraka.server.monitoring.backlogs import SWEEP_GRACE, WORK
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
+from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.sharding.cleanup import Cleanup
@@ -23,22 +26,23 @@ from ostraka.sharding.leases import Leases
 from ostraka.sharding.moves import PAGE_BYTES, Moves
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Pause
-from tests.node.small_cluster import Cluster
-from tests.server.placed import PUT, RANGE, Port
+from tests.server.placed_keyspace import PUT, RANGE
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 
-class Monitored(Cluster):
-    """Three members whose monitors run, but none of the default keyspace's tasks."""
+class Monitored(InspectedCluster):
+    """Three members whose default keyspace has neither a sweeper nor an expiry of leases, until `start_tasks`."""
 
-    def start(self, number, *arguments, **options):
-        node = super().start(number, *arguments, **options)
-        node.host.network.reporting_peers = lambda: set(node.host.connected)
-        node.server.monitor.start(f"n{number}")
-        return node
+    has_keyspace_ports = True
+
+    def start_all(self, numbers):
+        with mock.patch.multiple("ostraka.server.assembly.node", start_sweeper=mock.DEFAULT, LeaseExpiry=mock.DEFAULT):
+            return super().start_all(numbers)
 
     def overdue(self):
         """The texts that `ostraka doctor` shows."""
-        statuses = [node_statuses(each.server.member, for_root=True) for each in self.nodes.values()]
+        statuses = [node_statuses(each.member, for_root=True) for each in self.nodes.values()]
         return {each.what for nodes in statuses for each in find(nodes) if each.kind == "backlog" and each.advice}
 
     def start_tasks(self):
@@ -99,8 +103,7 @@ def sharded_lease(cluster):
 def abandoned_transaction(cluster):
     keyspace = cluster.nodes[1].keyspaces.get("orders")
     keyspace.run(cluster.coordinator.execute(c.Txn((), (c.Put(b"a"), c.Put(b"x")))), lambda *_: None)
-    while not any(each.query(ListPrepared()) for each in keyspace.groups.values()):
-        cluster.loop.turn()
+    cluster.step_until(lambda: any(each.query(ListPrepared()) for each in keyspace.groups.values()))
     cluster.restart(1)
 
 
@@ -130,12 +133,13 @@ def test_work_that_has_stopped_is_a_finding_until_it_goes_on(kind, cause, stoppe
             cluster.create(data_groups=2)
             patch.setattr(*stopped, nothing)
         cause(cluster)
+        deadline = cluster.now + 200 * SECOND
         while not cluster.overdue():
             cluster.wait(1)
-            assert cluster.loop.time < 200 * SECOND
+            assert cluster.now < deadline
         [text] = cluster.overdue()
         assert text.startswith(WORK[kind]) and ("keyspace orders" in text) == bool(stopped)
-        members = [each.server.member for each in cluster.nodes.values()]
+        members = [each.member for each in cluster.nodes.values()]
         registries = [metrics_registry(each, Traffic(), Activity(each, extensive=False)) for each in members]
         behind = [each.get_sample_value("ostraka_backlog_behind_seconds", {"task": kind}) for each in registries]
         assert sorted(behind)[:2] == [0, 0] and max(behind) >= 4
@@ -156,7 +160,8 @@ def test_compacted_history_that_stays_for_watches_or_a_backup_is_no_backlog(has_
     assert cluster.nodes[1].keyspaces.get("orders").compaction()[1] == has_backup
 
 
-def test_a_node_with_little_room_slows_the_moves_that_another_node_makes():
+def test_a_node_with_little_room_slows_the_moves_that_another_node_makes(monkeypatch):
+    monkeypatch.setattr(EarlyCompaction, "check", lambda *_: None)  # It would replace the test's pressure.
     cluster = Monitored()
     keyspace = cluster.create(data_groups=2)
     for number in range(4):
@@ -177,11 +182,11 @@ def test_a_follower_with_an_old_state_and_a_paused_leader_report_nothing(monkeyp
     large_deletion(cluster)
     cluster.wait(2)
     cluster.disconnect(cluster.leader(DEFAULT_GROUP).number % 3 + 1)
-    paused = [(timer[0], timer[2]) for timer in sorted(cluster.loop.heap) if not timer.cancelled]
-    cluster.loop.heap.clear()
-    cluster.loop.time += 3600 * SECOND
-    for when, callback in paused:
-        cluster.loop.call_at(when, callback)
+    for machine in cluster.machines.values():
+        machine.pause()
+    cluster.wait(3600)
+    for machine in cluster.machines.values():
+        machine.resume()
     cluster.start_tasks()
     cluster.wait(10)
     assert not [line for node in cluster.nodes.values() for line in node.said if "overdue" in line]
@@ -208,11 +213,10 @@ def test_a_move_that_cannot_keep_up_ends_because_writers_at_other_nodes_are_slow
     port = Port(cluster, cluster.leader(ledger).number % 3 + 1)
     cluster.run(1, cluster.coordinator.execute(puts(10)))
     cluster.move_first_range()
-    end, calls = cluster.loop.time + 25 * SECOND, []
-    while cluster.is_moving() and cluster.loop.time < end:
+    end, calls = cluster.now + 25 * SECOND, []
+    while cluster.is_moving() and cluster.now < end:
         if all(calls[-1:]):
             calls.append(port.call(PUT, etcd.PutRequest(key=b"k")))
-        cluster.loop.call_at(cluster.loop.time + 20 * MILLISECOND, lambda: None)
         cluster.wait(0.02)
         port.deliver()
     assert not any(each.status for call in calls for each in call)
@@ -222,7 +226,7 @@ def test_a_move_that_cannot_keep_up_ends_because_writers_at_other_nodes_are_slow
 
 
 def test_writes_beyond_the_rate_wait_and_reads_do_not():
-    cluster = Cluster()
+    cluster = Monitored()
     cluster.create(data_groups=2)
     port = Port(cluster, 1)
     port.ask(PUT, key=b"a")

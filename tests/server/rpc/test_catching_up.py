@@ -12,10 +12,10 @@ from ostraka.model.ids import SECOND
 from ostraka.server.rpc.catching_up import LOCAL_READS
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
 from ostraka.transport.http2.errors import Status
-from tests.node.small_cluster import Cluster
 from tests.server.scripted import REQUEST_TIMEOUT, World
-from tests.server.served import DELETE, NAMED, Served
 from tests.server.sharded import ORDERS, ShardedWorld
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 GET = etcd.RangeRequest(key=b"k", serializable=True)
@@ -133,27 +133,28 @@ def test_a_serializable_read_on_the_stream_of_transactions_waits():
 
 
 def test_a_member_still_requires_a_login_after_a_crash():
-    cluster = Cluster()
-    Served(cluster, 1)
+    cluster = InspectedCluster()
     for command in (c.UserAdd("root", b""), c.RoleAdd("root"), c.UserGrantRole("root", "root"), c.AuthEnable()):
         cluster.do(command)
     cluster.wait(2)
-    cluster.kill(2), cluster.kill(3), cluster.restart(1)
-    assert Served(cluster, 1).member.access.enabled
+    cluster.kill(2)
+    cluster.kill(3)
+    assert cluster.restart(1).member.access.enabled
 
 
 def test_waiting_calls_end_if_their_keyspace_was_deleted_while_the_member_was_down():
-    cluster = Cluster()
+    cluster = InspectedCluster()
     cluster.create()
     cluster.wait(2)
-    node = cluster.kill(3)
-    cluster.wait(5)
-    assert Served(cluster, 1).end(DELETE, NAMED).HasField("header")
+    cluster.kill(3)
+    cluster.until(lambda: all(map(cluster.leader, cluster.nodes[1].host.groups)))
+    assert Port(cluster, 1, "").ask("/ostraka.v1.Keyspaces/Delete", name="orders").header
     cluster.wait(2)
-    cluster.start(3, node.disk.files, node.store)
-    served = Served(cluster, 3)
-    served.group.catch_up()  # A server requests this read index at its start.
-    assert served.node.keyspaces.get("orders")
-    outcomes, watch = served.call(RANGE, GET, **ORDERS), served.stream(WATCH, CREATE, **ORDERS)
-    cluster.until(lambda: served.deliver() or (outcomes and watch.outcome), seconds=10)
+    cluster.frames.hold = lambda sender, to, frame: to == 3
+    node, port = cluster.start(3), Port(cluster, 3, "")
+    outcomes, watch = port.call(RANGE, GET, **ORDERS), port.stream(WATCH, CREATE, **ORDERS)
+    port.ask("/etcdserverpb.Maintenance/Status")  # It follows the other calls, so the member has received them.
+    assert node.keyspaces.get("orders") and not (outcomes or watch.outcome)
+    cluster.frames.release()
+    port.until(lambda: outcomes and watch.outcome, seconds=10)
     assert outcomes[0].status == watch.outcome.status == Status.NOT_FOUND

@@ -7,11 +7,13 @@ from ostraka.sharding.commands import CommitBatch
 from ostraka.sharding.permissions import require
 from ostraka.sharding.writes.batches import MIN_TICKETS_TO_WAIT, Batches
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
-from tests.server.placed import HOLDERS, MEMBERS, SPARE, Placed, Port
+from tests.server.placed_keyspace import HOLDERS, MEMBERS, SPARE, Placed
 from tests.server.sharded import ORDERS, ShardedWorld
 from tests.server.sharded_calls import DENIED, PUT, RANGE, TXN, grant_orders
 from tests.server.users import enable, log_in
 from tests.sharding.local_keyspace import LEDGER
+from tests.virtual.calls import Port
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 ALL_KEYS = {"request_range": {"key": b"a", "range_end": b"z"}}
 
@@ -66,11 +68,12 @@ def test_a_user_needs_permissions_for_the_key_and_the_lease():
 
 
 def test_a_node_with_outdated_users_writes_nothing():
-    cluster = Placed()
+    cluster = Placed(spares=(SPARE,))
     port = Port(cluster, SPARE)
-    cluster.cut((SPARE,), MEMBERS)
+    cluster.frames.cut((SPARE,), MEMBERS)
     cluster.run(4, require(LEDGER, port.member.access.state.version + 1))
-    calls = begin_puts(port, b"n", b"a", b"x")
+    with port.together():
+        calls = begin_puts(port, b"n", b"a", b"x")
     port.until(lambda: all(calls))
     assert {each.message for [each] in calls} == {"etcdserver: no leader"}
 
@@ -86,13 +89,15 @@ def test_a_skipped_write_does_not_pass_an_alarm():
 
 
 def test_a_lost_decision_is_reported_as_unknown():
-    cluster = Placed()
+    cluster = Placed(spares=(SPARE,))
     port = Port(cluster, SPARE)
     port.ask(PUT, key=b"a")
-    calls = begin_puts(port, b"n", b"a", b"b")
+    cluster.frames.cuts |= {(each, SPARE) for each in HOLDERS}
+    with port.together():
+        calls = begin_puts(port, b"n", b"a", b"b")
+    port.step_until(lambda: len(port.member.pending_calls) == len(calls))
     for each in port.member.pending_calls:  # The work times out before its calls.
         port.member.pending_calls[each] += port.member.request_timeout
-    cluster.cuts |= {(each, SPARE) for each in HOLDERS}
     port.until(lambda: all(calls))
     assert Port(cluster, 4).ask(RANGE, key=b"b").kvs[0].value == b"new"
     assert all("request timed out" in each.message for [each] in calls[1:]), calls

@@ -9,7 +9,9 @@ from ostraka.sharding.groups import deletions, intents
 from ostraka.sharding.reads import WEAK_READ_WAIT
 from ostraka.sharding.recovery import propose
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
-from tests.server.placed import HOLDERS, PUT, RANGE, SPARE, Placed, Port
+from tests.server.placed_keyspace import HOLDERS, PUT, RANGE, SPARE, Placed
+from tests.virtual.calls import Port
+from tests.virtual.inside import close_clusters  # noqa: F401
 
 TXN = "/etcdserverpb.KV/Txn"
 READER = HOLDERS[0]
@@ -40,16 +42,16 @@ def weak_reads(port):
 
 def test_an_idle_node_without_a_majority_shows_its_newest_state():
     cluster = Placed()
-    cluster.cut((READER,), cluster.nodes)
+    cluster.frames.cut((READER,), cluster.nodes)
     assert weak_reads(Port(cluster, READER)) == {(3, b"100", b"100")}
 
 
 def test_a_node_without_replicas_needs_only_one_that_has_what_the_node_has_seen():
-    cluster = Placed()
+    cluster = Placed(spares=(SPARE,))
     port = Port(cluster, SPARE)
     assert port.ask(RANGE, key=b"x").kvs
     for node in HOLDERS[1:]:
-        cluster.cut((node,), cluster.nodes)
+        cluster.frames.cut((node,), cluster.nodes)
     cluster.wait(10)
     assert weak_reads(port) == {(3, b"100", b"100")}
 
@@ -63,12 +65,12 @@ def test_a_node_that_knows_a_commit_but_not_its_versions_shows_the_state_before(
     reader = min(set(HOLDERS) - {leader})
     replica, txn, port = cluster.nodes[reader].host.groups[group], TxnId(3, 9, 9, 1), Port(cluster, reader)
     if not has_lock:
-        cluster.networks[reader].deaf_groups.add(group)  # Its group goes on without it.
+        cluster.nodes[reader].deaf_groups.add(group)  # Its group goes on without it.
     locked = cluster.run(leader, propose(group, Prepare(txn, 3, (), (Write(b"x", b"new", 0),))))
     cluster.run(leader, propose(ledger, Decide(txn, ((group, locked.index),))))
     assert Port(cluster, leader).ask(PUT, key=b"a", value=b"later").header.revision == 5
     cluster.wait(0.3)
-    cluster.cut((reader,), cluster.nodes)
+    cluster.frames.cut((reader,), cluster.nodes)
     assert port.member.keyspaces.get("orders").revision == 5 and (replica.applied >= locked.index) == has_lock
     assert weak_reads(port) == {(3, b"100", b"100")}
 
@@ -86,7 +88,7 @@ def test_a_progress_answer_is_not_older_than_a_put_at_the_same_node():
 @pytest.mark.parametrize("reader", [READER, SPARE])
 def test_a_healthy_node_does_not_go_back_during_a_large_deletion(reader, monkeypatch):
     monkeypatch.setattr(deletions, "ROWS_PER_ENTRY", 1)
-    cluster = Placed()
+    cluster = Placed(spares=(reader,))
     (ledger, group), port, txn = cluster.orders.data, Port(cluster, reader), TxnId(3, 9, 9, 1)
     port.ask(TXN, success=[{"request_put": {"key": b"y%d" % number}} for number in range(5)])
     cluster.wait(0.1)
@@ -101,7 +103,7 @@ def test_a_healthy_node_does_not_go_back_while_its_replica_lags():
     group = cluster.orders.data[1]
     leader = cluster.nodes[READER].host.groups[group].leader
     reader = min(set(HOLDERS) - {leader})
-    port, deaf, clock = Port(cluster, reader), cluster.networks[reader].deaf_groups, cluster.nodes[reader].host.clock
+    port, deaf, clock = Port(cluster, reader), cluster.nodes[reader].deaf_groups, cluster.nodes[reader].host.clock
     deaf.add(group)
     Port(cluster, leader).ask(PUT, key=b"x", value=b"new")
     assert port.ask(RANGE, key=b"a").header.revision == 4

@@ -5,24 +5,24 @@ from msgspec import msgpack
 
 from ostraka.buckets.messages import Row
 from ostraka.buckets.values import Cell
-from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.database import commands as c
 from ostraka.database.cluster import repairs
-from ostraka.errors import Corruption
-from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.node.tasks.runner import spawn
-from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.tasks import corruption_check
-from ostraka.server.tasks.corruption_check import CorruptionCheck
 from tests.node.bucket_requests import with_bucket
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
-from tests.server.placed import HOLDERS, MEMBERS, SPARE, Placed, Port
+from tests.server.placed_keyspace import HOLDERS, MEMBERS, SPARE, Placed
+from tests.virtual.calls import Port
+from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 
-def start_checks(cluster, **times):
-    for number in MEMBERS:
-        CorruptionCheck(cluster.nodes[number].server.member, CorruptionChecks(**times), Corruption).start()
+def start_checks(cluster, flags="--corrupt-check-time=1s"):
+    """Restart the members with these flags."""
+    for number in sorted(cluster.nodes.keys() & {*MEMBERS}):
+        cluster.machines[number].flags += flags.split()
+        member = cluster.restart(number)
+        cluster.until(lambda member=member: member.is_ready)
 
 
 def check_first(cluster, number, served):
@@ -51,7 +51,7 @@ def alarms(cluster):
 @pytest.mark.parametrize(("number", "place"), [(4, 0), (6, 1)])
 def test_a_node_with_a_changed_value_stops_for_its_repair(number, place):
     cluster = Placed()
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     cluster.wait(2)
     assert not failed(cluster)
     change_value(cluster, number, place)
@@ -61,7 +61,7 @@ def test_a_node_with_a_changed_value_stops_for_its_repair(number, place):
 
 def test_a_keyspace_is_checked_after_its_own_compaction():
     cluster = Placed()
-    start_checks(cluster, after_compaction=SECOND)
+    start_checks(cluster, "--feature-gates=CompactHashCheck=true --compact-hash-check-time=1s")
     change_value(cluster, 5)
     cluster.wait(3)
     assert not failed(cluster)
@@ -70,7 +70,7 @@ def test_a_keyspace_is_checked_after_its_own_compaction():
 
 
 def test_a_data_node_checks_its_replicas_before_it_serves():
-    cluster, serving = Placed(), []
+    cluster, serving = Placed(spares=(SPARE,)), []
     change_value(cluster, 5)
     for number in (4, 5, SPARE):
         check_first(cluster, number, serving)
@@ -82,15 +82,15 @@ def test_a_data_node_checks_its_replicas_before_it_serves():
 def test_no_table_is_given_up_without_a_majority_for_each_of_its_groups(groups, alarm):
     cluster = Placed(groups)
     change_value(cluster, 5)
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     assert cluster.until(lambda: alarms(cluster)) == [alarm] and not failed(cluster)
     assert any("of the keyspace orders" in each.what for each in cluster.nodes[5].host.problems.values())
 
 
 def test_no_table_is_given_up_if_an_election_needs_all_replicas():
-    cluster = Placed(consensus=MULTIPAXOS, settings=Settings(phase2_quorum=1))
+    cluster = Placed((HOLDERS, HOLDERS), "multipaxos", "--phase2-quorum=1")
     change_value(cluster, 5)
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
 
 
@@ -98,22 +98,22 @@ def test_no_table_is_given_up_while_another_of_its_groups_lacks_a_replica():
     cluster = Placed(((4, 5, SPARE), HOLDERS))
     cluster.kill(SPARE)
     change_value(cluster, 5)
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
 
 
 def test_no_table_is_given_up_with_durable_hints():
-    cluster = with_bucket(Placed())
+    cluster = with_bucket(Placed(members=3))
     change_value(cluster, 5)
     # No handoff removes this hint, since its bucket is unknown.
     cluster.nodes[5].buckets.driver.replica.durable_hints.keep(2, b"key", Row(Cell({1: 1})))
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
 
 
 def with_a_copy_of_node_4(before=lambda cluster: None):
     """The second group moves from node 6 to the spare one, which gets a snapshot."""
-    cluster = Placed(settings=Settings(tail=1, compact_every=1), flush_interval=SECOND // 10, log_per_snapshot=0)
+    cluster = Placed(tail=1, flush_interval=SECOND // 10, log_per_snapshot=0, spares=(SPARE,))
     before(cluster)
     cluster.wait(2)
     group = cluster.orders.data[1]
@@ -126,22 +126,21 @@ def with_a_copy_of_node_4(before=lambda cluster: None):
 def test_a_wrong_replica_and_its_copy_do_not_outvote_the_right_one():
     cluster = with_a_copy_of_node_4(lambda cluster: change_value(cluster, 4))
     cluster.restart(SPARE)
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [0] and not failed(cluster)
 
 
 def test_a_copy_counts_once_it_has_agreed_with_all_replicas():
     cluster = with_a_copy_of_node_4()
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     cluster.wait(2)
     change_value(cluster, 5)
     assert cluster.until(lambda: failed(cluster), 3) == [5] and not alarms(cluster)
 
 
 def test_no_table_is_given_up_while_copies_cannot_name_themselves():
-    cluster = Placed(version=c.VERSION_12)
+    cluster = InspectedCluster("raft", "--corrupt-check-time=1s", version=c.VERSION_12)
     cluster.nodes[2].default.table.put(b"\xfe", b"damage")
-    start_checks(cluster, interval=SECOND)
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [0] and not failed(cluster)
 
 
@@ -168,7 +167,7 @@ def miss_comparisons(cluster, number, begin):
 
 def test_a_replica_that_has_missed_a_comparison_does_not_hold_up_the_next():
     cluster = Placed()
-    miss_comparisons(cluster, 6, lambda: start_checks(cluster, interval=SECOND))
+    miss_comparisons(cluster, 6, lambda: start_checks(cluster))
     change_value(cluster, 6)
     assert cluster.until(lambda: failed(cluster), 4) == [6]
 
@@ -184,7 +183,7 @@ def two_wrong_nodes():
     cluster = Placed(((4, 6, SPARE), (5, 6, SPARE)))
     change_value(cluster, 4, 0)
     change_value(cluster, 5, 1)
-    start_checks(cluster, interval=SECOND)
+    start_checks(cluster)
     cluster.until(lambda: failed(cluster))
     cluster.wait(3)
     [first] = failed(cluster)
@@ -195,11 +194,7 @@ def two_wrong_nodes():
 def test_two_nodes_repair_one_after_the_other():
     cluster, first, second = two_wrong_nodes()
     assert any("repairs its table after" in each.advice for each in cluster.nodes[second].host.problems.values())
-    table = cluster.nodes[first].host.groups[cluster.orders.data[first - 4]].table
-    for key, row in list(table.scan(b"c", b"i")):
-        table.put(key, row.replace(b"999", b"100"))
     cluster.restart(first)
-    cluster.nodes[first].server.corruption_check.start()
     assert cluster.until(lambda: failed(cluster)) == [second] and not alarms(cluster)
 
 
@@ -210,7 +205,8 @@ def test_a_node_raises_the_alarm_if_another_repair_never_ends(monkeypatch):
 
 
 def test_only_its_own_end_or_the_removal_of_its_node_frees_a_permit():
-    cluster = Placed()
+    cluster = Placed(spares=(SPARE,))
+    cluster.kill(SPARE)  # It would end the repair.
     assert cluster.do(c.BeginRepair(SPARE, 1)) == cluster.do(c.BeginRepair(SPARE, 2)) == c.Done()
     cluster.do(c.EndRepair(SPARE, 1))
     assert repairs.permit(cluster.nodes[1].default.table) == c.BeginRepair(SPARE, 2)

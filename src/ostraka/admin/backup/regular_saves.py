@@ -108,11 +108,14 @@ class IncrementalSave(RegularSave):
         """Read the new changes for the next save: see `chains.spool`. If this fails, that save may be a full one."""
         for (name, number), since in list(self._spooled.items()):
             with suppress(OstrakaError, OSError), another_client(self._client, keyspace=name) as client:
+                # Any key will do: this read only asks for the keyspace's revision.
                 if client.range(b"\0").revision == since:
                     continue
                 with self._changes(client, None, since) as (header, pages):
                     if header.has_changes_since(since):
                         self._writer.spool.add(spool_key(name, number), since, header, pages)
+                    # Advance even if a compaction has removed some changes, or each later round would ask for them
+                    # again. The gap is safe: `Spool.changes` stops before it, and the next save is at worst a full one.
                     self._spooled[name, number] = max(since, header.revision)
 
     def _is_whole(self, manifest: Manifest) -> bool:

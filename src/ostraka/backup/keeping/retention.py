@@ -221,8 +221,11 @@ class Retention:
         upkeep = [*own.values()][-1].upkeep if own else None
         if not upkeep:
             return ""
+        # Compare with `owed_since`, not with the period. Otherwise a series that is two days old, or whose period was
+        # just raised from two days to seven, would report a shortfall although it has lost nothing.
         if times[0] > upkeep.owed_since:
             return f"the backups reach back only {_shown(upkeep.time - times[0])} of {_shown(upkeep.period)}"
+        # Eviction takes the oldest backup last (see `eviction_order`), so the period may be covered with wide gaps.
         if evicted_at and upkeep.time - evicted_at <= HOUR:
             gap = max([after - before for before, after in pairwise(times)], default=0)
             return f"for lack of space, the backups are thinned to {len(times)}, which are up to {_shown(gap)} apart"

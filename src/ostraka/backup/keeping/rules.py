@@ -51,6 +51,8 @@ def _within(points: Sequence[Point], period: int) -> set[Point]:
     for before, point in pairwise(points):
         slot = _slot_begun(before, point)
         age = now - point.time
+        # Hourly points stay for 25 hours, so that one precedes each moment of the last day. With 24, a restore to
+        # 23 hours and 50 minutes ago might have to go back to the first point of that day.
         if slot == DAY or (slot == HOUR and age < DAY + HOUR) or age <= HOUR:
             chosen.append(point)
     expired = sum(now - each.time >= period for each in chosen)

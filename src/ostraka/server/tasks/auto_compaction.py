@@ -66,8 +66,12 @@ class AutoCompaction:
         """Check at once if more has become known. The process may not live until the next regular check."""
         if self._inherits:
             self._follow_members()
+        # etcd's modes keep to their intervals. --keep-history also sets `only_when_full`: see `Retention.up_to`.
         if not self._retention.only_when_full:
             return
+        # The check at the start may come too early. Stored ages are read only once the replica has caught up, wall
+        # clocks count only if they agree, and a compaction needs a leader. With --keep-history=24h, the next check is
+        # six minutes later, so a program that runs a minute each day would keep its old history.
         groups = [each.time_map_replica() for each in self._member.served.all()]
         leaders = [(each.id, each.leader) for each in groups if each is not None and not each.read_waiters.is_behind]
         situation = leaders, self._clocks_agree()

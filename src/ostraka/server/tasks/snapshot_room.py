@@ -69,11 +69,17 @@ class SnapshotRoom:
         if used <= self._disk.min_free:
             return
         self._sample_revisions()
+        # The limit is at least half of `used + disk_headroom`. Well below that, the groups need not be measured.
         if self._task.is_running or not self._old_enough or used <= SHRINK_AT * (used + member.disk_headroom) / 2:
             return
         if not (snapshot := largest_snapshot(member)):
             return
+        # The data and one snapshot must fit into the used space plus the room. The snapshot is assumed to keep its
+        # share of the data. With 12 GB, the limit is 6 GB if one group has all data, and 9 GB if the largest has a
+        # third. Subtracting the snapshot's present size would give too high a limit, since it grows with the data.
         self._limit = int((used + snapshot_room(member)) / (1 + snapshot / max(member.live_size(), snapshot)))
+        # An attempt reads the history, and may free nothing. If size alone decided, a node with large present values
+        # would repeat that without end. So it waits for growth, or for a pause and new revisions, such as deletions.
         has_grown = used > self._lowest + MIN_GROWTH * self._limit
         may_retry = member.host.clock.now() >= self._retry_at and self._revisions() != self._tried_revisions
         if used > SHRINK_AT * self._limit and (has_grown or may_retry):

@@ -139,6 +139,8 @@ class BlockCache(Generic[HeadType]):
     ) -> _Known[HeadType]:
         """Add fields to a cached prefix, and cache the result. Its key is `block` up to the last of `boundaries`."""
         fields = beginning.fields.followed_by(new)
+        # `followed_by` returns the same object if the new fields are irrelevant. Then the head is shared, too. With a
+        # head each, calls that differ only in such a field could not form a batch.
         entry = beginning.entry if fields is beginning.fields else self._read_head(fields)
         known = _Known(fields, boundaries, entry)
         if _REQUEST_NUMBER not in fields.named:

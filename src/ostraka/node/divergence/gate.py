@@ -14,6 +14,7 @@ from typing import Final
 
 from ostraka.database.cluster import lineage, nodes
 from ostraka.database.cluster.lineage import Relation
+from ostraka.database.cluster.members import former_members
 from ostraka.database.commands import ClusterVersion, Publish
 from ostraka.errors import NotExecuted, OutcomeUnknown, StorageError
 from ostraka.model.ids import NodeId
@@ -80,7 +81,7 @@ class PeerGate:
 
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
-        if relation is Relation.FOREIGN or self._is_registered_elsewhere(greeting, disk, registered):
+        if relation is Relation.FOREIGN or self._is_registered_elsewhere(peer, greeting, disk, registered):
             objection = Objection.FOREIGN
         elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):
             objection = Objection.FORKED if self._lineage.identity or registered else Objection.FOREIGN
@@ -92,7 +93,7 @@ class PeerGate:
         self._strangers.add(peer, greeting, objection)
         return objection
 
-    def _is_registered_elsewhere(self, greeting: Greeting, disk: int, registered: int) -> bool:
+    def _is_registered_elsewhere(self, peer: NodeId, greeting: Greeting, disk: int, registered: int) -> bool:
         """True if the peer's disk is registered in another lineage. `registered`: its disk in this catalog, or 0.
 
         A lineage has one disk for each node. This rule also works for catalogs without hashes, such as those of PBFT.
@@ -101,9 +102,16 @@ class PeerGate:
         changes from before command version 13. So if it lacks a peer that was registered before that version, the
         members have started empty. Without this check, the handshake would refuse that peer only as a non-member, and
         the peer would go on serving its replicas.
+
+        A former member's missing disk proves nothing: below version 12, a removal deletes that record. The member must
+        learn of its removal. Otherwise it would never stop, and both sides would report a loss that has not happened.
         """
+        if not greeting.is_registered:
+            return False
+        if registered:
+            return registered != disk
         is_from_earlier = self._lineage.identity != 0 and greeting.lineage.identity == 0
-        return greeting.is_registered and registered != disk and (registered != 0 or is_from_earlier)
+        return is_from_earlier and peer not in former_members(self._catalog.table)
 
     def _disk_of(self, node: NodeId) -> int:
         found = nodes.find(self._catalog.table, node)

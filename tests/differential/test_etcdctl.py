@@ -226,11 +226,15 @@ def test_the_check_of_performance_ends(servers: list[Server]) -> None:
     """Its result depends on the speed of this machine, even with etcd."""
     if servers[0].authenticates:
         compare(servers, [*PREPARE_USERS, *ENABLE_USERS])
+    for server in servers:
+        server.run("put kept earlier")
     command = Command("check perf --auto-compact --auto-defrag")
     processes = [server.start(command) for server in servers]
     for server, process in zip(servers, processes, strict=True):
         _, output, errors = server.finish(command, process)
         assert re.search(r"Compacted with .*\nDefragmenting .*\nDefragmented .*\n.*Throughput", output), output + errors
+        _, output, errors = server.run("get kept")
+        assert output.split() == ["kept", "earlier"], errors
 
 
 def test_make_mirror_copies_keys_from_and_to_etcd(servers: list[Server], etcdctl: str) -> None:

@@ -50,8 +50,8 @@ class Mirror(InspectedCluster):
 
 
 @pytest.mark.parametrize("node", [3, 4])
-@pytest.mark.parametrize("steps", [1, 2])
-def test_a_load_begins_between_the_check_of_the_phase_and_the_read(node, steps, monkeypatch):
+@pytest.mark.parametrize(("steps", "may_lag"), [(1, True), (1, False), (2, False)])
+def test_a_load_begins_between_the_check_of_the_phase_and_the_read(node, steps, may_lag, monkeypatch):
     mirror, held = Mirror(), []
     port = Port(mirror, node)
     with monkeypatch.context() as patch:
@@ -59,11 +59,17 @@ def test_a_load_begins_between_the_check_of_the_phase_and_the_read(node, steps, 
         calls = [port.call(path, METHODS[path].request(**fields)) for path, fields in READS]
         port.until(lambda: len(held) == len(READS))
     mirror.copy(*RELOAD[:steps])
-    mirror.wait(0.05)  # The followers apply it.
+    if not may_lag:
+        mirror.wait(0.05)  # The followers apply it.
     for arguments in held:
         Pipeline._handle(*arguments)
     port.until(lambda: all(calls))
-    assert [outcome.message for [outcome] in calls] == [STILL_LOADING.message] * len(READS)
+    for (path, fields), [outcome] in zip(READS, calls, strict=True):
+        if may_lag and fields.get("serializable") and not outcome.message:
+            reply = METHODS[path].response.FromString(outcome.body)
+            assert reply.header.revision == 2 and not reply.kvs, "a lagging replica has the state before the load"
+        else:
+            assert outcome.message == STILL_LOADING.message, (path, fields)
     mirror.copy(*RELOAD[steps:])
     assert port.ask(RANGE, **ALL).count == 2
 

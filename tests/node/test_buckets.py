@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from ostraka.buckets.operations import Add
@@ -24,6 +26,11 @@ from .bucket_requests import add, ask, ring, with_bucket
 @pytest.fixture
 def cluster():
     return with_bucket(InspectedCluster())
+
+
+def shrink_to(cluster, *voters):
+    """Remove the other members. The first attempt must succeed."""
+    assert cluster.result(partial(cluster.leader(DEFAULT_GROUP).default.change_members, Members(voters))) is None
 
 
 def test_data_survive_the_crash_of_all_nodes_and_the_log_is_shortened():
@@ -109,7 +116,7 @@ def test_the_ring_follows_the_members(cluster):
     assert leader.removal_refusal(2).startswith("member 2 hands over its data of buckets to the others first")
     cluster.until(lambda: not cluster.leader(DEFAULT_GROUP).buckets.removal_refusal(2))
     assert [each.member for each in ring(cluster).members] == [1, 3, 4]
-    cluster.change_members(Members((1, 3, 4)))
+    shrink_to(cluster, 1, 3, 4)
     cluster.kill(2)
     assert [ask(cluster, 4, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
 
@@ -164,7 +171,7 @@ def test_the_first_bucket_gives_no_data_to_a_member_whose_removal_was_allowed():
         add(cluster, 1, b"%d" % key)
     assert not cluster.leader(DEFAULT_GROUP).keyspaces.placer.overview().nodes[3].takes_replicas
     assert "is leaving" in cluster.do(c.ChangeRing(join(ring(cluster), RingMember(3)))).message
-    cluster.change_members(Members((1, 2)))
+    shrink_to(cluster, 1, 2)
     cluster.kill(3)
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
 
@@ -178,7 +185,7 @@ def test_the_earlier_owners_keep_their_data_if_the_new_owner_is_removed_during_t
     cluster.change_members(Members((1, 2, 3, 4)))
     cluster.kill(4)
     cluster.until(lambda: 4 in ring(cluster).holders)
-    cluster.change_members(Members((1, 2, 3)))
+    shrink_to(cluster, 1, 2, 3)
     cluster.until(lambda: ring(cluster).holders == {1, 2, 3} and not ring(cluster).before)
     cluster.wait(2)
     assert [ask(cluster, 1, Get(2, b"%d" % key)).value for key in range(20)] == [1] * 20

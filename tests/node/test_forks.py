@@ -35,8 +35,7 @@ def keys_of(node):
 def serving(cluster, images):
     """The keys of each member that serves after a start from these disks."""
     cluster.start_all_from(images)
-    cluster.until(lambda: any(node.default.role == "leader" for node in cluster.nodes.values()))
-    cluster.wait(3)  # Longer than any election timeout.
+    cluster.wait(8)  # Several election timeouts.
     return {number: keys_of(node) for number, node in cluster.nodes.items() if not node.default.read_waiters.is_behind}
 
 

@@ -164,6 +164,17 @@ def test_a_session_read_waits_for_its_revision():
     assert not follower.requested, "the commit alone must wake the reads"
 
 
+@pytest.mark.parametrize("consistency", [Consistency.SESSION, Consistency.BOUNDED])
+def test_a_read_that_begins_without_connections_succeeds_when_they_return(consistency):
+    follower = Follower()
+    assert follower.read(LINEARIZABLE) is None
+    follower.cut_off()
+    answers = follower.begin(ReadLevel(consistency, 10 * SECOND, follower.put(b"new"), max_wait=5 * SECOND))
+    assert answers == []
+    follower.cluster.connect(follower.number)
+    assert follower.cluster.until(lambda: answers) == [b"new"]
+
+
 def test_a_revision_that_the_cluster_does_not_have():
     """As after a restore from an older backup."""
     follower = Follower()

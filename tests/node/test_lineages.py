@@ -15,7 +15,7 @@ from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 GROUP = 2
 MEMBERS = 1, 2, 3
-SETTLING_TIME = 0.2  # Seconds in which all nodes apply a command.
+SETTLING_TIME = 2  # Seconds in which all nodes apply a command, and act on it in their maintenance.
 
 
 class Site(InspectedCluster):
@@ -37,7 +37,7 @@ class Site(InspectedCluster):
     def move(self, *nodes):
         assert self.do(c.BeginPlacement(GROUP, self.placement.version, nodes, "a test")) == c.Done()
         self.until(lambda: self.placement.nodes == nodes and not self.placement.is_changing)
-        self.wait(1)
+        self.wait(SETTLING_TIME)
 
     def copies(self, *numbers):
         self.wait(SETTLING_TIME)
@@ -52,9 +52,7 @@ class Site(InspectedCluster):
     def restore(self, copies):
         """Restart the whole site, so that no node remembers how long the logs were."""
         self.start_all_from(self.stop(*self.nodes) | copies)
-        if MEMBERS[0] in self.nodes:
-            self.until(lambda: self.leader(DEFAULT_GROUP))
-        self.wait(3)
+        self.wait(5)
 
     def suspended(self):
         return {number for number, node in self.nodes.items() if node.host.suspension}

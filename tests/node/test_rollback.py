@@ -111,8 +111,9 @@ def test_all_groups_recover_also_those_that_the_copy_does_not_know(engine):
 
 
 @engines
-@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
-def test_one_of_two_voters_catches_up_although_the_other_is_no_quorum(engine, place):
+@pytest.mark.parametrize("case", ["leader", "leader before its heartbeat", "follower"])
+def test_one_of_two_voters_catches_up_although_the_other_is_no_quorum(engine, case):
+    """A leader sends an entry before it saves it. So the other one learns of that save only from the next message."""
     cluster = InspectedCluster(engine)
     *voters, third = roles(cluster)
     done = []
@@ -120,18 +121,30 @@ def test_one_of_two_voters_catches_up_although_the_other_is_no_quorum(engine, pl
     cluster.until(lambda: done)
     cluster.kill(third)
     cluster.wait(1)
-    copy = cluster.copy_of(voters[place])
+    number = voters[1 if case == "follower" else 0]
+    copy = cluster.copy_of(number)
     put(cluster, b"a")
-    cluster.wait(0.2 if place == 0 else 0)  # A leader sends an entry before it saves it. Its heartbeat names the save.
-    node = cluster.start_from(voters[place], copy)
-    cluster.until(lambda: alarms(node) and keys_at(node) == [b"a"])
+    if case == "leader":
+        cluster.wait(0.2)
+    node = cluster.start_from(number, copy)
+    cluster.until(lambda: keys_at(node) == [b"a"])
+    if case != "leader before its heartbeat":
+        cluster.until(lambda: alarms(node))
+
+
+class RecordedCluster(InspectedCluster):
+    """It keeps all frames, from the first election on."""
+
+    def found(self, *numbers):
+        self.sent = []
+        self.frames.observe = lambda sender, to, frame: self.sent.append((sender, to, wire.encode(frame)))
+        super().found(*numbers)
 
 
 @engines
 @pytest.mark.parametrize("past", ["none", "rollback", "damaged log", "lost hard state"])
 def test_late_and_repeated_frames_raise_no_alarm(engine, past):
-    cluster, frames = InspectedCluster(engine), []
-    cluster.frames.observe = lambda sender, to, frame: frames.append((sender, to, wire.encode(frame)))
+    cluster = RecordedCluster(engine)
     number = roles(cluster)[1]
     copy = cluster.copy_of(number)
     put(cluster, b"a", b"b")
@@ -148,7 +161,7 @@ def test_late_and_repeated_frames_raise_no_alarm(engine, past):
             flip_bit(down.data / FILE, 30)
         node = cluster.start(each)
         cluster.wait(0.5)
-        for sender, to, frame in reversed(frames[:]):
+        for sender, to, frame in reversed(cluster.sent[:]):
             cluster.nodes[to].host.links.received(sender, frame)
         put(cluster, b"c")
         assert not node.said

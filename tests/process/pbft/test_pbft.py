@@ -61,6 +61,7 @@ def test_clients_get_correct_replies_while_a_member_lies(start) -> None:
             liar.kill()
             cluster.launch(liar)
             until(liar.healthy, "the member serves again", cluster)
+        assert etcdctl(endpoint, "get", "k", "--print-value-only") == "2\n"
 
 
 def attested_by(endpoint: str) -> str:

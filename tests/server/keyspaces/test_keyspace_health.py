@@ -147,7 +147,7 @@ def test_a_follower_without_a_link_to_its_leader_uses_the_other_replicas(engine)
 
 def test_the_port_of_a_keyspace_describes_that_keyspace(monkeypatch):
     monkeypatch.setattr("ostraka.server.assembly.node.publish_keyspace_urls", lambda *_: None)
-    cluster = Placed(spares=(SPARE,))
+    cluster = Placed(spares=(SPARE,), members=3)
     port = Port(cluster, SPARE)
     assert "registered their ports" in port.ask(MEMBER_LIST)
     for number in (1, SPARE):

@@ -87,7 +87,7 @@ class Program:
 
 @pytest.mark.parametrize("write", [put, large_put, deletion, two_puts, commit])
 def test_writes_to_a_group_without_a_quorum_delay_no_others(write):
-    program = Program()
+    program = Program(members=3)
     program.cluster.kill(6)
     program.crowd(write)
     keyspaces = ("orders",) if write is commit else ("orders", "")  # The default keyspace demands a session.

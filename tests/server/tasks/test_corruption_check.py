@@ -50,7 +50,7 @@ def alarms(cluster):
 
 @pytest.mark.parametrize(("number", "place"), [(4, 0), (6, 1)])
 def test_a_node_with_a_changed_value_stops_for_its_repair(number, place):
-    cluster = Placed()
+    cluster = Placed(members=3)
     start_checks(cluster)
     cluster.wait(2)
     assert not failed(cluster)
@@ -180,7 +180,7 @@ def test_a_starting_node_that_has_missed_its_comparison_asks_again():
 
 def two_wrong_nodes():
     """Each has a wrong value in another group, so each finds that the others could do without it."""
-    cluster = Placed(((4, 6, SPARE), (5, 6, SPARE)))
+    cluster = Placed(((4, 6, SPARE), (5, 6, SPARE)), members=3)
     change_value(cluster, 4, 0)
     change_value(cluster, 5, 1)
     start_checks(cluster)

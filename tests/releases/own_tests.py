@@ -41,6 +41,8 @@ MOVED = {
     **{f"{room.rpartition('.')[0]}.{name}": f"{room}.{name}" for room, names in ROOMS.items() for name in names},
 }
 """Internal modules with which the tests start their servers, and their present names."""
+WITH_OWN_PROCESSES = ("tests/preloaded.py", "tests/embed/test_forks.py")
+"""These files of a release start processes that load such modules, without this plugin."""
 VIRTUAL_TIME = "cd0c7f91:tests/virtual_time.py"
 """The releases' tests replace the clocks of internal modules. Earlier versions of this file have outdated names."""
 
@@ -58,7 +60,8 @@ def main(arguments):
             for file in ("own_tests.py", "own_tests.toml", f"{release}.txt"):
                 shutil.copy(HERE / file, place)
             (place / "tests/virtual_time.py").write_bytes(git("show", VIRTUAL_TIME))
-            rename_preloaded_modules(place / "tests/preloaded.py")
+            for file in WITH_OWN_PROCESSES:
+                rename_moved_modules(place / file)
             (place / ".git").write_bytes(b"gitdir: " + git("rev-parse", "--absolute-git-dir"))  # For earlier releases.
             command = [sys.executable, "-m", "pytest", "-p", "own_tests", "--release", release, "-rfEsx"]
             command += [f"--ignore={path}" for path in COVERED]
@@ -68,10 +71,9 @@ def main(arguments):
     return f"The tests of {', '.join(failed)} have failed." if failed else 0
 
 
-def rename_preloaded_modules(file):
-    """The process from which a release's tests fork their servers loads modules by name, without this plugin."""
+def rename_moved_modules(file):
     if file.exists():
-        file.write_text(re.sub(r'(?<=")ostraka[\w.]+(?=")', lambda name: MOVED.get(name[0], name[0]), file.read_text()))
+        file.write_text(re.sub(r"\bostraka[\w.]+", lambda name: MOVED.get(name[0], name[0]), file.read_text()))
 
 
 class Gone:

@@ -32,6 +32,7 @@ SLOW_FACTOR: Final = 1.5  # A call or probe is slow if it takes this multiple of
 SLOW_MARGIN: Final = 0.01  # plus these seconds.
 STALL: Final = 0.25  # Further seconds after which it is stalled: its endpoint is avoided without waiting for a race.
 STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
+SICK_PENALTY: Final = 1.0  # Seconds that a race adds to the time of a node that is sick, or in quarantine.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
 MIN_RACE_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
 SLOW_RACE_INTERVAL: Final = 4.0  # Seconds between two races if calls were only slow, as is common under load.
@@ -274,16 +275,17 @@ class Races:
         if channel.http2.closed:
             return
         round_trips[endpoint] = loop.time() - began
-        if await self._serves(channel):
-            totals[endpoint] = loop.time() - began
+        outcome = await self._list_members(channel, linearizable=True)
+        if _is_answer(outcome):
+            # A node that runs only part of the time is fast now and then, so a sick one must lose against a healthy
+            # one. But it must beat a silent one. Otherwise that race would have no winner, and calls would stay at a
+            # dead server, only because the other one has had a pause some minutes ago.
+            totals[endpoint] = loop.time() - began + (SICK_PENALTY if SICK in outcome.trailers else 0)
 
     async def _serves(self, channel: Channel) -> bool:
-        """True if the server answers a linearizable read."""
+        """True if the server answers a linearizable read, and is not sick."""
         outcome = await self._list_members(channel, linearizable=True)
-        if SICK in outcome.trailers:
-            return False  # A node that runs only part of the time is fast now and then.
-        # A refusal that any endpoint would send, such as that of an old token, counts as an answer.
-        return outcome.status == Status.OK or not is_retryable(error_of("", outcome, writes=False))
+        return _is_answer(outcome) and SICK not in outcome.trailers
 
     async def _list_members(self, channel: Channel, linearizable: bool) -> Outcome:
         request = etcd.MemberListRequest(linearizable=linearizable).SerializeToString()
@@ -298,6 +300,11 @@ class Races:
                     attempt.call.give_up(Status.DEADLINE_EXCEEDED, _SILENT)
             for stream in list(endpoint.open_streams()):
                 stream.give_up(Status.UNAVAILABLE, _SILENT)
+
+
+def _is_answer(outcome: Outcome) -> bool:
+    """True for a reply, and for a refusal that any endpoint would send, such as that of an old token."""
+    return outcome.status == Status.OK or not is_retryable(error_of("", outcome, writes=False))
 
 
 def _is_silent(channel: Channel) -> bool:

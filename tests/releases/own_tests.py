@@ -42,7 +42,7 @@ MOVED = {
 }
 """Internal modules with which the tests start their servers, and their present names."""
 WITH_OWN_PROCESSES = ("tests/preloaded.py", "tests/embed/test_forks.py")
-"""These files of a release start processes that load such modules, without this plugin."""
+"""These files of a release start processes that load moved modules. Those processes don't have this plugin."""
 VIRTUAL_TIME = "cd0c7f91:tests/virtual_time.py"
 """The releases' tests replace the clocks of internal modules. Earlier versions of this file have outdated names."""
 

@@ -104,7 +104,7 @@ def test_a_virtual_process_does_not_see_the_real_output(capfd):
 
 
 def test_compactions_end_before_a_virtual_thread_continues(tmp_path):
-    """A restarted node enables them after its first flush. They must not change its files while a test copies them."""
+    """A restarted node enables compactions after its first flush. They must not change files that a test copies."""
     options = rocksdict.Options(raw_mode=True)
     options.set_disable_auto_compactions(True)
     with World(), closing(rocksdict.Rdict(str(tmp_path), options)) as database:

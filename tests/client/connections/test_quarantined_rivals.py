@@ -1,4 +1,4 @@
-"""A client's server hangs, and its only other endpoint is in quarantine after a pause of its own."""
+"""A client's server hangs, and the client's only other endpoint is in quarantine because it was paused earlier."""
 
 import time
 
@@ -10,7 +10,7 @@ from ostraka.client.connections.races import MEMBER_LIST
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import until, virtual_cluster
 
-MAX_DELAY = 5  # Virtual seconds. The silent connection itself ends only after ten.
+MAX_DELAY = 5  # Virtual seconds. The silent connection is closed only after ten seconds.
 
 
 def is_in_quarantine(node):
@@ -20,7 +20,7 @@ def is_in_quarantine(node):
 
 
 def put_in_quarantine(node):
-    for _ in range(3):  # Each relapse doubles the time.
+    for _ in range(3):  # Each relapse doubles the quarantine time.
         until(lambda: not is_in_quarantine(node))
         node.pause()
         time.sleep(4)
@@ -55,7 +55,7 @@ def test_reads_go_to_a_member_in_quarantine_only_if_the_other_one_is_silent(clus
     client.put("a", "1")
     put_in_quarantine(other)
     other.pause()
-    for _ in range(2):  # One of them stalls, so the client leaves that member.
+    for _ in range(2):  # One of the reads stalls, so the client leaves the paused member.
         client.get("a")
     other.resume()
     for _ in range(20):

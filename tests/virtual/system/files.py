@@ -178,9 +178,9 @@ def finish_compactions(database):
 
 
 def is_rocksdb_awake():
-    """True if one of its threads does not sleep. Its counters miss a job whose thread still waits for a core.
+    """True if a RocksDB thread is awake. RocksDB's counters miss a job whose thread still waits for a core.
 
-    Only Linux shows this.
+    This check works only on Linux.
     """
     for file in glob("/proc/self/task/*/stat"):
         with suppress(OSError), io.FileIO(file) as status:  # The thread may have ended.
@@ -191,7 +191,7 @@ def is_rocksdb_awake():
 
 @replaces(Rdict, "set_options")
 def set_options(world, database, options):
-    set_options.real(database, options)  # They may enable compactions.
+    set_options.real(database, options)  # The new options may enable compactions.
     finish_compactions(database)
 
 

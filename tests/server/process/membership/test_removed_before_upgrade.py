@@ -1,4 +1,4 @@
-"""A frozen node holds up an upgrade, so the operator removes it. Later, its machine returns."""
+"""A frozen node blocks an upgrade, so the operator removes the node. Later, its machine returns."""
 
 import time
 
@@ -10,7 +10,7 @@ from tests.virtual.cluster import until, virtual_cluster
 
 @pytest.mark.parametrize(("kind", "version"), [("member", 1), ("member", 11), ("member", 12), ("node", 12)])
 def test_a_node_from_before_lineages_learns_of_its_removal(kind, version, tmp_path, monkeypatch):
-    """It can't show the identity of its lineage. Below version 12, the catalog also forgets a removed disk."""
+    """The node can't show the identity of its lineage. Below version 12, the catalog also forgets a removed disk."""
     with virtual_cluster(tmp_path) as cluster:
         with monkeypatch.context() as earlier_release:
             earlier_release.setattr("ostraka.server.assembly.platform.COMMAND_VERSION", version)

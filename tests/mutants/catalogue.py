@@ -63,9 +63,9 @@ class Mutant:
         package = self.file.split("/")[1] if self.file.startswith("consensus/") else self.protocol
         return package if package in ("multipaxos", "pbft") else "raft"
 
-    def mutated(self) -> str:
+    def mutated(self, source: Path = SOURCE) -> str:
         """The module's text with the mistake. Raises ValueError if `old` is not there exactly once."""
-        text = (SOURCE / "ostraka" / self.file).read_text(encoding="utf-8")
+        text = (source / "ostraka" / self.file).read_text(encoding="utf-8")
         found = text.count(self.old)
         if found != 1:
             raise ValueError(f"{self.name}: {self.file} has {self.old!r} {found} times: the catalogue must follow it")
@@ -80,8 +80,8 @@ class Mutant:
     def plant(self, place: Path) -> None:
         """Copy the production code to `place`, with the mistake in it."""
         shutil.copytree(SOURCE / "ostraka", place / "ostraka")
-        for part in self.parts():
-            (place / "ostraka" / part.file).write_text(part.mutated(), encoding="utf-8")
+        for part in self.parts():  # Each reads the copy, since an earlier part may have changed the same file.
+            (place / "ostraka" / part.file).write_text(part.mutated(place), encoding="utf-8")
 
 
 def load(*catalogues: Path) -> list[Mutant]:

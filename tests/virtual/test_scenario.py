@@ -9,6 +9,7 @@ STEPS = {
     38: ("found_three", "partition", "restore_by_itself"),
     43: ("grow_from_one", "lose_disk n1", "cut_one_way", "restore_elsewhere"),
     74: ("crash_all", "pause_for n3", "restore_by_itself", "restore_newest"),
+    550082031: ("grow_from_one", "pause_for n1", "pause_for n2", "pause_for n3"),
 }
 """The seeds, with the steps for which they are chosen."""
 

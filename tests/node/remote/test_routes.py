@@ -36,7 +36,10 @@ from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
 def lag(cluster, node, group):
     """Let a replica get no messages of its group."""
-    cluster.frames.hold = lambda sender, to, frame: to == node and getattr(frame, "group", 0) == group
+    held = cluster.frames.hold
+    cluster.frames.hold = lambda sender, to, frame: (
+        held(sender, to, frame) or (to == node and getattr(frame, "group", 0) == group)
+    )
 
 
 def only_reach(cluster, caller, callee):
@@ -119,10 +122,14 @@ def test_a_new_local_replica_waits_for_what_others_have_shown(cluster):
     assert cluster.until(lambda: asked) == [True]
 
 
-def test_a_lagging_replica_waits_for_the_entry_that_the_snapshot_needs(cluster):
+@pytest.mark.parametrize("links", ["new", "old"])
+def test_a_lagging_replica_waits_for_the_entry_that_the_snapshot_needs(cluster, links):
+    """With new links, a node first checks each group. That check waits for the entry, too."""
+    only_reach(cluster, 5, 3)
+    if links == "old":
+        cluster.get(5, b"k")
     lag(cluster, 3, MIDDLE)
     cluster.put(2, b"k", b"new")
-    only_reach(cluster, 5, 3)
     read = cluster.launch(5, cluster.at(5).coordinator.read(c.Range(b"k")))
     cluster.pause(10)
     cluster.frames.release()

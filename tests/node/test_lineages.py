@@ -1,5 +1,7 @@
 """Nodes that start from older copies, from empty disks, or twice."""
 
+from contextlib import contextmanager
+
 import pytest
 from msgspec.structs import replace
 
@@ -54,6 +56,15 @@ class Site(InspectedCluster):
         self.start_all_from(self.stop(*self.nodes) | copies)
         self.wait(5)
 
+    @contextmanager
+    def slow_syncs(self):
+        """A node that misses a fork may flush without end. If that took no time, the test would hang, and not fail."""
+        for each in self.machines.values():
+            each.machine.sync_time = 0.02
+        yield
+        for each in self.machines.values():
+            each.machine.sync_time = 0
+
     def suspended(self):
         return {number for number, node in self.nodes.items() if node.host.suspension}
 
@@ -80,7 +91,8 @@ def test_members_from_older_copies_serve_and_delete_nothing_until_their_latest_d
     site.restore(older)
     for number in range(new_keyspaces):
         site.place(f"other{number}", 2)
-    site.restore(data_nodes)
+    with site.slow_syncs():
+        site.restore(data_nodes)
     assert site.suspended() == {1, 2, 3, 4, 5} and "lineage of n4, n5" in site.problems(2)
     for number in (1, 5):
         with pytest.raises(NotExecuted, match="lineage"):

@@ -8,17 +8,21 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from random import Random
 
+from packaging.version import Version
+
+import ostraka
 from ostraka.admin import Catalog
 from ostraka.errors import OstrakaError
 from tests.virtual.cluster import TIMEOUT, VirtualPlatform, until
 
 from .applications import BUCKET_TTLS, PREFIX, Applications, key_of
 
+HAS_RETENTION = Version(ostraka.__version__) >= Version("0.8.0")  # With --release, the code may be older.
 FLAGS_OF_INIT = (
     "--auto-join",
     "--await-restore",
     "--backup-incremental",
-    "--backup-retention=7d",
+    *(["--backup-retention=7d"] if HAS_RETENTION else []),
     "--auto-compaction-retention=auto",
 )
 DEFAULT_BACKUP_INTERVAL = 60  # Seconds.

@@ -18,7 +18,7 @@ from benchmarks.harness.cluster import DATA
 from benchmarks.harness.driver import LoadFailed, Missing
 from benchmarks.harness.options import progress
 from benchmarks.harness.systems import find_ostraka
-from benchmarks.harness.usage import IN_MEMORY, describe_machine
+from benchmarks.harness.usage import IN_MEMORY, describe_machine, is_machine_busy
 from ostraka.cli.serve.settings import TEST_VARIABLES
 from ostraka.harness.cluster import ClusterFailed
 
@@ -38,7 +38,7 @@ def check_conditions() -> None:
     if variables := [name for name in os.environ if name.startswith(TEST_VARIABLES)]:
         raise Missing(f"{variables[0]} changes how members work: unset it")
     print(f"Machine: {machine}.\nOstraka {find_ostraka().version}.\n", flush=True)
-    if machine.load > 0.5 * machine.cores:
+    if is_machine_busy():
         progress("Other programs are using this machine, so the figures will be noisy.")
 
 

@@ -18,19 +18,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-import psutil
-
 import ostraka
 from benchmarks.chart import draw_chart
 from benchmarks.harness.cluster import DATA, REPOSITORY
 from benchmarks.harness.options import new_parser, progress
-from benchmarks.harness.usage import describe_machine
+from benchmarks.harness.usage import describe_machine, is_machine_busy
 
 END = "<!-- end of figures -->"
 BEGIN = re.compile(r"^<!-- make figures: (.+) -->$", re.MULTILINE)
 TABLE = re.compile(r"^\|.*\n\|[-:|]+\n(?:\|.*\n)+", re.MULTILINE)
-MAX_BUSY_PERCENT = 10  # Of all cores, before and after a row.
-QUIET_TIMEOUT = 20  # Seconds in which the machine must become that quiet.
+QUIET_TIMEOUT = 20  # Seconds in which the machine must become quiet, before and after a row.
 
 
 class NotMeasured(Exception):
@@ -81,7 +78,7 @@ def present_commit() -> str:
 
 
 def await_quiet_machine() -> None:
-    if all(psutil.cpu_percent(interval=1) > MAX_BUSY_PERCENT for _ in range(QUIET_TIMEOUT)):
+    if all(is_machine_busy() for _ in range(QUIET_TIMEOUT)):
         raise NotMeasured("other programs are using this machine: stop them")
 
 

@@ -11,8 +11,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 from ostraka.harness.cluster import ClusterFailed, MemberProcess
 
+MAX_BUSY_PERCENT = 10  # Of all cores, on a machine that is quiet enough for a benchmark.
 MAX_IDLE_CPU_US = 50_000  # CPU time of an idle node in a second.
 IDLE_INTERVAL = 0.2  # Seconds: a multiple of the heartbeat interval.
 IDLE_WITHIN = 3600.0  # Seconds. Filling the index of a large table takes minutes.
@@ -153,6 +156,11 @@ def describe_machine(directory: Path) -> Machine:
         sync_us=sync_latency_us(directory),
         load=os.getloadavg()[0],
     )
+
+
+def is_machine_busy() -> bool:
+    """Watch all cores for a second. The load average would not do: it stays high for minutes after a benchmark."""
+    return psutil.cpu_percent(interval=1) > MAX_BUSY_PERCENT
 
 
 def file_system(directory: Path) -> str:

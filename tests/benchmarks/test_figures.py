@@ -50,7 +50,7 @@ def test_an_output_without_valid_figures_is_refused(output):
 
 
 def test_a_busy_machine_is_refused(monkeypatch):
-    monkeypatch.setattr(figures.psutil, "cpu_percent", lambda interval: 50)
+    monkeypatch.setattr("psutil.cpu_percent", lambda interval: 50)
     with pytest.raises(NotMeasured, match="other programs"):
         figures.await_quiet_machine()
 

@@ -35,6 +35,26 @@ def test_a_file_system_in_memory_is_refused(monkeypatch, tmp_path):
     assert "move it to a real disk" in command.main()
 
 
+@pytest.mark.parametrize(
+    ("load_average", "busy_percent", "warns"),
+    [
+        pytest.param(1000, 2, False, id="the previous row has just ended"),
+        pytest.param(0, 50, True, id="another program has just begun"),
+    ],
+)
+def test_a_row_warns_only_of_programs_that_run_now(load_average, busy_percent, warns, monkeypatch, tmp_path, capsys):
+    monkeypatch.setattr(command, "DATA", tmp_path)
+    monkeypatch.setattr(command, "TEST_VARIABLES", ())
+    monkeypatch.setattr(usage, "file_system", lambda _: "ext4")
+    monkeypatch.setattr(usage, "sync_latency_us", lambda _: 0)
+    monkeypatch.setattr("os.getloadavg", lambda: (load_average,) * 3)
+    monkeypatch.setattr("psutil.cpu_percent", lambda interval: busy_percent)
+
+    command.check_conditions()
+
+    assert ("Other programs" in capsys.readouterr().err) == warns
+
+
 def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other(monkeypatch, capsys):
     row = command.module_of("postgresql")
     monkeypatch.setattr(sys, "argv", ["benchmarks", "postgresql"])

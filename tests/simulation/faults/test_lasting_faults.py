@@ -90,15 +90,33 @@ def test_no_leader_of_multipaxos_changes_if_all_disks_hang_together():
     run("stuttering-disks", "multipaxos")
 
 
-def test_the_first_leader_of_a_group_that_is_added_during_a_fault_is_no_change():
-    def verdict(*leaders):
-        judge = ServiceJudge(World(0, nodes=3, workload="service", faults=[]))
-        judge._leaders.update(dict.fromkeys(leaders, SECOND))
-        judge.verdict(SimpleNamespace(began=0, victims=(), hits_all=True, hits_disks=True))
+def judge_leaders(priorities, added_at):
+    """Judge a group whose successive leaders have these priorities. All nodes are slow from the first second on."""
+    group = SimpleNamespace(id=5, role="leader")
+    host = SimpleNamespace(groups={5: group}, health=SimpleNamespace(condition=Condition.HEALTHY))
+    world = SimpleNamespace(members={1: SimpleNamespace(host=host)}, faults_ended=False, now=added_at)
+    judge = ServiceJudge(world)
+    for epoch, priority in enumerate(priorities, 1):
+        group.epoch, group.engine = epoch, SimpleNamespace(settings=Settings(priority=priority))
+        judge.observe(1)
+        world.now += 2 * SECOND
+    judge.verdict(SimpleNamespace(began=SECOND, victims=(), hits_all=True, hits_disks=True))
 
-    verdict((5, 1))
+
+@pytest.mark.parametrize("priorities", [[0], [7], [0, 7]], ids=str)
+def test_a_group_that_is_added_during_a_fault_may_find_its_preferred_leader(priorities):
+    judge_leaders(priorities, added_at=2 * SECOND)
+
+
+@pytest.mark.parametrize("priorities", [[0, 0], [7, 7], [7, 0], [7, 8], [0, 0, 7], [0, 7, 0], [0, 7, 8]], ids=str)
+def test_any_other_new_leader_of_an_added_group_is_a_change(priorities):
+    with pytest.raises(AssertionError, match=f"group 5 has had {len(priorities) - 1} new leaders"):
+        judge_leaders(priorities, added_at=2 * SECOND)
+
+
+def test_an_older_group_may_not_even_change_to_its_preferred_leader():
     with pytest.raises(AssertionError, match="group 5 has had 1 new leaders"):
-        verdict((5, 1), (5, 2))
+        judge_leaders([0, 7], added_at=0)
 
 
 def test_no_node_blames_itself_if_all_pause_together():

@@ -60,6 +60,7 @@ class ServiceJudge:
         self.lost_locks: Final[list[str]] = []
         self._world: Final = world
         self._leaders: Final[dict[tuple[GroupId, Epoch], Instant]] = {}  # The time at which each was first seen.
+        self._preferred: Final[set[tuple[GroupId, Epoch]]] = set()  # Those of the leaders that had a priority.
         self._sick: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
 
     def observe(self, node: NodeId) -> None:
@@ -69,6 +70,8 @@ class ServiceJudge:
             for group in host.groups.values():
                 if group.role == "leader":
                     self._leaders.setdefault((group.id, group.epoch), self._world.now)
+                    if group.engine.settings.priority:
+                        self._preferred.add((group.id, group.epoch))
             if host.health.condition is not Condition.HEALTHY:
                 self._sick[node] = host.health.condition
 
@@ -96,11 +99,23 @@ class ServiceJudge:
         # PBFT's backups know the speed of disks from their own. Any other delay may be that of a faulty primary.
         limit = 0 if fault.hits_all and (fault.hits_disks or not self._world.consensus.signs) else MAX_NEW_LEADERS
         for group, count in sorted(Counter(later).items()):
-            assert count <= limit, f"group {group} has had {count} new leaders"
+            is_expected = count <= limit or self._has_only_found_preferred_leader(group, fault)
+            assert is_expected, f"group {group} has had {count} new leaders"
         for node in fault.victims:
             sent = sum(size for (_, to), size in self._world.network.sent_bytes.items() if to == node)
             assert sent <= MAX_RECEIVED_BYTES, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
         self._check_latency(fault)
+
+    def _has_only_found_preferred_leader(self, group: GroupId, fault: JudgedFault) -> bool:
+        """True if the group was added during the fault, and its only change was to its preferred leader.
+
+        Any replica can win the first election of a new group. The winner then hands over to the leader that placement
+        has chosen. This completes the group's start, and is no reaction to slow nodes. The older groups have made
+        this change before the fault began.
+        """
+        leaders = [(each, epoch) for each, epoch in self._leaders if each == group]
+        is_new = self._leaders[leaders[0]] > fault.began
+        return is_new and [each in self._preferred for each in leaders] == [False, True]
 
     def _check_latency(self, fault: JudgedFault) -> None:
         usual, judged = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)

@@ -188,8 +188,12 @@ def test_a_move_waits_for_the_locks_of_a_dead_coordinator_and_then_releases_them
     keyspace.run(Moves(LEDGER, keyspace.coordinator.knows).run())
     keyspace.advance(3 * SECOND)
     assert owners(keyspace) == {b"": RIGHT, b"m": RIGHT}
+    assert not any(keyspace.locks().values())
     found = keyspace.run(keyspace.coordinator.read(Range(b"\0", b"\0"))).kvs
     assert [pair.value for pair in found] == [b"old", b"new"][not committed :]
+    # A move takes no revision, so the source has answered that read. Only later snapshots read the target's copy.
+    keyspace.run(keyspace.coordinator.execute(Put(b"z")))
+    assert keyspace.run(keyspace.coordinator.read(Range(b"a", b"m"))).kvs == found
 
 
 def test_the_work_for_a_range_does_not_grow_with_the_number_of_ranges():

@@ -18,6 +18,8 @@ from ostraka.model.requests import Entry, Members, Request
 from .stage import Letter, Rule, Stage
 from .words import content, words
 
+MAX_WAKES_PER_INSTANT = 100  # An engine that ignores its deadline must fail a story, and not hang it.
+
 
 class Story(Stage):
     """The commands and queries of a story. Times are in milliseconds. See `Stage` for what it checks."""
@@ -114,6 +116,7 @@ class Story(Stage):
     def advance(self, milliseconds: float) -> None:
         """Advance the clocks of all nodes equally. Messages take no time."""
         left = int(milliseconds * MILLISECOND)
+        wakes = 0  # Since time last passed.
         while True:
             self.settle()
             up = [node for node in self.nodes.values() if node.up and node.replica.deadline is not None]
@@ -124,6 +127,8 @@ class Story(Stage):
             due = [node for node in up if node.replica.deadline <= node.clock]  # type: ignore[operator]
             if not due or not left:
                 return
+            wakes = 1 if passed else wakes + 1
+            assert wakes <= MAX_WAKES_PER_INSTANT, f"n{due[0].id} is woken, but its deadline does not advance"
             self._tell(due[0], ev.Wake())
 
     def set_random_wait(self, n: NodeId, share: float) -> None:

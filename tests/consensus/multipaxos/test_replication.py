@@ -241,7 +241,8 @@ def test_an_unanswered_accept_is_sent_again() -> None:
     proposed = lone.now
     while not (again := [send for send in lone.sends(Accept) if send.message.values]) or lone.now == proposed:  # type: ignore[attr-defined]
         lone.wake()
-    assert {to for send in again for to in send.to} == {2, 3} and lone.now <= proposed + 3 * lone.settings.heartbeat
+        assert lone.now <= proposed + 3 * lone.settings.heartbeat, "the values were not sent again in time"
+    assert {to for send in again for to in send.to} == {2, 3}
     assert [value.index for value in again[0].message.values] == [1, 2]  # type: ignore[attr-defined]
 
 

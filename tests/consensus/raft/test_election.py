@@ -179,6 +179,7 @@ def test_a_leader_whose_disk_stalls_steps_down() -> None:
     lone.propose(1)
     since = lone.now
     while lone.replica.status().role == "leader":
+        assert lone.now < since + 2 * lone.settings.election_timeout, "it still leads"
         lone.wake()
         lone.acknowledge(2, 3)
     assert lone.now == since + 2 * lone.settings.election_timeout

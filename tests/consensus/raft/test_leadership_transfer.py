@@ -84,7 +84,9 @@ def test_a_transfer_is_abandoned_after_an_election_timeout() -> None:
     lone = handing_over()
     lone.propose(1)
     told = 0
+    deadline = lone.now + lone.settings.election_timeout
     while lone.replica.transfer is not None:
+        assert lone.now < deadline, "the transfer was not abandoned"
         lone.wake()
         told += len(lone.sends(TimeoutNow))
         lone.acknowledge(3)

@@ -330,6 +330,24 @@ def test_clean_stops_deploy_a_changed_effect_while_a_member_is_down(engine, node
     service.check()
 
 
+def test_calls_wait_while_they_need_a_member_that_has_announced_its_stop():
+    """The member still votes, so the call could be committed. It would outdate the state that the member leaves."""
+    service = Service()
+    service.down = {3}
+    service.crash(3)
+    service.wait_for_calls()
+    service.members[1].post(service.queues[1].deploys.leave)
+    assert service.run_until(lambda: service.active(2).stops == 1, SECOND)
+    service.run_for(2 * deploys.CONFIRM_TIME)
+    call = service.send(2, "pay", 10)
+    service.run_for(deploys.DRAIN_TIME)
+    assert not call.done()
+    assert "a member has stopped" in service.queues[2].deploys.obstacle()
+    service.roll("", 1)
+    assert service.run_until(call.done, SECOND) and call.result() == 10
+    service.check()
+
+
 def test_an_edit_is_remembered_while_a_member_lacks_the_definition():
     service = Service()
     service.roll("no fee", 1, 2)

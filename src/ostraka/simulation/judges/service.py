@@ -60,7 +60,7 @@ class ServiceJudge:
         self.lost_locks: Final[list[str]] = []
         self._world: Final = world
         self._leaders: Final[dict[tuple[GroupId, Epoch], Instant]] = {}  # The time at which each was first seen.
-        self._preferred: Final[set[tuple[GroupId, Epoch]]] = set()  # Those of the leaders that had a priority.
+        self._preferred: Final[set[tuple[GroupId, Epoch]]] = set()  # Epochs whose leader had a priority.
         self._sick: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
 
     def observe(self, node: NodeId) -> None:

@@ -133,3 +133,17 @@ def test_nodes_without_replicas_wait_for_groups_on_slow_disks():
 
 def test_a_node_catches_up_over_a_thin_link_while_the_others_serve():
     run("thin-link:2")
+
+
+@pytest.mark.parametrize(
+    ("engine", "members", "limit"),
+    [("raft", 3, 4_000_000), ("raft", 7, 4_000_000), ("pbft", 4, 4_000_000), ("pbft", 7, 4_750_000)],
+)
+def test_only_the_votes_of_pbft_raise_the_limit_of_received_bytes(engine, members, limit):
+    world = World(0, consensus=ENGINES[engine], nodes=members)
+    judge, fault = ServiceJudge(world), SimpleNamespace(victims=(1,), hits_all=False)
+    world.network.sent_bytes[2, 1] = limit
+    judge.verdict(fault)
+    world.network.sent_bytes[3, 1] = 1
+    with pytest.raises(AssertionError, match=f"n1 was sent {limit + 1} bytes"):
+        judge.verdict(fault)

@@ -26,6 +26,7 @@ PERCENTILE: Final = 90
 MAX_NEW_LEADERS: Final = 2  # For each group: any healthy node, and then the healthy one of the highest priority.
 BURST_BYTES: Final = 2_400_000
 MAX_RECEIVED_BYTES: Final = 5 * BURST_BYTES // 4 + 1_000_000  # The rest is for the steady calls, with PBFT's votes.
+BYTES_PER_FURTHER_VOTER: Final = 250_000  # With PBFT, for each member beyond four: all members send their votes to all.
 TRANSFER_TIME_FACTOR: Final = 1.5  # The time of a transfer, as a multiple of the shortest possible one.
 
 
@@ -102,8 +103,7 @@ class ServiceJudge:
             is_expected = count <= limit or self._has_only_found_preferred_leader(group, fault)
             assert is_expected, f"group {group} has had {count} new leaders"
         for node in fault.victims:
-            sent = sum(size for (_, to), size in self._world.network.sent_bytes.items() if to == node)
-            assert sent <= MAX_RECEIVED_BYTES, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
+            self._check_received_bytes(node)
         self._check_latency(fault)
 
     def _has_only_found_preferred_leader(self, group: GroupId, fault: JudgedFault) -> bool:
@@ -116,6 +116,13 @@ class ServiceJudge:
         leaders = [(each, epoch) for each, epoch in self._leaders if each == group]
         is_new = self._leaders[leaders[0]] > fault.began
         return is_new and [each in self._preferred for each in leaders] == [False, True]
+
+    def _check_received_bytes(self, node: NodeId) -> None:
+        world = self._world
+        further_voters = len(world.nodes) - 4 if world.consensus.signs else 0
+        limit = MAX_RECEIVED_BYTES + further_voters * BYTES_PER_FURTHER_VOTER
+        sent = sum(size for (_, to), size in world.network.sent_bytes.items() if to == node)
+        assert sent <= limit, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
 
     def _check_latency(self, fault: JudgedFault) -> None:
         usual, judged = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)

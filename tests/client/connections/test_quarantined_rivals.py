@@ -1,4 +1,4 @@
-"""A client's server hangs, and the client's only other endpoint is in quarantine because it was paused earlier."""
+"""A client stays away from a node in quarantine, unless its only other endpoint hangs."""
 
 import time
 
@@ -7,6 +7,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import SICK
 from ostraka.client.connections.races import MEMBER_LIST
+from ostraka.transport.http2.errors import Status
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import until, virtual_cluster
 
@@ -65,3 +66,31 @@ def test_reads_go_to_a_member_in_quarantine_only_if_the_other_one_is_silent(clus
     began = time.monotonic()
     assert client.get("a").value == b"1"
     assert time.monotonic() - began < MAX_DELAY and is_in_quarantine(other)
+
+
+def test_a_client_returns_to_a_data_node_only_after_its_quarantine(cluster):
+    """The data node forwards the client's probes to a member, which is healthy."""
+    member, data_node = cluster.nodes[0], cluster.join()
+    cluster.run("keyspace", "create", "orders", "--sharded", "--groups=3")
+    client = cluster.client(member, data_node, keyspace="orders")
+    client.put("a", "1")
+    reads = data_node.server.member.tally("/etcdserverpb.KV/Range").handled
+
+    def reads_at_data_node():
+        before = reads[Status.OK]
+        for _ in range(20):
+            time.sleep(0.5)
+            assert client.get("a").value == b"1"
+        return reads[Status.OK] - before
+
+    assert reads_at_data_node()
+    put_in_quarantine(data_node)
+    data_node.pause()
+    for _ in range(2):  # One of the reads stalls, so the client leaves the paused node.
+        client.get("a")
+    data_node.resume()
+    time.sleep(0.5)  # It answers the stalled read.
+    assert not reads_at_data_node()
+    assert is_in_quarantine(data_node) and not is_in_quarantine(member)
+    until(lambda: not is_in_quarantine(data_node))
+    until(reads_at_data_node)

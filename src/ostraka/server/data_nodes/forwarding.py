@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.api.services import DATA_NODE, METHODS
+from ostraka.api.services import DATA_NODE, METHODS, SICK
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requesters import NOT_SENT
@@ -40,6 +40,7 @@ _LOCAL: Final = frozenset(f"/ostraka.v1.Buckets/{name}" for name in ("Get", "Cha
 _LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
+_MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
 
 
 def max_silence(election_timeout: Duration) -> Duration:
@@ -119,6 +120,18 @@ def _needs_no_member(call: ServerCall) -> bool:
     if call.head.path == _LIST_KEYSPACES:  # The Python client asks this before its first call on a keyspace.
         return call.metadata.get(CONSISTENCY) == Consistency.EVENTUAL
     return (call.head.path in SHARDED_METHODS or describes_keyspace(call.head)) and keyspace_named_by(call) is not None
+
+
+def _trailers_for_client(rpc: Rpc, outcome: Outcome) -> list[tuple[str, str]]:
+    """The member's trailers. In a list of members, they also say if this node is sick.
+
+    The Python client probes its endpoints with that call. A healthy member answers it quickly, however slow this node's
+    disk is. So without the mark, the client would keep returning to this node, and wait for its replicas each time.
+    """
+    trailers, member = outcome.trailers, rpc.member
+    if member.id in member.host.health.avoided and rpc.call.path == _MEMBER_LIST:
+        trailers = {**trailers, SICK: "true"}
+    return list(trailers.items())
 
 
 class _Upstream(asyncio.Protocol):
@@ -284,7 +297,7 @@ class _Replies:
             return
         if outcome.answered or outcome.status == Status.DEADLINE_EXCEEDED:
             rpc.tally.handled[outcome.status] += 1
-            rpc.call.finish(outcome.status, outcome.message, list(outcome.trailers.items()))
+            rpc.call.finish(outcome.status, outcome.message, _trailers_for_client(rpc, outcome))
             return
         problem = f"this node forwards to node {upstream.target:x}: {outcome.message}"
         if outcome.refused or upstream.transport is None:

@@ -90,33 +90,51 @@ def test_no_leader_of_multipaxos_changes_if_all_disks_hang_together():
     run("stuttering-disks", "multipaxos")
 
 
-def judge_leaders(priorities, added_at):
-    """Judge a group whose successive leaders have these priorities. All nodes are slow from the first second on."""
-    group = SimpleNamespace(id=5, role="leader")
-    host = SimpleNamespace(groups={5: group}, health=SimpleNamespace(condition=Condition.HEALTHY))
-    world = SimpleNamespace(members={1: SimpleNamespace(host=host)}, faults_ended=False, now=added_at)
-    judge = ServiceJudge(world)
-    for epoch, priority in enumerate(priorities, 1):
-        group.epoch, group.engine = epoch, SimpleNamespace(settings=Settings(priority=priority))
-        judge.observe(1)
-        world.now += 2 * SECOND
-    judge.verdict(SimpleNamespace(began=SECOND, victims=(), hits_all=True, hits_disks=True))
+def judge_leaders(leaders, victim=None, priority=lambda node, leader: node, has_transfers=True):
+    """Judge a group that has these successive leaders during the fault. Without a victim, all nodes are slow."""
+    world = SimpleNamespace(members={}, faults_ended=False, now=SECOND)
+    world.consensus, world.network = ENGINES["raft"], SimpleNamespace(sent_bytes={})
+    judge, nodes, health = ServiceJudge(world), range(1, 6), SimpleNamespace(condition=Condition.HEALTHY)
+    for epoch, leader in enumerate(leaders, 1):
+        for node in nodes:
+            group = SimpleNamespace(id=5, epoch=epoch, can_transfer_leadership=has_transfers)
+            group.role = "leader" if node == leader else "follower"
+            group.engine = SimpleNamespace(settings=Settings(priority=priority(node, leader)))
+            world.members[node] = SimpleNamespace(host=SimpleNamespace(groups={5: group}, health=health))
+            judge.observe(node)
+    judge.verdict(SimpleNamespace(began=0, victims=[victim] if victim else nodes, hits_all=not victim, hits_disks=True))
 
 
-@pytest.mark.parametrize("priorities", [[0], [7], [0, 7]], ids=str)
-def test_a_group_that_is_added_during_a_fault_may_find_its_preferred_leader(priorities):
-    judge_leaders(priorities, added_at=2 * SECOND)
+@pytest.mark.parametrize(
+    ("leaders", "victim"),
+    [([1], None), ([1, 5], None), ([1, 3, 5], None), ([5, 1, 3, 4], 5), ([5, 1, 4, 5], 5)],
+    ids=str,
+)
+def test_a_leadership_may_climb_to_the_highest_priority(leaders, victim):
+    judge_leaders(leaders, victim)
 
 
-@pytest.mark.parametrize("priorities", [[0, 0], [7, 7], [7, 0], [7, 8], [0, 0, 7], [0, 7, 0], [0, 7, 8]], ids=str)
-def test_any_other_new_leader_of_an_added_group_is_a_change(priorities):
-    with pytest.raises(AssertionError, match=f"group 5 has had {len(priorities) - 1} new leaders"):
-        judge_leaders(priorities, added_at=2 * SECOND)
+@pytest.mark.parametrize(
+    ("leaders", "victim", "count"),
+    [([5, 5], None, 1), ([5, 1], None, 1), ([5, 1, 5], None, 1), ([5, 4, 5, 4], 5, 3), ([5, 4, 1, 4, 1], 5, 3)],
+    ids=str,
+)
+def test_any_other_new_leader_counts(leaders, victim, count):
+    with pytest.raises(AssertionError, match=f"group 5 has had {count} new leaders"):
+        judge_leaders(leaders, victim)
 
 
-def test_an_older_group_may_not_even_change_to_its_preferred_leader():
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param({"priority": lambda node, leader: 0}, id="equal priorities"),
+        pytest.param({"priority": lambda node, leader: node if node == leader else 0}, id="a new preference"),
+        pytest.param({"has_transfers": False}, id="PBFT ignores priorities"),
+    ],
+)
+def test_a_new_leader_counts_unless_its_first_priority_explains_it(options):
     with pytest.raises(AssertionError, match="group 5 has had 1 new leaders"):
-        judge_leaders([0, 7], added_at=0)
+        judge_leaders([1, 2], **options)
 
 
 def test_no_node_blames_itself_if_all_pause_together():

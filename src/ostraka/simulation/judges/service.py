@@ -9,8 +9,9 @@ Evidence: tests/simulation/faults/test_lasting_faults.py.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import ClassVar, Final, NamedTuple, Protocol
 
 from ostraka.api.findings import find
@@ -23,10 +24,10 @@ from ostraka.simulation.cluster.base import BaseCluster
 REACTION_TIME: Final[Duration] = 5 * SECOND
 LATENCY_FACTOR: Final = 2
 PERCENTILE: Final = 90
-MAX_NEW_LEADERS: Final = 2  # For each group: any healthy node, and then the healthy one of the highest priority.
+MAX_NEW_LEADERS: Final = 2  # For each group: the victim's successor, and one more, since the victim may return.
 BURST_BYTES: Final = 2_400_000
 MAX_RECEIVED_BYTES: Final = 5 * BURST_BYTES // 4 + 1_000_000  # The rest is for the steady calls, with PBFT's votes.
-BYTES_PER_FURTHER_VOTER: Final = 250_000  # With PBFT, for each member beyond four: all members send their votes to all.
+BYTES_PER_FURTHER_VOTER: Final = 250_000  # Extra bytes allowed per PBFT member beyond four: each sends votes to all.
 TRANSFER_TIME_FACTOR: Final = 1.5  # The time of a transfer, as a multiple of the shortest possible one.
 
 
@@ -61,7 +62,8 @@ class ServiceJudge:
         self.lost_locks: Final[list[str]] = []
         self._world: Final = world
         self._leaders: Final[dict[tuple[GroupId, Epoch], Instant]] = {}  # The time at which each was first seen.
-        self._preferred: Final[set[tuple[GroupId, Epoch]]] = set()  # Epochs whose leader had a priority.
+        self._leading_nodes: Final[dict[tuple[GroupId, Epoch], NodeId]] = {}
+        self._first_priorities: Final[dict[tuple[GroupId, NodeId], int]] = {}
         self._sick: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
 
     def observe(self, node: NodeId) -> None:
@@ -69,10 +71,11 @@ class ServiceJudge:
         host = self._world.members[node].host
         if host is not None and not self._world.faults_ended:
             for group in host.groups.values():
+                if group.can_transfer_leadership:
+                    self._first_priorities.setdefault((group.id, node), group.engine.settings.priority)
                 if group.role == "leader":
                     self._leaders.setdefault((group.id, group.epoch), self._world.now)
-                    if group.engine.settings.priority:
-                        self._preferred.add((group.id, group.epoch))
+                    self._leading_nodes[group.id, group.epoch] = node
             if host.health.condition is not Condition.HEALTHY:
                 self._sick[node] = host.health.condition
 
@@ -95,27 +98,33 @@ class ServiceJudge:
         wrong = {node: each.value for node, each in self._sick.items() if fault.hits_all or node not in fault.victims}
         assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
         assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"
-        first = dict(reversed(self._leaders))  # Each group's first epoch. A keyspace may grow during the fault.
-        later = [group for (group, epoch), at in self._leaders.items() if at > fault.began and epoch != first[group]]
         # PBFT's backups know the speed of disks from their own. Any other delay may be that of a faulty primary.
         limit = 0 if fault.hits_all and (fault.hits_disks or not self._world.consensus.signs) else MAX_NEW_LEADERS
-        for group, count in sorted(Counter(later).items()):
-            is_expected = count <= limit or self._has_only_found_preferred_leader(group, fault)
-            assert is_expected, f"group {group} has had {count} new leaders"
+        for group in sorted({group for group, _ in self._leaders}):
+            count = self._count_new_leaders(group, fault)
+            assert count <= limit, f"group {group} has had {count} new leaders"
         for node in fault.victims:
             self._check_received_bytes(node)
         self._check_latency(fault)
 
-    def _has_only_found_preferred_leader(self, group: GroupId, fault: JudgedFault) -> bool:
-        """True if the group was added during the fault, and its only change was to its preferred leader.
+    def _count_new_leaders(self, group: GroupId, fault: JudgedFault) -> int:
+        """Count the changes of leader during the fault, except those to a healthy node with a higher priority.
 
-        Any replica can win the first election of a new group. The winner then hands over to the leader that placement
-        has chosen. This completes the group's start, and is no reaction to slow nodes. The older groups have made
-        this change before the fault began.
+        Any replica can win a new group's first election, or the election that replaces the victim. Handovers then move
+        the leadership to the replica with the highest priority. Their number depends on the order in which replicas
+        claim the leadership. These handovers follow the configuration, and are not a reaction to the fault.
+
+        The judge compares only the first priority that it saw for each replica, so a series of such handovers must end.
+        It also means that a change counts if the planner prefers another leader because of the fault.
         """
-        leaders = [(each, epoch) for each, epoch in self._leaders if each == group]
-        is_new = self._leaders[leaders[0]] > fault.began
-        return is_new and [each in self._preferred for each in leaders] == [False, True]
+        count = 0
+        for before, after in pairwise(sorted(epoch for each, epoch in self._leaders if each == group)):
+            old, new = self._leading_nodes.get((group, before), 0), self._leading_nodes.get((group, after), 0)
+            is_healthy = fault.hits_all or new not in fault.victims
+            climbs = self._first_priorities.get((group, new), 0) > self._first_priorities.get((group, old), 0)
+            if self._leaders[group, after] > fault.began and not (is_healthy and climbs):
+                count += 1
+        return count
 
     def _check_received_bytes(self, node: NodeId) -> None:
         world = self._world

@@ -1,4 +1,4 @@
-"""A client stays away from a node in quarantine, unless its only other endpoint hangs."""
+"""A client stays away from a node in quarantine, unless the client's only other endpoint hangs."""
 
 import time
 
@@ -89,7 +89,7 @@ def test_a_client_returns_to_a_data_node_only_after_its_quarantine(cluster):
     for _ in range(2):  # One of the reads stalls, so the client leaves the paused node.
         client.get("a")
     data_node.resume()
-    time.sleep(0.5)  # It answers the stalled read.
+    time.sleep(0.5)  # The data node answers the stalled read.
     assert not reads_at_data_node()
     assert is_in_quarantine(data_node) and not is_in_quarantine(member)
     until(lambda: not is_in_quarantine(data_node))

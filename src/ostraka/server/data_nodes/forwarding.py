@@ -123,10 +123,11 @@ def _needs_no_member(call: ServerCall) -> bool:
 
 
 def _trailers_for_client(rpc: Rpc, outcome: Outcome) -> list[tuple[str, str]]:
-    """The member's trailers. In a list of members, they also say if this node is sick.
+    """The member's trailers. A reply to `MemberList` also gets the `SICK` trailer if this data node is sick.
 
-    The Python client probes its endpoints with that call. A healthy member answers it quickly, however slow this node's
-    disk is. So without the mark, the client would keep returning to this node, and wait for its replicas each time.
+    The Python client probes its endpoints with `MemberList`. A healthy member answers the forwarded probe quickly, even
+    if this node's disk is slow. Without `SICK`, the client would keep returning to this node, and would wait for this
+    node's replicas each time.
     """
     trailers, member = outcome.trailers, rpc.member
     if member.id in member.host.health.avoided and rpc.call.path == _MEMBER_LIST:

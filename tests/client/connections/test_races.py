@@ -82,6 +82,40 @@ async def test_if_all_endpoints_are_slow_all_are_used_and_no_call_is_repeated():
         assert max(took) < 0.8 and sum(counts) == len(took) and min(counts) >= len(took) // 5
 
 
+@pytest.mark.parametrize("lucky_races", [1, 2])
+async def test_an_endpoint_that_keeps_up_by_luck_soon_races_again(lucky_races):
+    slow, *_ = servers = [Distant(work=0.002) for _ in range(3)]
+    async with client_of(*servers) as client:
+        for _ in range(2):  # When the endpoint becomes slow a second time, the pauses between races are short again.
+            slow.work = 0.002
+            await durations(client.put, 15, pause=0.5)
+            lucky_probes = slow.probes + lucky_races
+            while slow.probes < lucky_probes:  # Calls are slow, but the probes between them are not.
+                slow.work = 0.03
+                await client.put("k")
+                slow.work = 0.002
+                await asyncio.sleep(0.1)
+            slow.work = 0.03
+            assert max(await durations(client.put, 2)) >= slow.work
+            assert max(await durations(client.put, 1)) < slow.work
+
+
+async def test_races_become_rare_while_calls_stay_slow_at_all_endpoints():
+    servers = [Distant() for _ in range(3)]
+
+    async def fast_and_slow_put(key):
+        for work in (0.002, 0.1):
+            for each in servers:
+                each.work = work
+            await client.put(key)
+
+    async with client_of(*servers) as client:
+        await durations(fast_and_slow_put, 5)
+        earlier = servers[0].probes
+        await durations(fast_and_slow_put, 20)
+        assert 4 <= servers[0].probes - earlier <= 5
+
+
 async def test_a_read_leaves_a_silent_endpoint_long_before_its_timeout():
     servers = [Distant(work=0.002) for _ in range(3)]
     async with client_of(*servers, timeout=30) as client:

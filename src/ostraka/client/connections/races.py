@@ -35,7 +35,8 @@ STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall
 SICK_PENALTY: Final = 1.0  # Seconds that a race adds to the time of a node that is sick, or in quarantine.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
 MIN_RACE_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
-SLOW_RACE_INTERVAL: Final = 4.0  # Seconds between two races if calls were only slow, as is common under load.
+SLOW_RACE_INTERVAL: Final = 4.0  # Maximum seconds between two races if calls were only slow: see `_slow_race_at`.
+SERIES_GAP: Final = 2 * SLOW_RACE_INTERVAL  # After more seconds than this without a race, a new series of races begins.
 MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
 RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
 MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
@@ -88,6 +89,7 @@ class Races:
         self._timer: asyncio.TimerHandle | None = None
         self._race: asyncio.Task[None] | None = None
         self._raced_at = float("-inf")
+        self._series_began = 0.0  # The start time of the first race in the latest series.
         self._guards: Final[dict[Endpoint, asyncio.Task[None]]] = {}
         self._spares: Final = Spares(self._move_calls)
         self._unserved_since = float("inf")  # The start of the first call after the last successful one.
@@ -204,6 +206,8 @@ class Races:
             self._raced_at = now
             self._race = self._start(self._run_alone(sole))
         elif len(runners := self._runners(now)) > 1:
+            if now > self._raced_at + SERIES_GAP:
+                self._series_began = now
             self._raced_at, self._slow = now, None
             self._race = self._start(self._run(runners))
 
@@ -229,9 +233,20 @@ class Races:
         if not used:
             return connected
         due = [each for each in connected if each.is_avoided and (each.probe_at <= now or _has_stuck_streams(each))]
-        if self._slow in used and (due or now >= self._raced_at + SLOW_RACE_INTERVAL):
+        if self._slow in used and (due or now >= self._slow_race_at()):
             due.append(used.pop(used.index(self._slow)))
         return due and [*due, *random.sample(used, min(RIVALS, len(used)))]
+
+    def _slow_race_at(self) -> float:
+        """The earliest time at which a slow call starts a race. `MIN_RACE_INTERVAL` also applies.
+
+        The pause after a race equals the time from the first race of its series to that race, up to
+        `SLOW_RACE_INTERVAL`. The pauses grow because slow calls are common under load, so races must become rare.
+
+        The first pauses must be short, because a node needs about two seconds to notice that it is sick. Until then,
+        it can keep up in a race by luck. It then stays in use, and its calls are slow for the whole next pause.
+        """
+        return self._raced_at + min(self._raced_at - self._series_began, SLOW_RACE_INTERVAL)
 
     async def _run(self, runners: list[Endpoint]) -> None:
         """Probe these endpoints, and judge them."""

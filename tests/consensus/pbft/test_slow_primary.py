@@ -50,6 +50,27 @@ def test_the_demand_rises_until_a_primary_fails_that_has_inherited_slow_times():
     assert periods[:2] == [1, 1] and 30 < periods[2] < 40
 
 
+@pytest.mark.parametrize("fast_beats", [0, 10, 30, 49, 80])
+@pytest.mark.parametrize(("slow_beats", "demands_speed"), [(20, True), (35, False), (49, False)])
+def test_a_backup_remembers_a_slow_primary_wherever_the_period_ends(fast_beats, slow_beats, demands_speed):
+    """The first primary becomes slow, and other backups replace it. The next two primaries are just as slow.
+
+    If the first primary was slow only briefly, this backup still demands that both be fast.
+    """
+    delays = Delays()
+
+    def measure(beats, delay):
+        for beat in range(beats):
+            delays.measure([((1, delay, beat - age), 1) for age in range(delay + 1)], 10)
+
+    measure(fast_beats, delay=0)
+    measure(slow_beats, delay=3)
+    for _ in range(2):
+        delays.begin_view(1)
+        measure(PERIOD, delay=3)
+    assert delays.is_slow == demands_speed
+
+
 def test_a_batch_is_not_withheld_behind_others():
     delays = Delays()
     for beat in range(22):

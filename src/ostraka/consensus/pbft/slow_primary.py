@@ -65,15 +65,24 @@ class Delays:
         self.shared = 0  # The last own batch that was sent to all members, so that they measure it, too.
         self._allowed = TOLERATED_DELAY
         self._ages: dict[BatchId, int] = {}
-        self._samples: list[float] = []
+        self._samples: Final = deque([0.0] * PERIOD, maxlen=PERIOD)  # The latest delays in this view.
+        self._count = 0  # The number of samples in this period.
         self._last = 0.0  # The median delay of the last period.
         self._earlier: list[float] = []  # The median delays at the ends of the last views.
 
     def begin_view(self, faulty: int) -> None:
-        """Allow twice the delay of the best of the last f + 1 primaries. One of them was correct."""
+        """Allow twice the delay of the best of the last f + 1 primaries. One of them was correct.
+
+        The old primary's delay is at least the median of the latest samples, even if their period has not ended.
+        Each backup's period ends at a different time, so other backups may replace a slow primary just before this
+        backup finds it slow. Without the latest samples, this backup would remember that primary as fast, and would
+        demand a speed that none of the next primaries can reach.
+        """
+        self._last = max(self._last, self._median())
         self._earlier = [*self._earlier, self._last][-faulty - 1 :]
         self._allowed = 2 * min(self._earlier) if len(self._earlier) > faulty else 0.0
-        self.is_slow, self.withholds, self._ages, self._samples = False, False, {}, []
+        self.is_slow, self.withholds, self._ages, self._count = False, False, {}, 0
+        self._samples.extend([0.0] * PERIOD)
 
     def measure(self, waiting: Iterable[tuple[BatchId, int]], timeout: int, excused: int = 0) -> None:
         """Count a heartbeat. Each batch comes with the factor by which its size may lengthen its delay.
@@ -86,9 +95,13 @@ class Delays:
         self.withholds = delay > 2 * timeout + self._allowed
         if factors:
             self._samples.append(delay)
+            self._count += 1
         if self.withholds:
             self._last = delay
-        if len(self._samples) == PERIOD:
-            self._last, self._samples = sorted(self._samples)[PERIOD // 2], []
+        if self._count == PERIOD:
+            self._last, self._count = self._median(), 0
             self.is_slow = self._last > max(self._allowed, TOLERATED_DELAY)
             self._allowed *= TIGHTENING
+
+    def _median(self) -> float:
+        return sorted(self._samples)[PERIOD // 2]

@@ -102,6 +102,38 @@ def test_no_table_is_given_up_while_another_of_its_groups_lacks_a_replica():
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
 
 
+def reporting(cluster):
+    return sorted(
+        number
+        for number, node in cluster.nodes.items()
+        if not node.failures and any(key.startswith("corruption") for key in node.host.problems)
+    )
+
+
+@pytest.mark.parametrize(("wrong", "absent"), [(5, 6), (4, 6), (6, 4)])
+def test_a_difference_is_reported_until_an_absent_replica_decides_it(wrong, absent):
+    cluster = Placed()
+    start_checks(cluster)
+    cluster.kill(absent)
+    cluster.wait(4)
+    assert not reporting(cluster)
+    change_value(cluster, wrong)
+    cluster.wait(3)
+    assert reporting(cluster) == sorted({*HOLDERS} - {absent}) and not failed(cluster)
+    cluster.start(absent)
+    assert cluster.until(lambda: failed(cluster)) == [wrong]
+    cluster.until(lambda: not reporting(cluster))
+    assert not alarms(cluster)
+
+
+def test_two_members_report_their_difference_while_the_third_is_down():
+    cluster = InspectedCluster("raft", "--corrupt-check-time=1s")
+    cluster.kill(3)
+    cluster.nodes[2].default.table.put(b"\xfe", b"damage")
+    cluster.until(lambda: reporting(cluster) == [1, 2])
+    assert not alarms(cluster) and not failed(cluster)
+
+
 def test_no_table_is_given_up_with_durable_hints():
     cluster = with_bucket(Placed(members=3))
     change_value(cluster, 5)

@@ -125,6 +125,8 @@ class CorruptionCheck:
         state = f"the state of group {group.id} of the keyspace {keyspace.name}" if keyspace.name else "the state"
         if verdict is Verdict.RIGHT:
             self._passed(group)
+        elif verdict is Verdict.UNDECIDED:
+            self._report_undecided(group, state)
         elif verdict is Verdict.NO_MAJORITY:
             self._raise_alarm(comparison, 0, f"{state} differs between its replicas, and no majority agrees")
         elif verdict is Verdict.UNCONFIRMED:
@@ -135,6 +137,18 @@ class CorruptionCheck:
             others = f"{comparison.agreeing} other members"
             reason = f"{state} after log entry {comparison.index} differs from that of {others}"
             spawn(self._host, self._seek_repair(comparison, reason))
+
+    def _report_undecided(self, group: Group, state: str) -> None:
+        """Tell the operator at once that replicas differ, since the missing hashes may never come.
+
+        The report raises no alarm, because an alarm blocks writes until the operator disarms it. A node that has not
+        answered may just be restarting, or repairing its own table. Once its hash arrives, the wrong replica can be
+        repaired without an outage.
+        """
+        key = f"corruption {group.id}"
+        if key not in self._host.problems:  # Keep the report of an earlier verdict, which is more specific.
+            what = f"{state} differs between its replicas, and too few have answered to tell which one is wrong"
+            self._host.report(key, Problem(what, "reads may be wrong, so start or replace any node that is down"))
 
     # Repairs.
 

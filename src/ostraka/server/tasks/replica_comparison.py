@@ -56,6 +56,7 @@ class Verdict(Enum):
     WRONG = auto()
     NO_MAJORITY = auto()
     UNCONFIRMED = auto()  # It differs from a majority, which may be copies of one replica.
+    UNDECIDED = auto()  # The hashes so far differ and have no majority, but some voters have not answered yet.
 
 
 class ReplicaComparison:
@@ -173,6 +174,8 @@ class ReplicaComparison:
         if 2 * self.agreeing <= len(voters):
             if votes.total() == len(voters):
                 self._judged(self, Verdict.NO_MAJORITY)
+            elif len(votes) > 1:
+                self._judged(self, Verdict.UNDECIDED)
         elif own != right:
             agreeing = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
             self._judged(self, Verdict.WRONG if self._knows_copies and len(agreeing) > 1 else Verdict.UNCONFIRMED)

@@ -116,7 +116,10 @@ class LastingPartition:
 
 
 def alter_values(world: Simulation, dice: Dice) -> None:
-    """Change the values of any replica, with valid checksums. Check that its node repairs it, or raises the alarm."""
+    """Change the values of any replica, with valid checksums. Check that its node repairs it, or raises the alarm.
+
+    If the group has lost voters and the correct ones are no longer a majority, the node must report the difference.
+    """
     hosts = {node: host for node in world.all_nodes if (host := world.members[node].host) is not None}
     replicas = [
         (node, group)
@@ -133,10 +136,16 @@ def alter_values(world: Simulation, dice: Dice) -> None:
     for key, row in _rows_with(group, WRITTEN):
         group.table.put(key, row.replace(WRITTEN, ALTERED))
 
+    def lacks_right_majority() -> bool:
+        voters = {group.ids.node_of(each) for each in group.meta.members.voters}
+        lost = voters - {*world.all_nodes}
+        return bool(lost) and 2 * len(voters - lost - {node}) <= len(voters)
+
     def is_handled() -> bool:
         server = world.members[node].server
         return server is not None and (
             bool(server.member.fence.alarms)
+            or (f"corruption {group.id}" in server.host.problems and lacks_right_majority())
             or (
                 server.member.ready
                 and not lag(server.member)

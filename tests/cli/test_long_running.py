@@ -113,6 +113,9 @@ def test_lease_commands_from_grant_to_revoke(run: Run, node: str) -> None:
     [
         (["lease", "grant", "0"], "is not an integer from 1 to 9000000000"),
         (["lease", "grant", "x"], "is not an integer"),
+        (["lease", "grant", "1500ms"], "give whole seconds"),
+        (["get", "k", "--timeout", "0s"], "is not a positive number of seconds"),
+        (["get", "k", "--timeout", "30sec"], "give a number with its unit"),
         (["lease", "revoke", "xyz"], "is not the id of a lease"),
         (["lease", "revoke", "0"], "is not the id of a lease"),
         (["lease", "revoke", str(1 << 63)], "is not the id of a lease"),

@@ -211,3 +211,13 @@ def test_an_invalid_endpoints_variable_is_reported_unless_the_flag_is_given(
     assert "OSTRAKA_ENDPOINTS is no%where: 'no%where' is not an endpoint" in capsys.readouterr().err
     assert command_parser("get", "").parse_args(["--endpoints", "a:1"]).endpoints == ["a:1"]
     assert "now no%where" in " ".join(command_parser("get", "").format_help().split())
+
+
+@pytest.mark.parametrize("address", ["http://app:secret@host:2379", "'app:secret,secret@host:2379'"])
+def test_a_password_in_the_endpoints_variable_is_never_printed(address, monkeypatch, capsys):
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", address)
+    with pytest.raises(SystemExit):
+        command_parser("get", "").parse_args([])
+    printed = capsys.readouterr().err
+    assert "OSTRAKA_ENDPOINTS is ***@host:2379" in printed
+    assert "secret" not in printed + command_parser("get", "").format_help()

@@ -24,10 +24,11 @@ from ostraka.cli.connection import (
 from ostraka.cli.directories import open_directory
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
-from ostraka.cli.serve.settings import duration_argument, quotes_error
+from ostraka.cli.serve.settings import duration_argument, quotes_error, seconds_argument
 from ostraka.client import Client
 from ostraka.client.address import parse_address
 from ostraka.client.connections.channel import Metadata
+from ostraka.client.connections.endpoints import split_endpoints
 from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
@@ -204,7 +205,7 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
     """
     parser = Parser(prog=f"ostraka {name}", description=description)
     default = os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
-    escaped = default.replace("%", "%%")  # argparse formats the help text with %.
+    escaped = _without_login(default).replace("%", "%%")  # argparse formats the help text with %.
     parser.add_argument(
         "--endpoints",
         type=database_address,
@@ -225,7 +226,7 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
         type=positive_seconds,
         default=DEFAULT_TIMEOUT,
         metavar="SECONDS",
-        help="maximum time to wait for the reply; default: %(default)g",
+        help="maximum time to wait for the reply, such as 30, 30s or 2m; default: %(default)g",
     )
     add_tls_options(parser, key_options)
     add_login_options(parser)
@@ -305,14 +306,28 @@ def keyspace_name(text: str) -> str:
 
 
 def positive_seconds(text: str) -> float:
-    """Parse a positive number of seconds."""
-    try:
-        found = float(text)
-    except ValueError:
-        found = 0.0
+    """Parse a positive number of seconds, or a duration with units."""
+    found = seconds_argument(text)
     if not 0 < found < 1e9:
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of seconds")
     return found
+
+
+def whole_seconds(maximum: int = (1 << 63) - 1) -> Callable[[str], int]:
+    """A parser for 1 to `maximum` seconds, as an integer or as a duration with units."""
+
+    def read(text: str) -> int:
+        try:
+            found = seconds_argument(text)
+        except argparse.ArgumentTypeError:
+            found = 0.0
+        if not (1 <= found <= maximum and found.is_integer()):
+            raise argparse.ArgumentTypeError(
+                f"{text!r} is not an integer from 1 to {maximum}: give whole seconds, such as 90, 90s or 2m"
+            )
+        return int(found)
+
+    return read
 
 
 def endpoint_list(text: str) -> list[str]:
@@ -329,5 +344,15 @@ def database_address(text: str) -> Path | list[str]:
         return parse_address(text)
     except ValueError as error:
         if text == os.environ.get(ENDPOINTS_VARIABLE):
-            error = ValueError(quotes_error(ENDPOINTS_VARIABLE, text) or f"{ENDPOINTS_VARIABLE} is {text}: {error}")
+            shown = _without_login(text)
+            error = ValueError(quotes_error(ENDPOINTS_VARIABLE, shown) or f"{ENDPOINTS_VARIABLE} is {shown}: {error}")
         raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _without_login(address: str) -> str:
+    """An address for messages. All that may be a password is left out."""
+    try:
+        split_endpoints(address)
+    except ValueError:
+        return f"***@{address.rpartition('@')[2]}"
+    return address

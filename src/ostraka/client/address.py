@@ -8,14 +8,14 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from ostraka.client.connections.endpoints import DIRECTORY_PREFIXES, parse_endpoint
+from ostraka.client.connections.endpoints import DIRECTORY_PREFIXES, parse_endpoint, split_endpoints
 
 
 def parse_address(address: str | os.PathLike[str]) -> Path | list[str]:
     """The absolute path of a directory, or endpoints. Raises ValueError."""
     if isinstance(address, os.PathLike):
         return Path(address).expanduser().absolute()
-    parts = [part.strip() for part in address.split(",") if part.strip()]
+    parts = split_endpoints(address)
     if any(part.startswith(DIRECTORY_PREFIXES) for part in parts):
         # `//host:2379` is a URL without its scheme.
         if "," in address or parts[0].startswith("//") or not parts[0].isprintable():

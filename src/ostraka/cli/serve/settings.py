@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ostraka.cli.serve.flags import IGNORED, KINDS, Kind
 from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
-from ostraka.model.ids import Duration
+from ostraka.model.ids import SECOND, Duration
 from ostraka.model.paths import require_local
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
@@ -167,6 +167,14 @@ def duration(setting: Setting) -> Duration:
         return parse_duration(setting.text)
     except ValueError as error:
         raise ConfigurationError(f'invalid duration "{setting.text}" for {setting.source}: {error}') from None
+
+
+def seconds_argument(text: str) -> float:
+    """Parse the argument of an option that takes seconds: a number, or a duration with units."""
+    try:
+        return float(text)
+    except ValueError:
+        return duration_argument(text) / SECOND
 
 
 def duration_argument(text: str) -> Duration:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -28,6 +29,7 @@ FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the next attempt to connect. D
 MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds between two attempts to connect.
 UNIX: Final = "unix://"
 DIRECTORY_PREFIXES: Final = ("./", "../", "/", "~/")  # See `client.address`.
+_PATH: Final = re.compile(r"(unixs?://|\./|\.\./|~/|/(?!/))((?!://).)*", re.DOTALL)  # With no URL after it.
 
 Check = Callable[["Channel"], Coroutine[Any, Any, bool]]
 """Tests a connection, and returns True if it is good."""
@@ -68,15 +70,36 @@ def parse_endpoint(endpoint: str) -> Address:
 
     Raises ValueError.
     """
+    endpoint = endpoint.strip()
     scheme, separator, rest = endpoint.rpartition("://")
     if scheme in ("unix", "unixs") and rest:
         return Address(UNIX + rest, 0, scheme == "unixs")
+    _refuse_login(endpoint)
+    if any(each.isspace() for each in endpoint):
+        raise ValueError(f"{endpoint!r} is not an endpoint: omit the spaces, and put commas between endpoints")
     host, colon, port = rest.rstrip("/").rpartition(":")
     known = scheme in ("http", "https") or not separator
     if not known or not colon or not host or not port.isdigit() or int(port) > 65535 or "/" in host:
         advice = "; a directory needs ostraka.connect" if endpoint.startswith(DIRECTORY_PREFIXES) else ""
         raise ValueError(f"{endpoint!r} is not an endpoint: give host:port, such as 127.0.0.1:2379{advice}")
     return Address(host.strip("[]"), int(port), scheme == "https" if separator else None)
+
+
+def split_endpoints(text: str) -> list[str]:
+    """The parts of a text with commas. Raises ValueError if it has a login."""
+    parts = [part.strip() for part in text.split(",") if part.strip()]
+    for part in parts:  # A password may contain a comma, so this precedes each error that quotes a part.
+        _refuse_login(part)
+    return parts
+
+
+def _refuse_login(endpoint: str) -> None:
+    """Raise ValueError for `user:password@host`, without quoting it. A path may contain `@`."""
+    if "@" in endpoint and not _PATH.fullmatch(endpoint):
+        raise ValueError(
+            "an endpoint can't contain a user or a password: give host:port, and the login in OSTRAKA_USER and "
+            "OSTRAKA_PASSWORD, or in the options user and password"
+        )
 
 
 class Endpoint:
@@ -279,7 +302,7 @@ class Endpoints:
     def __init__(self, given: Iterable[str], tls: Tls | None = None) -> None:
         """`tls`: if it is given, endpoints without a scheme use TLS. Raises ValueError for invalid endpoints."""
         if isinstance(given, str):
-            given = [each.strip() for each in given.split(",") if each.strip()]
+            given = split_endpoints(given)
         self._tls = tls
         self._default_tls: Final = tls is not None
         self._given: Final = [self._complete(parse_endpoint(text)) for text in given]

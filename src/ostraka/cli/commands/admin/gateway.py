@@ -18,10 +18,11 @@ from ostraka.api import etcd
 from ostraka.cli.connection import add_key_options, add_tls_options, complete_tls, tls_of
 from ostraka.cli.paths import path_argument, path_text
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, use_config_file
+from ostraka.cli.serve.settings import seconds_argument
 from ostraka.client.asynchronous import create_quorum_calls
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.quorum_calls import QuorumCalls
-from ostraka.client.connections.endpoints import Address, Endpoints, parse_endpoint
+from ostraka.client.connections.endpoints import Address, Endpoints, parse_endpoint, split_endpoints
 from ostraka.client.environment import DEFAULT_ENDPOINTS
 from ostraka.client.kv import TXN
 from ostraka.errors import ConfigurationError, OstrakaError
@@ -54,7 +55,10 @@ def _parser() -> argparse.ArgumentParser:
         "--listen", default="127.0.0.1:2379", help="local address to listen on; default: 127.0.0.1:2379"
     )
     parser.add_argument(
-        "--timeout", type=float, default=5.0, help="timeout of calls without a deadline, in seconds; default: 5"
+        "--timeout",
+        type=seconds_argument,
+        default=5.0,
+        help="timeout of calls without a deadline, in seconds; default: 5",
     )
     own = parser.add_argument_group("TLS for the clients of this gateway")
     own.add_argument("--cert-file", type=path_argument, metavar="FILE", help="certificate of the gateway")
@@ -76,9 +80,9 @@ def gateway(arguments: Sequence[str]) -> int:
         options = parser.parse_args(arguments)
     if not options.cluster_keys:
         parser.error("the following arguments are required: --cluster-keys")
-    options.endpoints = options.endpoints.split(",")
-    complete_tls(parser, options)
     try:
+        options.endpoints = split_endpoints(options.endpoints)
+        complete_tls(parser, options)
         address = parse_endpoint(options.listen)
         credentials = _credentials(options)
         if credentials is None and address.host != "localhost" and not _is_loopback(address.host):

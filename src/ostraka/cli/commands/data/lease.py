@@ -16,10 +16,10 @@ from ostraka.cli.request import (
     Table,
     add_keyspace_option,
     command_parser,
-    integer,
     lease_id,
     print_error,
     send_request,
+    whole_seconds,
 )
 from ostraka.errors import OstrakaError
 
@@ -33,7 +33,7 @@ def grant(arguments: Sequence[str]) -> int:
     parser = command_parser(
         "lease grant", "Create a lease. It expires after TTL seconds, unless it is renewed; then its keys are deleted."
     )
-    parser.add_argument("ttl", type=integer(1, MAX_TTL), metavar="TTL", help="time to live in seconds")
+    parser.add_argument("ttl", type=whole_seconds(MAX_TTL), metavar="TTL", help="time to live in seconds")
     parser.add_argument("--id", type=lease_id, default=0, help="id of the lease, hexadecimal; default: a new one")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)

@@ -17,7 +17,7 @@ from types import FrameType
 from ostraka.cli.commands.data.locked_command import CommandGroup
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import Exact, key_cell, print_as, readable
-from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, integer, print_error
+from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error, whole_seconds
 from ostraka.client import Leadership, Lock
 from ostraka.client.results import KeyValue
 from ostraka.errors import OstrakaError
@@ -133,7 +133,7 @@ def stopped_by_signals() -> Iterator[None]:
 def _add_name_and_ttl(parser: argparse.ArgumentParser, name_help: str) -> None:
     parser.add_argument(
         "--ttl",
-        type=integer(1, 9_000_000_000),
+        type=whole_seconds(9_000_000_000),
         default=10,
         help="time to live of the lease, in seconds: if this process dies, others wait that long; default: 10",
     )

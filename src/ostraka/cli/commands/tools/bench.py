@@ -12,7 +12,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.cli.connection import client_arguments
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import command_parser, integer
+from ostraka.cli.request import command_parser, integer, whole_seconds
 from ostraka.cli.tpcc.conditions import CONDITIONS, broken_conditions
 from ostraka.cli.tpcc.loading import load
 from ostraka.cli.tpcc.measurement import COLUMNS, run_clients
@@ -37,7 +37,7 @@ def tpcc(arguments: Sequence[str]) -> int:
     parser.add_argument("--keyspace", default="tpcc", metavar="NAME", help="created if it is missing; default: tpcc")
     parser.add_argument("--groups", type=integer(1, 64), default=2, metavar="N", help="data groups of a new keyspace")
     parser.add_argument("--clients", type=integer(1, 10_000), default=0, metavar="N", help="default: 10 per warehouse")
-    parser.add_argument("--seconds", type=integer(1), default=30, metavar="N", help="duration; default: 30")
+    parser.add_argument("--seconds", type=whole_seconds(), default=30, metavar="N", help="duration; default: 30")
     parser.add_argument("--items", type=integer(100), default=1000, metavar="N", help="default: 1000; TPC-C has 100000")
     parser.add_argument(
         "--customers", type=integer(30), default=30, metavar="N", help="in each district; default: 30; TPC-C has 3000"

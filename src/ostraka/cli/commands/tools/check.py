@@ -36,7 +36,7 @@ from ostraka.checkers.models import MODELS, CasRegister, Independent, Model, Reg
 from ostraka.checkers.search import orders
 from ostraka.checkers.sessions import Guarantee
 from ostraka.cli.paths import path_text
-from ostraka.cli.serve.settings import duration_argument
+from ostraka.cli.serve.settings import duration_argument, seconds_argument
 from ostraka.model.durations import upper_bound
 from ostraka.text import printable
 
@@ -178,7 +178,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     recorded.add_argument(
         "--failed-cas-answers", action="store_true", help="a failed cas proves that the register had another value"
     )
-    parser.add_argument("--seconds", type=float, default=60.0, help="maximum time for the search; default: 60")
+    parser.add_argument(
+        "--seconds", type=seconds_argument, default=60.0, help="maximum time for the search; default: 60"
+    )
     parser.add_argument(
         "--html",
         type=path_text,

@@ -1,4 +1,4 @@
-"""A program whose tests use freezegun. It has its own process, since freezegun changes all modules."""
+"""Programs whose tests use freezegun, or mock `asyncio.sleep`. Each has its own process, since imports matter."""
 
 import subprocess
 import sys
@@ -45,3 +45,45 @@ while client.get_prefix("ttl/").kvs:
 def test_ttls_end_and_rows_keep_their_dates(tmp_path):
     pytest.importorskip("freezegun")
     subprocess.run([sys.executable, "-c", PROGRAM, tmp_path / "data"], check=True, timeout=120)
+
+
+WITHOUT_LINUX = """
+import sys, time
+from unittest import mock
+from freezegun import freeze_time
+import asyncio, ostraka
+
+del time.CLOCK_BOOTTIME
+with freeze_time("2020-01-01"):
+    with mock.patch("sys.platform", "darwin"):
+        import ostraka.transport.clocks
+    client = ostraka.connect(sys.argv[1])
+    client.put("key", "1", ttl=1)
+    while client.get("key"):
+        time.sleep(0.1)
+"""
+
+WITHOUT_SLEEP = """
+import asyncio, sys
+from unittest import mock
+import ostraka
+
+async def main():
+    async with ostraka.connect_async(sys.argv[1]) as client, client.lock("lock"):
+        await client.put("key", "2")
+
+with mock.patch("asyncio.sleep") as sleep, ostraka.connect(sys.argv[1]) as client:
+    with client.lock("lock"), client.watch("key") as watch:
+        client.put("key", "1")
+        assert next(watch).kv.value == b"1"
+    asyncio.run(main())
+    assert client.get("key").value == b"2"
+sleep.assert_not_called()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", [WITHOUT_LINUX, WITHOUT_SLEEP], ids=["frozen on macOS", "mocked sleep"])
+def test_calls_end_if_the_first_connection_is_made_under_a_mock(program, tmp_path):
+    pytest.importorskip("freezegun")
+    subprocess.run([sys.executable, "-c", program, tmp_path / "data"], check=True, timeout=120)

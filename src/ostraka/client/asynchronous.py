@@ -41,6 +41,7 @@ from ostraka.client.transactions import (
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict, OstrakaError
 from ostraka.model.consistency import Consistency
+from ostraka.transport import clocks
 
 if TYPE_CHECKING:
     from ostraka.client.buckets import AsyncBucket, BucketSession
@@ -274,7 +275,7 @@ class AsyncClient(AsyncKV):
                         return await function(transaction)
             except Conflict as conflict:
                 pause = attempts.pause_after(conflict)
-            await asyncio.sleep(pause)
+            await clocks.sleep(pause)
 
     @overload
     def watch(
@@ -401,7 +402,7 @@ class AsyncClient(AsyncKV):
 
     async def _sync_periodically(self) -> None:
         while True:
-            await asyncio.sleep(self._sync_every)
+            await clocks.sleep(self._sync_every)
             with contextlib.suppress(OstrakaError):  # The known endpoints are used until the next attempt.
                 await self.sync()
 

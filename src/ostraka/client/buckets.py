@@ -34,6 +34,7 @@ from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.operations import Key, ValueData, as_bytes
 from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, Overloaded, PartlyWritten, Refused, TooFewReplicas
+from ostraka.transport import clocks
 
 GET: Final = "/ostraka.v1.Buckets/Get"
 CHANGE: Final = BUCKET_CHANGE
@@ -192,7 +193,7 @@ class AsyncBucket:
                 if type(error) is not OutcomeUnknown or calls.loop.time() + pause >= deadline:
                     raise
                 unknown = error
-            await asyncio.sleep(pause)
+            await clocks.sleep(pause)
             pause = min(2 * pause, MAX_RETRY_PAUSE)
             if unknown is not None:
                 request.age_ms = max(1, int(1000 * (calls.loop.time() - began)))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Coroutine, Iterator, Mapping
 from typing import Any, Final, Self
 
@@ -17,6 +16,7 @@ from ostraka.client.operations import LAST_KEY, BoundTxn, Delete, Get, Key, Put,
 from ostraka.client.results import DeleteResult, KeyValue, Order, PutResult, RangeResult, SortBy, TxnResult
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import FutureRevision
+from ostraka.transport import clocks
 
 PUT: Final = "/etcdserverpb.KV/Put"
 RANGE: Final = "/etcdserverpb.KV/Range"
@@ -309,5 +309,5 @@ class AsyncScan:
             except FutureRevision:
                 if not self._is_certain or waited >= MAX_REVISION_WAIT:
                     raise
-            await asyncio.sleep(pause)
+            await clocks.sleep(pause)
             waited, pause = waited + pause, min(2 * pause, MAX_RETRY_PAUSE)

@@ -256,7 +256,7 @@ class AsyncLease:
                     continue
                 pause = max(min(due, self.lost.expires) - clock(), 0.001)
                 if not renewals:
-                    await asyncio.sleep(pause)
+                    await clocks.sleep(pause)
                     continue
                 await asyncio.wait(renewals, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
                 for renewal in list(renewals):

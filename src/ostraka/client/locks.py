@@ -37,6 +37,7 @@ from ostraka.client.operations import CreateRevision, Delete, Get, Key, ModRevis
 from ostraka.client.results import KeyValue, Order, RangeResult, SortBy, TxnResult
 from ostraka.client.watch import AsyncWatch, Event, _mark_retrieved, create_request
 from ostraka.errors import EventsLost, Interrupted, NotExecuted, NotOwner, OstrakaError, OutcomeUnknown
+from ostraka.transport import clocks
 
 RETRY_PAUSE: Final = 0.1
 """Seconds before a failed call is retried."""
@@ -245,7 +246,7 @@ class AsyncQueuedKey:
                 await wait_for_any(wait_for_event(self._calls, revision, self.key), self.lost.wait())
                 found = await self._read(Get(self.key))
             except OstrakaError:
-                await asyncio.sleep(RETRY_PAUSE)  # The loss of the lease is still detected.
+                await clocks.sleep(RETRY_PAUSE)  # The loss of the lease is still detected.
                 continue
             if not found.kvs or found.kvs[0].create_revision != self.token:
                 self.lost.set("its key was deleted by another client")
@@ -312,7 +313,7 @@ class AsyncQueuedKey:
             except OstrakaError as error:
                 if not is_temporary(error) or lease.lost.is_set() or self._calls.endpoints.closed:
                     return 0
-                await asyncio.sleep(RETRY_PAUSE)
+                await clocks.sleep(RETRY_PAUSE)
 
     async def _delete_late_keys(self, lease: AsyncLease, key: bytes) -> None:
         """While a shared lease lives, delete this key whenever it exists without a user.
@@ -332,7 +333,7 @@ class AsyncQueuedKey:
             try:
                 await wait_for_any(wait_for_event(self._calls, revision, key, puts=True), lease.lost.wait())
             except OstrakaError:
-                await asyncio.sleep(RETRY_PAUSE)
+                await clocks.sleep(RETRY_PAUSE)
         lease._doubtful_keys.remove(key)
 
     async def _proclaim(self, value: bytes) -> None:
@@ -386,7 +387,7 @@ class AsyncQueuedKey:
                     raise
                 if isinstance(error, OutcomeUnknown) and path == TXN:
                     unknown = error
-            await asyncio.sleep(RETRY_PAUSE)
+            await clocks.sleep(RETRY_PAUSE)
 
 
 _Acquire = Callable[..., Coroutine[Any, Any, bool]]
@@ -573,7 +574,7 @@ class AsyncObservation:
             except OstrakaError as error:
                 if not self._reported or not is_temporary(error) or self._watch.closed:
                     raise
-                await asyncio.sleep(RETRY_PAUSE)
+                await clocks.sleep(RETRY_PAUSE)
                 continue
             self._stale = False
             if not self._reported or leader != self._last:

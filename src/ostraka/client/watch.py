@@ -40,6 +40,7 @@ from ostraka.errors import (
     Refused,
     Unavailable,
 )
+from ostraka.transport import clocks
 
 if TYPE_CHECKING:
     from ostraka.transport.http2.client import Outcome
@@ -292,7 +293,7 @@ class AsyncWatch(Generic[Item]):
                 self._begun = True
                 self._tokens.accepted()
                 return
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))
+            await clocks.sleep(pause * random.uniform(0.5, 1.0))
             pause = min(2 * pause, MAX_RETRY_PAUSE)
 
     async def _create(self, deadline: float | None) -> None:

@@ -508,7 +508,7 @@ class Node:
             if clocks.monotonic() >= deadline:
                 urls = ", ".join(url for each in learners for url in each.peer_urls)
                 raise NotExecuted(f"the last added member, at {urls}, is not up to date yet: start it first")
-            await asyncio.sleep(LEARNER_INTERVAL)
+            await clocks.sleep(LEARNER_INTERVAL)
         await client.call("/etcdserverpb.Cluster/MemberAdd", etcd.MemberAddRequest(peerURLs=[url]))
 
     async def _run(self, server: Server, queue: CallQueue) -> None:
@@ -578,7 +578,7 @@ def _waits_for_founders(config: ServerConfig) -> bool:
 
 async def _pause(queue: CallQueue) -> None:
     """Wait before the next check of a starting member. Raises NotExecuted if it has stopped."""
-    await asyncio.sleep(VERSION_INTERVAL)
+    await clocks.sleep(VERSION_INTERVAL)
     if queue.refusal is not None:
         raise queue.refusal
 
@@ -588,7 +588,7 @@ async def _leave(server: Server, queue: CallQueue, timeout: float) -> None:
     while queue.refusal is None and not server.host.stopped and clocks.monotonic() < deadline:
         if queue.deploys.leave():
             return
-        await asyncio.sleep(VERSION_INTERVAL)
+        await clocks.sleep(VERSION_INTERVAL)
 
 
 def _save_objects(server: Server, queue: CallQueue) -> None:

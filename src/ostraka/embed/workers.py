@@ -25,6 +25,7 @@ from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, Refused
 from ostraka.model.consistency import ReadLevel, SessionToken
 from ostraka.server.process.shared_directory import PROGRAMS_LOCK, WORKERS_LOCK
+from ostraka.transport import clocks
 
 LOCK_INTERVAL: Final = 0.05  # Seconds between two attempts to get the lock.
 RESTART_PAUSE = 1.0  # Seconds after a failure of the member, in which another worker can take over.
@@ -97,7 +98,7 @@ class Worker:
                 if clock() >= next_warning:
                     next_warning = clock() + self._timeout
                     log.warning("the shared member is not ready: %s", error)
-                await asyncio.sleep(LOCK_INTERVAL)
+                await clocks.sleep(LOCK_INTERVAL)
         raise self.refusal
 
     async def close(self) -> None:
@@ -149,7 +150,7 @@ class Worker:
     async def _watch(self) -> None:
         reported = ""
         while True:
-            await asyncio.sleep(LOCK_INTERVAL)
+            await clocks.sleep(LOCK_INTERVAL)
             if self._local is None:
                 try:
                     if not self._has_yielded:
@@ -159,10 +160,10 @@ class Worker:
                     if str(error) != reported:
                         reported = str(error)
                         log.error("this worker can't take over the member, and will try again: %s", error)
-                    await asyncio.sleep(RESTART_PAUSE)
+                    await clocks.sleep(RESTART_PAUSE)
             elif self._local.refusal is not None:
                 await self._release()
-                await asyncio.sleep(RESTART_PAUSE)
+                await clocks.sleep(RESTART_PAUSE)
             elif self._gives_way(True):
                 await self._release()
             elif not self.has_forks and self._holder().endswith(_YIELD):
@@ -207,7 +208,7 @@ class Worker:
         clock = asyncio.get_running_loop().time
         deadline = clock() + self._timeout
         while not await self._try_member() and self._holder().endswith(_YIELD) and clock() < deadline:
-            await asyncio.sleep(LOCK_INTERVAL)
+            await clocks.sleep(LOCK_INTERVAL)
 
 
 def _secret(path: Path) -> bytes:

@@ -23,6 +23,7 @@ from ostraka.model.ids import NodeId
 from ostraka.server.process.membership.identity import member_id
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.peer_connection import FRAME_HEADER
 
@@ -162,12 +163,12 @@ class Proxied(Cluster):
 
     async def _end(self) -> None:
         await self._close_all()
-        await asyncio.sleep(0.05)  # Connections are closed a little later.
+        await clocks.sleep(0.05)  # Connections are closed a little later.
 
     async def _close_all(self) -> None:
         """Close all proxies and their connections."""
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-            await asyncio.sleep(0)  # A task that is cancelled before it begins would not close its connection.
+            await clocks.sleep(0)  # A task that is cancelled before it begins would not close its connection.
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -213,7 +214,7 @@ class Proxied(Cluster):
             finally:
                 self._loop.remove_reader(listener)
         while True:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await clocks.sleep(CHECK_INTERVAL)
             with contextlib.suppress(OSError, PortTaken):
                 _, probe = await asyncio.open_connection(HOST, self._ports[node.name])
                 probe.close()
@@ -261,7 +262,7 @@ class Proxied(Cluster):
                     delivered = self.on_data(*link, [frame for frame in frames if frame not in reports])
                 await self._until_open(link)
                 if link[0] in self._slow:
-                    await asyncio.sleep(SLOW_DELAY)
+                    await clocks.sleep(SLOW_DELAY)
                 self.passed_bytes += len(data) - sum(FRAME_HEADER.size + len(frame) for frame in reports)
                 writer.write(data)
                 await writer.drain()
@@ -270,4 +271,4 @@ class Proxied(Cluster):
 
     async def _until_open(self, link: tuple[str, str]) -> None:
         while link in self._cut:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await clocks.sleep(CHECK_INTERVAL)

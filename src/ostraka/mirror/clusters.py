@@ -25,6 +25,7 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import OPEN, Action, Fence, Phase
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
+from ostraka.transport import clocks
 
 FIRST_KEY: Final = b"\0"
 PART_BYTES: Final = 1500 << 10
@@ -169,7 +170,7 @@ class Source(Side):
         for _ in range(VERSION_CHECKS):
             if Feature.MIRROR_FENCES.is_in((await self.read_status()).command_version):
                 return True
-            await asyncio.sleep(VERSION_CHECK_INTERVAL)
+            await clocks.sleep(VERSION_CHECK_INTERVAL)
         raise Refused("the source is too old for a mirror in a sharded keyspace: upgrade all its nodes")
 
     async def is_etcd_3_5(self) -> bool:

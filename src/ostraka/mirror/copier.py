@@ -40,6 +40,7 @@ from ostraka.mirror import snapshots
 from ostraka.mirror.clusters import FIRST_KEY, Source, Target
 from ostraka.mirror.deletions import send_changes
 from ostraka.mirror.settings import SettingsCopier
+from ostraka.transport import clocks
 
 POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least between two reads of leases and users.
 POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
@@ -99,7 +100,7 @@ class Copier:
                 if not (is_temporary(error) or isinstance(error, Conflict | Compacted | NoSpace)):
                     raise
                 self.report(f"interrupted, and will try again: {error}")
-                await asyncio.sleep(POLL_INTERVAL)
+                await clocks.sleep(POLL_INTERVAL)
 
     async def prepare(self) -> bool:
         """Check that the two sides fit, and create a missing keyspace. False: the mirror is open already."""
@@ -164,7 +165,7 @@ class Copier:
                         tried.add(number)
                         tasks[name] = asyncio.create_task(self._follow_keyspace(self.child(name), number))
                 await self.report_not_copied()
-                await asyncio.sleep(POLL_INTERVAL)
+                await clocks.sleep(POLL_INTERVAL)
         finally:
             await _cancel(tasks.values())
 
@@ -174,7 +175,7 @@ class Copier:
         except OstrakaError as error:
             self.copied_keyspaces.discard(number)
             child.report(f"warning: it is not copied, and the standby keeps its last state: {error}")
-        await asyncio.sleep(RETRY_POLLS * POLL_INTERVAL)
+        await clocks.sleep(RETRY_POLLS * POLL_INTERVAL)
 
     async def _require_stopped_source(self) -> None:
         """Raise Refused unless the open mirror has replaced this source. A source that is shut down can't be asked."""
@@ -212,7 +213,7 @@ class Copier:
             if last is None:
                 self.report("waiting until no other `ostraka mirror` command works on this mirror")
             last = status.epoch, status.number
-            await asyncio.sleep(POLL_INTERVAL)
+            await clocks.sleep(POLL_INTERVAL)
         return False
 
     async def claim(self) -> None:
@@ -418,7 +419,7 @@ class Copier:
     async def _detect_stall(self) -> None:
         while True:
             revision, copied = await self.source.read_revision(), self._copied
-            await asyncio.sleep(STALL_TIMEOUT)
+            await clocks.sleep(STALL_TIMEOUT)
             if self._copied == copied < revision and not self._is_appending:
                 raise NotExecuted(f"the source's watch has not sent the revision {copied + 1}")
 
@@ -474,7 +475,7 @@ class Copier:
     async def _report_lag(self) -> None:
         target, samples = self.target, self._samples
         while True:
-            await asyncio.sleep(POLL_INTERVAL)
+            await clocks.sleep(POLL_INTERVAL)
             newest = samples[-1][0] if samples else target.status.source_revision
             complete_at = target.status.complete_at
             while samples and samples[0][0] <= target.revision and target.status.phase != Phase.LOADING:
@@ -486,7 +487,7 @@ async def _poll(work: Callable[[], Work]) -> None:
     while True:
         began = time.monotonic()
         await work()
-        await asyncio.sleep(max(POLL_INTERVAL, POLL_PAUSE_FACTOR * (time.monotonic() - began)))
+        await clocks.sleep(max(POLL_INTERVAL, POLL_PAUSE_FACTOR * (time.monotonic() - began)))
 
 
 async def until_first(*works: Work) -> None:

@@ -20,6 +20,7 @@ from ostraka.database.mirror.actions import CLOSED, OPEN, Switch
 from ostraka.errors import NotExecuted, NotSupported, OstrakaError, OutcomeUnknown
 from ostraka.mirror.comparison import Comparison
 from ostraka.mirror.copier import Copier, until_first
+from ostraka.transport import clocks
 
 T = TypeVar("T")
 
@@ -132,7 +133,7 @@ class Switchover:
             self._awaited = [each.name for each in nodes if each.health is None or not is_ready(each.health)]
             if not self._awaited:
                 return
-            await asyncio.sleep(NODES_INTERVAL)
+            await clocks.sleep(NODES_INTERVAL)
 
     async def _check_cluster(self, users: tuple[int, bool]) -> None:
         """`users`: the auth version before the alarm."""

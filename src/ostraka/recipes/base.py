@@ -20,6 +20,7 @@ from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import SECOND
+from ostraka.transport import clocks
 
 WAIT_TIMEOUT: Final = 60.0
 """Default limit for each wait of a recipe, in seconds."""
@@ -148,7 +149,7 @@ async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]
             except OstrakaError as error:
                 if not may_pass(error) and not calls.endpoints.closed:
                     raise
-                await asyncio.sleep(RESTART_PAUSE)
+                await clocks.sleep(RESTART_PAUSE)
                 if not calls.endpoints.closed:
                     log.warning("work in the background begins again after an error: %s", error)
     return None
@@ -175,4 +176,4 @@ async def commit(client: AsyncClient, txn: Txn, within: float = WAIT_TIMEOUT) ->
                 raise
         if loop.time() >= deadline or client._calls.endpoints.closed:
             raise unknown
-        await asyncio.sleep(RETRY_PAUSE)
+        await clocks.sleep(RETRY_PAUSE)

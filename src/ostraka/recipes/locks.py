@@ -10,7 +10,6 @@ Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_r
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import re
 from collections.abc import Awaitable, Callable
@@ -24,6 +23,7 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotExecuted, NotOwner
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, await_user, log, through_outages
 from ostraka.recipes.clients import async_client
+from ostraka.transport import clocks
 
 _READER_OR_WRITER: Final = re.compile(rb"(read/|write/)?-?[0-9a-f]+")
 
@@ -220,7 +220,7 @@ class AsyncElection(locks.AsyncElection):
                         raise
                     except Exception:  # noqa: BLE001 - the function is the user's.
                         log.exception("the leader of %r has failed, and campaigns again", self.name)
-                await asyncio.sleep(RESTART_PAUSE)
+                await clocks.sleep(RESTART_PAUSE)
 
     def _candidate(self, value: Key) -> AsyncLeadership:
         return _PersistentCandidate(self._calls, self.name, self._ttl, None, value)

@@ -26,6 +26,7 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Compacted, EventsLost, OstrakaError
 from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT, time_for_requests
 from ostraka.recipes.clients import async_client
+from ostraka.transport import clocks
 
 log = logging.getLogger("ostraka.recipes")
 
@@ -145,7 +146,7 @@ class AsyncMirror:
                 except OstrakaError as error:
                     if not is_temporary(error) or self._client._calls.endpoints.closed:
                         raise
-                await asyncio.sleep(RETRY_PAUSE)
+                await clocks.sleep(RETRY_PAUSE)
         except OstrakaError as error:
             reason = str(error)
             log.error("changes of %r are no longer followed: %s", self.prefix, error)

@@ -10,7 +10,6 @@ Evidence: tests/client/recipes/test_periodic.py.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any, Final, Literal, Self
@@ -27,6 +26,7 @@ from ostraka.recipes.base import commit, ended_by_close, through_outages, time_a
 from ostraka.recipes.clients import async_client
 from ostraka.recipes.queue import AsyncItem, AsyncQueue
 from ostraka.recipes.schedules import EPOCH, DueTimes, Schedule, interval_of
+from ostraka.transport import clocks
 
 MAX_PAUSE: Final = 60.0  # Maximum seconds between two looks at the clock, which may be set meanwhile.
 
@@ -129,10 +129,10 @@ class AsyncPeriodicJob:
                 await self._store_schedule()
             elif times.first > (now := _now()):
                 pause = min((times.first - now).total_seconds(), MAX_PAUSE)
-                await wait_for_any(wait_for_event(calls, revision, self._key, puts=True), asyncio.sleep(pause))
+                await wait_for_any(wait_for_event(calls, revision, self._key, puts=True), clocks.sleep(pause))
             elif await self._queue.length():
                 await wait_for_any(
-                    wait_for_event(calls, revision, prefix=self._queue._keys.taken), asyncio.sleep(MAX_PAUSE)
+                    wait_for_event(calls, revision, prefix=self._queue._keys.taken), clocks.sleep(MAX_PAUSE)
                 )
             else:
                 # The queue is still empty at the commit, since each new run changes the compared key.

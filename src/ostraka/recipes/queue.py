@@ -73,6 +73,7 @@ from ostraka.recipes.clients import async_client, own_transaction
 from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failures_of, is_item, name_of
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
 from ostraka.recipes.user_calls import UserCall
+from ostraka.transport import clocks
 
 MAX_CONCURRENCY: Final = 10_000  # `work` has tasks for each item that it may take, even while there is none.
 FAILED_PAGE: Final = 20  # Failed items in one request. Each may have a megabyte.
@@ -307,7 +308,7 @@ class AsyncQueue:
                     if type(error) is not reported:
                         reported = type(error)
                         log.warning("a worker of %r can take no item, and waits: %s", self.name, error)
-                    await asyncio.sleep(FULL_PAUSE)
+                    await clocks.sleep(FULL_PAUSE)
         raise NotOwner(f"the queue {self.name!r} was closed")
 
     async def _try_to_take(self, closings: int, may_wait: bool) -> TakenItem | None:
@@ -352,7 +353,7 @@ class AsyncQueue:
 
     async def _return_later(self, taken: TakenItem, delay: float) -> None:
         """Keep an item that can't move to the delayed items, and then return it."""
-        await asyncio.sleep(delay)
+        await clocks.sleep(delay)
         self._unclaimed.pop(taken.pair.key, None)
         if taken.worker is not None:
             await taken.worker.return_item(taken, taken.pair.key)
@@ -367,7 +368,7 @@ class AsyncQueue:
                     return
                 found = await client.range(pair.key, keys_only=True)
             except OstrakaError:
-                await asyncio.sleep(FULL_PAUSE)
+                await clocks.sleep(FULL_PAUSE)
                 continue
             if not found.kvs or found.kvs[0].mod_revision != pair.mod_revision:
                 taken.lost.set("it is done, or another worker has reserved it")

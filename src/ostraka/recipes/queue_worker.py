@@ -44,6 +44,7 @@ from ostraka.recipes.queue_keys import (
     read_uncounted,
     with_failures,
 )
+from ostraka.transport import clocks
 
 FULL_PAUSE: Final = 1.0  # Seconds between two attempts while the database is full.
 ANNOUNCED_TAKES: Final = 16  # Takes that a worker announces after it has lost the race for an item.
@@ -262,7 +263,7 @@ class QueueWorker(AsyncQueuedKey):
                 died = wait_for_event(self._calls, workers.revision, prefix=self.prefix)
                 await wait_for_any(died, self.lost.wait())
             except OstrakaError as error:
-                await asyncio.sleep(FULL_PAUSE if isinstance(error, NoSpace) else RETRY_PAUSE)
+                await clocks.sleep(FULL_PAUSE if isinstance(error, NoSpace) else RETRY_PAUSE)
 
     async def _return_abandoned(self, pair: KeyValue, worker: bytes) -> None:
         """Return the item of a dead worker to its place. This counts as a failure: the item may have killed it."""
@@ -289,7 +290,7 @@ class QueueWorker(AsyncQueuedKey):
             except OstrakaError:
                 if self.lost.is_set():
                     return
-            await asyncio.sleep(FULL_PAUSE)
+            await clocks.sleep(FULL_PAUSE)
 
     async def _move(self, removal: Txn, value: bytes, place: bytes, error: str) -> None:
         """Move an item to this place, or to the failed items if this error has ended its last attempt."""

@@ -21,6 +21,7 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import OstrakaError
 from ostraka.recipes.base import WAIT_TIMEOUT
 from ostraka.recipes.mirror import AsyncMirror, OnChange, log
+from ostraka.transport import clocks
 
 REGISTER_PAUSE: Final = 0.5  # Seconds before a failed registration is repeated.
 
@@ -80,7 +81,7 @@ class AsyncRegistration(AsyncQueuedKey, MustBeEntered):
                     if type(error) is not reported:
                         reported = type(error)
                         log.warning("the registration at %r has failed, and will be repeated: %s", self.name, error)
-                await asyncio.sleep(REGISTER_PAUSE)
+                await clocks.sleep(REGISTER_PAUSE)
             log.warning("this instance is registered at %r again", self.name)
 
     async def _await_turn(self) -> int:

@@ -6,7 +6,6 @@ write, and decides again.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import secrets
 from collections.abc import Callable, Mapping, Sequence
@@ -44,6 +43,7 @@ from ostraka.recipes.base import (
     seconds_until,
 )
 from ostraka.recipes.saga_records import RECORDS, RUNNING, Progress, decode, encode
+from ostraka.transport import clocks
 
 FAILURE_ROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
 
@@ -117,7 +117,7 @@ class StoredRun:
     async def sleep(self) -> None:
         """Wait until the run wakes up, or until its record changes, because it may be cancelled."""
         if seconds := seconds_until(self.progress.wake_at):
-            await wait_for_any(asyncio.sleep(seconds), self._await_change())
+            await wait_for_any(clocks.sleep(seconds), self._await_change())
 
     async def _await_change(self) -> None:
         while not self.client._calls.endpoints.closed:
@@ -127,7 +127,7 @@ class StoredRun:
                     return
                 await wait_for_event(self.client._calls, found.revision, self.key, puts=True)
             except OstrakaError:  # The outage may end before the sleep does.
-                await asyncio.sleep(RESTART_PAUSE)
+                await clocks.sleep(RESTART_PAUSE)
 
     def require_lock(self) -> None:
         if self.lock.lost.is_set():
@@ -187,7 +187,7 @@ class StoredRun:
                     raise error if unknown is None or isinstance(error, NoSpace) else unknown from None
                 unknown = error if isinstance(error, OutcomeUnknown) else unknown
             self.require_lock()
-            await asyncio.sleep(RETRY_PAUSE)
+            await clocks.sleep(RETRY_PAUSE)
         if done.succeeded:
             self.revision, self.progress = done.revision, decode(value)
             return True

@@ -19,6 +19,7 @@ from ostraka.errors import NotOwner
 from ostraka.recipes.base import RESTART_PAUSE, backoff, log, seconds_until
 from ostraka.recipes.mirror import AsyncMirror, Change
 from ostraka.recipes.saga_records import DONE, UNDONE, decode
+from ostraka.transport import clocks
 
 MAX_PAUSE: Final = 60.0  # Maximum seconds between two looks at a run that sleeps or fails.
 HORIZON: Final = 1200.0  # Seconds of sleep above which a run is not kept in memory.
@@ -103,7 +104,7 @@ class SagaWorker(AsyncMirror):
         changes the record, and they need no request. The delays also give each worker another order of the runs.
         """
         jitter = self._jitter
-        await asyncio.sleep(random.uniform(0, jitter))
+        await clocks.sleep(random.uniform(0, jitter))
         async with self._slots:
             is_too_early = self._jitter > 4 * (jitter + FIRST_JITTER)  # It has lost races while it waited for the slot.
             if is_too_early or self.pairs.get(record.key) is not record:

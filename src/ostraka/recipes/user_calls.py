@@ -27,6 +27,7 @@ from ostraka.client.watch import _mark_retrieved
 from ostraka.errors import OstrakaError
 from ostraka.recipes.base import Cancellation, await_user, is_async, log
 from ostraka.recipes.child_processes import with_own_signals
+from ostraka.transport import clocks
 
 BLOCKED_AFTER: Final = 1.0  # Seconds without an answer after which a loop for steps counts as blocked.
 _PROBE_WAITS: Final = 10  # That time is waited in parts. So a pause of the whole process counts as only one of them.
@@ -176,7 +177,7 @@ def _raise(error: BaseException) -> None:
 async def _loop_for_steps(thread: LoopThread) -> asyncio.AbstractEventLoop:
     """The first loop that no step blocks. A loop for each call would break steps that share a pool of connections."""
     for companion in thread.companions:
-        answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asyncio.sleep(0), companion.loop))
+        answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(clocks.sleep(0), companion.loop))
         for _ in range(_PROBE_WAITS):
             await asyncio.wait([answer], timeout=BLOCKED_AFTER / _PROBE_WAITS)
             if answer.done():

@@ -16,6 +16,7 @@ from itertools import count
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from ostraka.transport import clocks
 from ostraka.transport.tls import Credentials, send_alert
 
 HANDSHAKE_TIMEOUT: Final = 10.0  # Seconds for a caller's first byte, and then for its handshake. As in etcd.
@@ -85,7 +86,7 @@ class TlsAcceptor:
         """
         for attempt in count(1):
             if attempt % MAX_ACCEPTS_PER_TURN == 0:
-                await asyncio.sleep(0)
+                await clocks.sleep(0)
             await self._wait_for_room()
             try:
                 sock, address = self._socket.accept()
@@ -94,7 +95,7 @@ class TlsAcceptor:
                 continue
             except OSError as error:
                 self._report("the listener", f"a connection can't be accepted: {error.strerror}")
-                await asyncio.sleep(ACCEPT_RETRY_DELAY)
+                await clocks.sleep(ACCEPT_RETRY_DELAY)
                 continue
             sock.setblocking(False)
             handshake = self._loop.create_task(self._begin(sock, address_text(address)))

@@ -11,6 +11,7 @@ from ostraka.api import etcd
 from ostraka.api.services import HOLD_HISTORY, HOLD_INTERVAL, KEYSPACE
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
+from ostraka.transport import clocks
 
 
 class HistoryHolds:
@@ -39,7 +40,7 @@ class HistoryHolds:
 
     async def _renew(self, keyspace: str, revision: int) -> None:
         while True:
-            await asyncio.sleep(HOLD_INTERVAL)
+            await clocks.sleep(HOLD_INTERVAL)
             revision = await self._call(keyspace, revision=revision) or revision
 
     async def _call(self, keyspace: str, **fields: Any) -> int:

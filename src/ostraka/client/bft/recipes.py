@@ -25,6 +25,7 @@ from ostraka.client.watch import AsyncWatch, Event, create_request
 from ostraka.errors import EventsLost, Lost, OstrakaError, Refused
 from ostraka.translation.elections import CAMPAIGN, OBSERVE, leader_response
 from ostraka.translation.locks import FENCING_TOKEN, LOCK, SESSION_EXPIRED, SESSION_TTL, key_prefix
+from ostraka.transport import clocks
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall
 
@@ -116,7 +117,7 @@ class Observer:
                 if not is_temporary(error):
                     self._call.fail(*refusal_of(self._calls, error))
                     return
-                await asyncio.sleep(RETRY_PAUSE)
+                await clocks.sleep(RETRY_PAUSE)
 
     async def _leaders(self, name: bytes) -> AsyncIterator[tuple[int, KeyValue]]:
         """Yield the leader's key-value pair, now and after each change, until the key is deleted.

@@ -31,6 +31,7 @@ from ostraka.database.commands import (
 from ostraka.errors import NotExecuted, OutcomeUnknown, Overloaded
 from ostraka.model.requests import Request
 from ostraka.model.signing import reply_to_sign
+from ostraka.transport import clocks
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
@@ -149,7 +150,7 @@ class Answers:
                 self._refusals.append(outcome)
                 return
             only_waits = False
-            await asyncio.sleep(pause)
+            await clocks.sleep(pause)
 
     async def _add(self, endpoint: Endpoint, body: bytes) -> None:
         members = self._members

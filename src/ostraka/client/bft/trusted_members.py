@@ -27,6 +27,7 @@ from ostraka.client.connections.endpoints import Address, Endpoint, parse_endpoi
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
 from ostraka.model.signing import members_to_sign
+from ostraka.transport import clocks
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.keys import is_valid_signature
@@ -83,7 +84,7 @@ class TrustedMembers:
 
     async def _survey(self) -> None:
         loop, endpoints = self._calls.loop, self._calls.endpoints
-        await asyncio.sleep(self._next_survey - loop.time())
+        await clocks.sleep(self._next_survey - loop.time())
         self._next_survey, deadline = loop.time() + SURVEY_INTERVAL, loop.time() + SURVEY_TIMEOUT
         survey = _Survey(self.voters._replace(cluster=self.founded or self.voters.cluster), endpoints.each)
         addresses = [each.address for each in endpoints.each]

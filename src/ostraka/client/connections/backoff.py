@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from ostraka.client.connections.inline import loop_time
 from ostraka.errors import NotExecuted, Overloaded
+from ostraka.transport import clocks
 
 FIRST_PAUSE: Final = 0.02  # Seconds.
 MAX_PAUSE: Final = 1.0  # Seconds.
@@ -36,7 +36,7 @@ async def retry_overloaded(attempt: Callable[[float], Awaitable[T]], timeout: fl
         seconds = pause * random.uniform(0.5, 1.0)
         if loop_time() + seconds >= deadline - timeout / 10:
             raise refusal
-        await asyncio.sleep(seconds)
+        await clocks.sleep(seconds)
         pause = min(2 * pause, MAX_PAUSE, timeout / 10)
         left = deadline - loop_time()
         if left <= 0:  # The event loop was blocked.

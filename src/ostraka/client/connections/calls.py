@@ -329,7 +329,7 @@ class Calls:
                     raise
                 if not isinstance(reason, Unavailable) or loop.time() >= deadline or self.endpoints.closed:
                     raise unknown from None
-                await asyncio.sleep(FIRST_RETRY_PAUSE)
+                await clocks.sleep(FIRST_RETRY_PAUSE)
                 continue
             began = direct.began if direct else loop.time()
             watched = self._races.begin(endpoint, path, token, self._may_move(path, call.may_repeat, failed), began)
@@ -362,7 +362,7 @@ class Calls:
             if loop.time() + pause >= (deadline if unknown else last_start) or tls_refusals >= len(self.endpoints.each):
                 raise unknown or error
             if outcome.answered or len(self.endpoints.each) == 1:
-                await asyncio.sleep(pause * random.uniform(0.5, 1.0))
+                await clocks.sleep(pause * random.uniform(0.5, 1.0))
                 pause = min(2 * pause, MAX_RETRY_PAUSE)
 
     def _may_move(self, path: str, may_repeat: bool, failed: Endpoint | None) -> bool:

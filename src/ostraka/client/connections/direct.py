@@ -165,7 +165,7 @@ class DirectConnections:
         try:
             lender = await self._open(endpoint)
         except OSError:  # The calls use the shared connection.
-            await asyncio.sleep(REOPEN_PAUSE)
+            await clocks.sleep(REOPEN_PAUSE)
         else:
             self._lenders[endpoint] = lender
             try:
@@ -197,7 +197,7 @@ class DirectConnections:
         """Do the work that the borrowers leave to the loop, as long as the connection is of use."""
         used_at = clocks.monotonic()
         while lender.shared.usable and not lender.is_closed and clocks.monotonic() < used_at + IDLE_TIMEOUT:
-            await asyncio.sleep(UPKEEP_INTERVAL)
+            await clocks.sleep(UPKEEP_INTERVAL)
             if lender.shared.last_received < clocks.monotonic() - IDLE_TIMEOUT:
                 lender.shared.probe()  # A firewall would forget an idle connection, and the next write would be lost.
             if not lender.successes and (channel := lender.borrow()) is not None:

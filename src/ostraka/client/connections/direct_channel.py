@@ -131,7 +131,7 @@ class DirectChannel(Channel):
         """Stop all callbacks of the loop."""
         self._wire.detach()
         self._stop_timers()
-        await asyncio.sleep(0)  # A flush may be scheduled.
+        await clocks.sleep(0)  # A flush may be scheduled.
 
     def _has_output(self) -> None:
         if self._wire.loop is not None:

@@ -17,6 +17,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.shared_member import describe_process
 from ostraka.client.connections.tls import Tls, TlsFault, tls_fault
 from ostraka.errors import TlsError, Unavailable
+from ostraka.transport import clocks
 from ostraka.transport.resolver import connect_tcp
 from ostraka.transport.staggered import ATTEMPT_DELAY, first_connection
 
@@ -363,7 +364,7 @@ class Endpoints:
                 await asyncio.wait(pending, timeout=deadline - now, return_when=asyncio.FIRST_COMPLETED)
             else:
                 next_retry = min(each.retry_at for each in self.each)
-                await asyncio.sleep(max(min(next_retry, deadline) - now, 0.001))
+                await clocks.sleep(max(min(next_retry, deadline) - now, 0.001))
 
     def reconnect(self, loop: asyncio.AbstractEventLoop, now: float) -> None:
         """Start to connect to each endpoint that has no connection, unless it has just failed."""

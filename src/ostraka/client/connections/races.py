@@ -21,6 +21,7 @@ from ostraka.api.services import SICK
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.client.connections.spares import Spares, answers
+from ostraka.transport import clocks
 from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
@@ -149,13 +150,13 @@ class Races:
             own = asyncio.create_task(self._serves(direct))
             try:
                 while attempt.endpoint.channel is None or not await self._serves(attempt.endpoint.channel):
-                    await asyncio.sleep(MIN_RACE_INTERVAL)
-                await asyncio.sleep(STALL)
+                    await clocks.sleep(MIN_RACE_INTERVAL)
+                await clocks.sleep(STALL)
                 if not (own.done() and own.result()) and _is_silent(direct) and attempt.call is not None:
                     attempt.call.give_up(Status.DEADLINE_EXCEEDED, _SILENT)
             finally:
                 own.cancel()
-            await asyncio.sleep(MIN_RACE_INTERVAL)
+            await clocks.sleep(MIN_RACE_INTERVAL)
 
     async def member_at(self, channel: Channel) -> int:
         """The id of the member that answers on a connection. Raises ConnectionError."""
@@ -175,14 +176,14 @@ class Races:
         A stalled probe starts a race.
         """
         loop = asyncio.get_running_loop()
-        await asyncio.sleep(MAX_STREAM_SILENCE)
+        await clocks.sleep(MAX_STREAM_SILENCE)
         while endpoint.open_streams() and (channel := endpoint.channel) is not None:
             pause = channel.last_received + MAX_STREAM_SILENCE - loop.time()
             if pause <= 0 and channel.usable:
                 attempt = self.begin(endpoint, "", self._token, False, loop.time())
                 await asyncio.wait([channel.probe()])
                 self.end(attempt, channel.usable, loop.time())
-            await asyncio.sleep(pause if pause > 0 else MAX_STREAM_SILENCE)
+            await clocks.sleep(pause if pause > 0 else MAX_STREAM_SILENCE)
 
     def _check(self) -> None:
         """Avoid the endpoints of stalled calls, and start a race if one is due."""

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ostraka.client.connections.endpoints import Check, Endpoint
+from ostraka.transport import clocks
 from ostraka.transport.staggered import ATTEMPT_DELAY
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ class Spares:
                 self._false_alarm_at = asyncio.get_running_loop().time()
             return
         try:
-            await asyncio.sleep(HEAD_START)
+            await clocks.sleep(HEAD_START)
             if endpoint.channel is old and endpoint.connecting is None:  # Otherwise the old one has ended meanwhile.
                 self._move_calls(endpoint)
                 endpoint.adopt(spare)

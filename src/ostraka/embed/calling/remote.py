@@ -30,6 +30,7 @@ from ostraka.errors import (
 )
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
+from ostraka.transport import clocks
 
 CALL: Final = "/ostraka.v1.Objects/Call"
 
@@ -128,7 +129,7 @@ class RemoteQueue:
                 reply = await self._calls.unary(CALL, request, left, writes=bool(request.client), repeatable=True)
             except Unavailable as error:  # Another worker may be about to start the member.
                 failure = error
-                await asyncio.sleep(RETRY_PAUSE / SECOND)
+                await clocks.sleep(RETRY_PAUSE / SECOND)
             else:
                 self.obstacle = ""
                 if reply.cluster_id != self.seen.cluster or reply.index > self.seen.revision:

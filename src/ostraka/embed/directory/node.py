@@ -34,6 +34,7 @@ from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, 
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
+from ostraka.transport import clocks
 from ostraka.transport.urls import UNIX
 
 
@@ -91,7 +92,7 @@ class DirectoryNode(Node):
                 transport, _ = await connect(asyncio.Protocol, self._socket.removeprefix(UNIX))
                 transport.close()
                 return
-            await asyncio.sleep(LOCK_INTERVAL)
+            await clocks.sleep(LOCK_INTERVAL)
         raise self._lacks(self._missing)
 
     def _gives_way(self, runs_member: bool) -> bool:
@@ -115,7 +116,7 @@ class DirectoryNode(Node):
         with suppress(TimeoutError):
             async with asyncio.timeout(0 if self._config.holds_version else self._timeout):
                 while queue.refusal is None and group.query(ReadStatus()).cluster_version < COMMAND_VERSION:
-                    await asyncio.sleep(VERSION_INTERVAL)
+                    await clocks.sleep(VERSION_INTERVAL)
         return queue
 
     async def _stop_member(self) -> None:

@@ -36,6 +36,7 @@ from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.member import Member
 from ostraka.translation.buckets import make_tokens_text
+from ostraka.transport import clocks
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
@@ -503,7 +504,7 @@ class Exchange:
     async def _send_part(self, text: str) -> None:
         """Send a part of the body. Waits for a slow client, and lets other tasks run."""
         await self._send({"type": "http.response.body", "body": text.encode(), "more_body": True})
-        await asyncio.sleep(0)
+        await clocks.sleep(0)
 
 
 async def send_error(send: Send, outcome: Outcome, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:

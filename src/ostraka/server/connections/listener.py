@@ -36,6 +36,7 @@ from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import port_router
+from ostraka.transport import clocks
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.server import MAX_STREAMS, Router
@@ -187,7 +188,7 @@ class Listener:
             if isinstance(server, asyncio.Server):
                 for sock in server.sockets:
                     self.loop.remove_reader(sock.fileno())
-        await asyncio.sleep(0)
+        await clocks.sleep(0)
         for server in self._servers:
             server.close()
         for acceptor in self._tls_servers:
@@ -222,7 +223,7 @@ class Listener:
         """Wait until `busy` returns False, for at most these seconds; 0: `SHUTDOWN_SECONDS`."""
         deadline = self.loop.time() + (seconds or SHUTDOWN_SECONDS)
         while busy() and self.loop.time() < deadline:
-            await asyncio.sleep(0.01)
+            await clocks.sleep(0.01)
 
     def admits(self, address: str, has_tls: bool = False, monitoring: bool = False) -> bool:
         """True if one more connection from this address can be served, perhaps after another was closed.

@@ -49,6 +49,7 @@ from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, ServerC
 from ostraka.server.process.membership.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.transport import clocks
 from ostraka.transport.peers.pipe import Pipe
 from ostraka.transport.peers.tcp import TcpNetwork
 from ostraka.transport.peers.wire import RosterMember
@@ -166,7 +167,7 @@ class Processes:
             if loop.time() - began > MAX_RESTART_DELAY:
                 delay = MIN_RESTART_DELAY
             log.warning("the process %s %s; the next start is in %g s", config.name, problem, delay)
-            await asyncio.sleep(delay)
+            await clocks.sleep(delay)
             delay = min(2 * delay, MAX_RESTART_DELAY)
 
     async def _join(self, config: ServerConfig) -> JoinInfo:
@@ -176,7 +177,7 @@ class Processes:
         while not member.ready or not group.query(ReadStatus()).knows(Feature.DATA_NODES):
             if member.host.clock.now() > deadline:
                 raise Unavailable("it needs a newer command version, so all members must be upgraded and running")
-            await asyncio.sleep(MIN_RESTART_DELAY)
+            await clocks.sleep(MIN_RESTART_DELAY)
         node = new_node(config, member.id)
         await self._execute(AddNode(node))
         members = [each for each in group.query(ListNodes()) if each.is_member and each.peer_urls]
@@ -200,10 +201,10 @@ class Processes:
                     await self._execute(UpdateNode(replace(node, peer_urls=config.initial_advertise_peer_urls)))
             except Refused as error:
                 log.warning("the process %s can't change its address: %s", config.name, error)
-                await asyncio.sleep(MAX_RESTART_DELAY)
+                await clocks.sleep(MAX_RESTART_DELAY)
             except (OstrakaError, OSError):
                 pass  # There is no leader yet, or the process itself reports the problem of its directory.
-            await asyncio.sleep(MIN_RESTART_DELAY)
+            await clocks.sleep(MIN_RESTART_DELAY)
 
     async def _execute(self, command: Command) -> None:
         """Execute a command in the cluster. Raises Refused, and other OstrakaErrors."""
@@ -264,11 +265,11 @@ async def _hangs(process: Popen[bytes], pipe: Pipe, max_silence: float) -> bool:
     while process.poll() is None:
         if pipe.has_heard and pipe.silence > max_silence:
             return True
-        await asyncio.sleep(POLL_INTERVAL)
+        await clocks.sleep(POLL_INTERVAL)
     return False
 
 
 async def _ended(process: Popen[bytes]) -> int:
     while (code := process.poll()) is None:
-        await asyncio.sleep(POLL_INTERVAL)
+        await clocks.sleep(POLL_INTERVAL)
     return code

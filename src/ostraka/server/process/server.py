@@ -47,6 +47,7 @@ from ostraka.server.rpc.member import Member
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.table.rocks_library import require_rocksdict
+from ostraka.transport import clocks
 from ostraka.transport.certificates.renewals import Renewals
 from ostraka.transport.http2.server import Router
 from ostraka.transport.peers import wire
@@ -249,7 +250,7 @@ class Server:
     async def _share_ports(self) -> None:
         """Listen once this further process knows a leader. Until then, the other processes get all clients."""
         while not self.group.leader and not self.outcome.done():
-            await asyncio.sleep(LEADER_CHECK_INTERVAL)
+            await clocks.sleep(LEADER_CHECK_INTERVAL)
         for sock in (*self.ports.clients, *self.ports.keyspaces):
             sock.listen(BACKLOG)
 

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ostraka.server.connections.sockets import bind
+from ostraka.transport import clocks
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
 from ostraka.transport.urls import SOCKET as SOCKET
 from ostraka.transport.urls import WORKERS_LOCK as WORKERS_LOCK
@@ -77,7 +78,7 @@ class SharedDirectory:
 
     async def _serve_workers(self, accept: Callable[[socket.socket], Awaitable[None]]) -> None:
         while not self._has_workers():
-            await asyncio.sleep(FIRST_WORKER_INTERVAL)
+            await clocks.sleep(FIRST_WORKER_INTERVAL)
         await self.take_over()
         try:
             await accept(self._bind())
@@ -106,4 +107,4 @@ async def _lock(file: BinaryIO) -> None:
     while True:
         with suppress(BlockingIOError):
             return fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        await asyncio.sleep(HANDOVER_INTERVAL)
+        await clocks.sleep(HANDOVER_INTERVAL)

@@ -11,6 +11,7 @@ import msgspec
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import bootstrap
 from ostraka.server.waiting.rule import Notice, Peer
+from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 
 MAX_ASKED_URLS: Final = 64  # Further members count as silent.
@@ -47,7 +48,7 @@ class Peers:
     async def _keep_asking(self, url: str) -> None:
         while True:
             self._note(url, await self._inquiry.ask_one(url))
-            await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
+            await clocks.sleep(bootstrap.JOIN_RETRY_INTERVAL)
 
     def _note(self, url: str, answer: bootstrap.JoinInfo | wire.Hello | None) -> None:
         self.rosters.pop(url, None)

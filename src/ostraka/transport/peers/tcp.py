@@ -22,6 +22,7 @@ import msgspec
 
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import Index, NodeId
+from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.dialing import dial, is_refusal, show_certificate
 from ostraka.transport.peers.join_query import call_node
@@ -288,7 +289,7 @@ class TcpNetwork:
             on_demand = bool(self.data_node_url(member) or self.data_node_url(self.hello.member))
             while member < self.hello.member and not on_demand:
                 may_lack_tls = self._upgraded(self.members[member]) != self.members[member]  # Then it can't call.
-                await asyncio.sleep(RESTART_RETRY_DELAY if may_lack_tls else CONNECT_BACK_DELAY)
+                await clocks.sleep(RESTART_RETRY_DELAY if may_lack_tls else CONNECT_BACK_DELAY)
                 if (member, channel) not in self._links:
                     break
             if member in self.redials:
@@ -312,7 +313,7 @@ class TcpNetwork:
                 self.log_problem(self.members[member], f"cannot reach the member: {str(error) or 'no answer'}")
                 if is_refusal(error):
                     wait = min(wait, RESTART_RETRY_DELAY)
-            await asyncio.sleep(wait)
+            await clocks.sleep(wait)
             wait = min(2 * wait, MAX_RETRY_DELAY)
 
     async def _redial(self, member: NodeId, url: str) -> None:
@@ -329,7 +330,7 @@ class TcpNetwork:
                 refused = is_refusal(error)
                 if refused or isinstance(error, TimeoutError):
                     break
-            await asyncio.sleep(REDIAL_PAUSE)
+            await clocks.sleep(REDIAL_PAUSE)
             if (member, Channel.CONSENSUS) in self._links:
                 break
         del self.redials[member]

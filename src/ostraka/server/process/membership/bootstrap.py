@@ -26,6 +26,7 @@ from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
+from ostraka.transport import clocks
 from ostraka.transport.key_file import KeyFile, read_key_file
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import PeerRefusal, ask_roster
@@ -76,7 +77,7 @@ async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
     try:
         async with asyncio.timeout(JOIN_TIMEOUT):
             while (joined := await inquiry.ask()) is None:
-                await asyncio.sleep(JOIN_RETRY_INTERVAL)
+                await clocks.sleep(JOIN_RETRY_INTERVAL)
             return joined
     except TimeoutError:
         told = "; ".join(f"{url}: {failure}" for url, failure in inquiry.failures.items())

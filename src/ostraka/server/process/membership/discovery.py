@@ -33,6 +33,7 @@ from ostraka.server.waiting.ports import WaitingPorts
 from ostraka.server.waiting.rule import Notice, Plan, Search
 from ostraka.storage.disk import make_directories
 from ostraka.storage.identity import FILE as IDENTITY
+from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import ask_roster
 from ostraka.transport.peers.tcp import CONNECT_BACK_DELAY, MAX_RETRY_DELAY, TcpNetwork
@@ -57,7 +58,7 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
         member = EmptyMember(config, hello, ports, stack)
         while isinstance(found := await member.decide(), Finding):
             await ports.show(found, warns=found is not _LISTENING)
-            await asyncio.sleep(DECISION_INTERVAL)
+            await clocks.sleep(DECISION_INTERVAL)
         return found
 
 

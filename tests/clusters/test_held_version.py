@@ -7,8 +7,8 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import COMMAND_VERSION
 from tests.process.conftest import FAST
-from tests.process.formats import STORED
 from tests.process.recorder import until
+from tests.process.stored import stored_by
 from tests.process.stored.make_cluster import ZONES, MovableCluster
 from tests.timeouts import WHILE_STARTING
 
@@ -21,7 +21,7 @@ def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeyp
     with MovableCluster(
         Path("cluster"), 1, consensus="raft", flags=(*FAST, "--log-level", "info"), zones=ZONES
     ) as cluster:
-        shutil.copytree(STORED / RELEASE / "cluster", "cluster", dirs_exist_ok=True)
+        shutil.copytree(stored_by(RELEASE) / "cluster", "cluster", dirs_exist_ok=True)
         [member] = cluster.nodes
         cluster.launch(member, ["--hold-command-version"])
         cluster.await_ready(nodes=[member, cluster.add_data_node(), cluster.add_data_node()])

@@ -1,15 +1,11 @@
-"""The formats of stored data: the newest one, and the folder with those of releases."""
+"""Tells if a member stores its table in the newest format."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 from ostraka.harness.cluster import MemberProcess
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.rocks_store import NEWEST_FORMAT
 from ostraka.storage.table.table import TABLE_DIRECTORY
-
-STORED = Path(__file__).with_name("stored")
 
 
 def has_newest_format(node: MemberProcess) -> bool:

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("5ef2a39", "76601742", "77ad1288", "8eb561a8", "93dfc5ba", "8b6a9973", "cd0c7f91")
+COMMITS = Path(__file__).with_name("commits.txt")
+RELEASES = tuple(COMMITS.read_text().split())
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 
 

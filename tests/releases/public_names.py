@@ -1,6 +1,4 @@
-"""Lists the public names and parameters of a release, for `test_public_names`.
-
-    PYTHONPATH=CHECKOUT/src python tests/releases/public_names.py > tests/releases/COMMIT.txt
+"""Lists the public names and parameters of a release, for `test_public_names`. `record.py` runs it.
 
 Each line has a module, a name in it, and the parameters if it can be called. `*` comes before those that can only be
 given by keyword. Only what this file names is public, so a new module is internal. The lists of earlier releases have

@@ -16,7 +16,7 @@ from ostraka.client import Client
 from ostraka.database.commands import Put
 from tests.backup.chain_saver import ChainSaver, file_of
 from tests.process.conftest import FAST
-from tests.process.formats import STORED
+from tests.process.stored import stored_by
 from tests.process.stored.make import ask
 from tests.process.stored.make_chains import BACKUPS, FILLER, FLAGS, LEASE, await_backup, manifests
 from tests.process.stored.make_cluster import KEYSPACES, MovableCluster, run
@@ -30,7 +30,7 @@ LAST = {b"filler": FILLER, b"changed": b"third", b"leased": b"second", b"recreat
 @pytest.fixture(params=since("cd0c7f91"), autouse=True)
 def stored(request, tmp_path, monkeypatch):
     """The release's folder. The working directory has a copy of its backups."""
-    folder = STORED / request.param / "chains"
+    folder = stored_by(request.param) / "chains"
     monkeypatch.chdir(shutil.copytree(folder / BACKUPS, tmp_path / "chains" / BACKUPS).parent)
     return folder
 

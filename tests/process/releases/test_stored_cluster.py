@@ -15,8 +15,7 @@ from ostraka.client import Client
 from ostraka.errors import AlreadyExists, NotExecuted, Undone
 from ostraka.recipes import Queue
 from tests.process.conftest import FAST
-from tests.process.formats import STORED
-from tests.process.stored import program
+from tests.process.stored import program, stored_by
 from tests.process.stored.make import ask
 from tests.process.stored.make_cluster import KEYSPACES, ZONES, MovableCluster, list_nodes, run
 from tests.process.stored.program import CUSTOMER, ORDERS, UNDECLARED, VISIT, Order
@@ -37,7 +36,7 @@ def start_stored(release, tmp_path, monkeypatch):
 
         def start(name):
             cluster = stack.enter_context(MovableCluster(Path(name), 1, consensus="raft", flags=FAST, zones=ZONES))
-            shutil.copytree(STORED / release / name, name, dirs_exist_ok=True)
+            shutil.copytree(stored_by(release) / name, name, dirs_exist_ok=True)
             cluster.start()
             return cluster
 
@@ -127,9 +126,9 @@ def test_data_nodes_continue(release, start_stored):
 
 
 def test_a_whole_backup_is_restored(release, start):
-    assert main(["backup", "verify", str(STORED / release / "backup")]) == 0
+    assert main(["backup", "verify", str(stored_by(release) / "backup")]) == 0
     cluster = start(1, "raft")
-    run(cluster, "backup", "restore", str(STORED / release / "backup"))
+    run(cluster, "backup", "restore", str(stored_by(release) / "backup"))
     continue_program(release, cluster.nodes[0], KEYSPACES)
     with Client(cluster.endpoints) as client:
         assert client.bucket("cart").set("alice").value() == {b"apple"}

@@ -1,6 +1,6 @@
 """Data directories of all releases can be opened, and all data are there.
 
-They are in `stored`, below the commit of the release that made them with `stored/make.py`.
+Each release has made its own with `stored/make.py`.
 """
 
 from __future__ import annotations
@@ -29,27 +29,29 @@ from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.formats import has_newest_format
 from tests.process.recorder import until
+from tests.process.stored import stored_by
 from tests.process.stored.make import ask
 from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shelf
 from tests.releases import RELEASES, since
 
-STORED = Path(__file__).parents[1] / "stored"
-TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "77ad1288": 7, "8eb561a8": 7, "93dfc5ba": 7, "8b6a9973": 8, "cd0c7f91": 8}
-"""The format of the table that each release has made with Raft."""
+TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "8b6a9973": 8}
+"""The format of the table with Raft, by the first release that has it."""
 
 
-@pytest.mark.parametrize("stored", sorted(STORED.glob("*/*/data")), ids=lambda data: "-".join(data.parts[-3:-1]))
-def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("engine", ["raft", "multipaxos", "pbft"])
+@pytest.mark.parametrize("release", RELEASES)
+def test_data_of_an_earlier_version_can_be_read(release: str, engine: str, tmp_path: Path) -> None:
+    stored = stored_by(release) / engine / "data"
     keys = stored.with_name("keys")
     if keys.exists():
         shutil.copytree(keys, tmp_path / "keys")
-        (tmp_path / "keys" / "n1.key").chmod(0o600)  # Git does not store this mode.
-    with Cluster(tmp_path, 1, consensus=stored.parent.name, command=COMMAND, flags=FAST) as cluster:
+        (tmp_path / "keys" / "n1.key").chmod(0o600)  # The early archives lack this mode.
+    with Cluster(tmp_path, 1, consensus=engine, command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
         shutil.copytree(stored, node.data)
         assert main(["wal", "dump", str(node.data)]) == 0
         cluster.start()
-        has_version_11 = stored.parents[1].name != "5ef2a39" and stored.parent.name != "pbft"
+        has_version_11 = release != "5ef2a39" and engine != "pbft"
         large = [("bGFyZ2U=", "AAAA" * 10_000, "46", "1")] if has_version_11 else []
         found = ask(node, "kv/range", key="AA==", range_end="AA==")  # All keys.
         assert found["header"]["revision"] == str(45 + len(large))
@@ -89,7 +91,7 @@ def use_buckets(endpoint: str) -> None:
 
 @pytest.mark.parametrize("release", since("76601742"))
 def test_the_backups_of_an_earlier_version_can_be_restored(release: str, tmp_path: Path) -> None:
-    backups = STORED / release / "raft" / "backups"
+    backups = stored_by(release) / "raft" / "backups"
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
         member = ["--name", node.name, "--initial-advertise-peer-urls", node.peer_url, "--data-dir", str(node.data)]
@@ -111,7 +113,7 @@ def test_the_backups_of_an_earlier_version_can_be_restored(release: str, tmp_pat
 
 @pytest.mark.parametrize("release", since("76601742"))
 def test_a_replicated_object_of_an_earlier_version_continues(release: str, tmp_path: Path) -> None:
-    shutil.copytree(STORED / release / "objects", tmp_path / "data")
+    shutil.copytree(stored_by(release) / "objects", tmp_path / "data")
     for count in (2, 3):  # The second start reads what this version has written.
         shelf = ostraka.blocking.replicate(Shelf, name="shelf")
         with ostraka.blocking.Node(shelf, name="n1", data_dir=tmp_path / "data", timeout=30) as node:
@@ -123,13 +125,14 @@ def test_a_replicated_object_of_an_earlier_version_continues(release: str, tmp_p
 
 def open_table(version: str, directory: Path) -> closing[ReadOnlyStore]:
     """Open a copy of this version's table."""
-    return closing(ReadOnlyStore(shutil.copytree(STORED / version / "raft" / "data" / TABLE_DIRECTORY, directory)))
+    return closing(ReadOnlyStore(shutil.copytree(stored_by(version) / "raft" / "data" / TABLE_DIRECTORY, directory)))
 
 
 def test_each_table_format_is_stored(tmp_path: Path) -> None:
-    for version in RELEASES:
-        with open_table(version, tmp_path / version) as store:
-            assert store.read(b"\0format") == b"%d" % TABLE_FORMATS[version]
+    expected = {release: number for first, number in TABLE_FORMATS.items() for release in since(first)}
+    for release in RELEASES:
+        with open_table(release, tmp_path / release) as store:
+            assert store.read(b"\0format") == b"%d" % expected[release]
     assert set(TABLE_FORMATS.values()) == {FORMAT, INDEX_FORMAT, NEWEST_FORMAT}
 
 
@@ -150,7 +153,7 @@ def test_the_history_survives_the_change_of_the_table_format(was_interrupted: bo
     """If a member ends in the middle of the change, its next start writes format 4."""
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
-        shutil.copytree(STORED / "5ef2a39" / "raft" / "data", node.data)
+        shutil.copytree(stored_by("5ef2a39") / "raft" / "data", node.data)
         if was_interrupted:
             with closing(RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)) as store:
                 store._families.begin_history()

@@ -2,7 +2,7 @@
 
     python -m tests.process.stored.make raft DIRECTORY
 
-Run it in a checkout of the version whose formats must stay readable, with this file and `lying_server.py` beside it.
+tests/releases/record.py runs it with the package of a release.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from typing import Any
 from ostraka.cli.__main__ import main as ostraka
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess
-from tests.process.disks.lying_server import BEGINS_INDEX, COMPACTS
+from tests.process.disks import lying_server
 
-SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
+SERVER = (sys.executable, "-P", lying_server.__file__, "serve")
 NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new", "*.sock")
 
 
@@ -97,7 +97,7 @@ def copy_data(data: Path, to: Path) -> None:
 
 
 def main(consensus: str, directory: Path) -> None:
-    os.environ[COMPACTS] = os.environ[BEGINS_INDEX] = "yes"
+    os.environ[lying_server.COMPACTS] = os.environ[lying_server.BEGINS_INDEX] = "yes"
     with tempfile.TemporaryDirectory() as scratch:
         cluster = Cluster(Path(scratch), 1, consensus=consensus, command=SERVER)
         with cluster:

@@ -1,0 +1,49 @@
+"""Adds a release to the tests of old releases. `make record-release` runs it.
+
+    python -m tests.releases.record COMMIT
+
+It lists the release in `commits.txt`, writes its public names to `COMMIT.txt`, and packs the data that it stores into
+an archive in tests/process/stored. The present scripts do this with the release's package.
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.process import stored
+from tests.releases import COMMITS, RELEASES, ROOT, check_out, hash_of
+
+
+def record(release, checkout, data):
+    def python(*arguments):
+        environment = {**os.environ, "PYTHONPATH": str(checkout / "src")}
+        return subprocess.check_output([sys.executable, *arguments], cwd=ROOT, env=environment)
+
+    names = python("tests/releases/public_names.py")
+    for engine in ("raft", "multipaxos", "pbft"):
+        python("-m", "tests.process.stored.make", engine, data / engine)
+    python("-m", "tests.process.stored.make_objects", data / "objects")
+    python("-m", "tests.process.stored.make_cluster", data)
+    python("-m", "tests.process.stored.make_chains", data / "chains")
+
+    stored.pack(release, data)
+    COMMITS.with_name(f"{release}.txt").write_bytes(names)
+    COMMITS.write_text("\n".join([*RELEASES, release, ""]))
+
+
+def main(arguments):
+    release = hash_of(arguments[0]) if len(arguments) == 1 else None
+    if release is None:
+        return "Name one commit or tag of this repository: make record-release COMMIT=v1.2.3"
+    if release.startswith(RELEASES):
+        return f"The release {release} is recorded already."
+    with tempfile.TemporaryDirectory() as checkout, tempfile.TemporaryDirectory() as data:
+        record(release, check_out(release, Path(checkout), "src"), Path(data))
+    print(f"The release {release} is recorded. `git status` shows the files to commit.")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -158,7 +158,7 @@ etcd:
 	-cd $(ETCD) && apt-get download etcd-client && dpkg -x etcd-client_3.4*.deb 3.4
 
 mutants: install
-	$(BIN)/python -m tests.mutants $(if $(WRITE),--write) $(NAMES)
+	$(BIN)/python -m tests.mutants $(NAMES)
 
 # The same, with its hot modules as machine code: docs/decisions/0013. Nothing else needs a C compiler.
 compiled: $(COMPILED)/.installed

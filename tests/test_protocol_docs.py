@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.mutants.catalogue import CATALOGUES, load, page_of
+from tests.mutants.catalogue import CATALOGUES, load
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted((ROOT / "docs/internals/protocols").glob("*.md"))
@@ -150,12 +150,11 @@ def test_protocol_modules_name_their_paper_and_tests(protocol: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_a_table_lists_exactly_the_mutants_of_its_catalogues(page: Path) -> None:
-    text, results = page.read_text(), ROOT / "tests/mutants" / page.name
-    _, _, table = results.read_text().partition("<!-- mutants:")
-    shown = re.findall(r"^\| `(\w+)` \|", table.partition("<!-- mutants end -->")[0], re.MULTILINE)
-    mutants = load(*(catalogue for catalogue in CATALOGUES if page_of(catalogue) == results))
-    assert shown == [mutant.name for mutant in mutants], "`make mutants WRITE=1 NAMES=...` brings the table up to date"
+def test_the_traps_of_the_mutants_are_listed(page: Path) -> None:
+    """Raft's page lists the traps of all catalogues that have no page of their own."""
+    pages = {each.stem for each in PAGES}
+    mutants = load(*(each for each in CATALOGUES if page.stem == (each.stem if each.stem in pages else "raft")))
+    text = page.read_text()
     known = {int(row.cells["No."]) for row in rows(text) if "No." in row.cells}
     assert {trap for mutant in mutants for trap in mutant.traps} <= known, "a mutant names a trap that isn't listed"
 

@@ -2,7 +2,6 @@
 
 python -m tests.mutants                      all of them
 python -m tests.mutants votes_twice_in_a_term half_is_a_majority
-python -m tests.mutants --write              all of them, and write the tables beside the catalogues
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ import argparse
 import json
 import os
 import random
-import re
 import subprocess
 import sys
 import tempfile
@@ -21,21 +19,16 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from .catalogue import CATALOGUES, ROOT, Mutant, load, page_of
+from .catalogue import CATALOGUES, ROOT, Mutant, load
 
 DEFAULT_SEEDS = 20
-"""Seeds to try with the simulator if the catalogue does not require it to find the mutant. For the table only."""
+"""Seeds to try with the simulator if the catalogue does not require it to find the mutant. Only for the report."""
 
 TRIAL_TIMEOUT = 240
 """Seconds for one mutant. A test or a simulation that does not end has found nothing."""
 
 MIX_SEED_TIMEOUT = 4
 """Further seconds for each seed of the workload mix, whose runs take longer."""
-
-BEGIN, END = (
-    "<!-- mutants: `make mutants WRITE=1` writes these lines, NAMES=... only some of them -->",
-    "<!-- mutants end -->",
-)
 
 
 @dataclass
@@ -115,31 +108,9 @@ def short(test: str) -> str:
     return test.rsplit("/", 1)[-1]
 
 
-def row(verdict: Verdict) -> str:
-    mutant = verdict.mutant
-    tests = "<br>".join(f"`{short(test)}`" for test in verdict.failed)
-    traps = ", ".join(map(str, mutant.traps))
-    return f"| `{mutant.name}` | {mutant.rule} ({mutant.source}) | {traps} | {tests} | {verdict.simulator} |"
-
-
-def write(page: Path, listed: list[Mutant], verdicts: list[Verdict]) -> None:
-    """Write the results into the page's table. Rows of mutants that were not tried stay; those of unknown ones go."""
-    before, rest = page.read_text(encoding="utf-8").split(BEGIN)
-    old, after = rest.split(END)
-    rows = {name[1]: line for line in old.splitlines() if (name := re.match(r"\| `(\w+)` \|", line))}
-    rows |= {verdict.mutant.name: row(verdict) for verdict in verdicts}
-    table = [rows[mutant.name] for mutant in listed if mutant.name in rows]
-    found = sum("| seed " in line for line in table)
-    head = f"{len(table)} mutants. The tests named find every one of them; the simulator finds {found} by itself."
-    columns = "| Mutant | The rule that it breaks | Trap | Found by | Simulator |\n|---|---|---|---|---|"
-    text = "\n".join([BEGIN, "", head, "", columns, *table, "", END])
-    page.write_text(f"{before}{text}{after}", encoding="utf-8")
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description="Try mutants of the code.")
     parser.add_argument("names", nargs="*", help="which mutants; all if none is named")
-    parser.add_argument("--write", action="store_true", help="write their rows into the tables beside the catalogues")
     parser.add_argument("--tests", action="store_true", help="run their tests only, not the simulator")
     parser.add_argument("--draw", type=int, metavar="N", help="try only N of them, drawn at random")
     options = parser.parse_args()
@@ -162,9 +133,6 @@ def main() -> int:
     survivors = [verdict.mutant.name for verdict in verdicts if verdict.survived]
     seconds = time.monotonic() - began
     print(f"{len(verdicts)} mutants in {seconds:.0f} s, {len(survivors)} survive {' '.join(survivors)}")
-    if options.write and not survivors:
-        for page in {page_of(catalogue) for catalogue in CATALOGUES}:
-            write(page, load(*(each for each in CATALOGUES if page_of(each) == page)), verdicts)
     return 1 if survivors else 0
 
 

@@ -1,7 +1,6 @@
 """Mutants: slips put into the production code, one at a time, to see whether a test or the simulator notices.
 
-They stand in the `.toml` files here, each under the name of the slip. The `.md` file of the same name has their
-results; those of other catalogues are shown with Raft's.
+They stand in the `.toml` files here, each under the name of the slip.
 
     rule         what the code does right as it is, in one sentence
     source       where that rule stands
@@ -29,12 +28,6 @@ ROOT = Path(__file__).parent.parent.parent
 SOURCE = ROOT / "src"
 CATALOGUES = sorted(Path(__file__).parent.glob("*.toml"))
 USUAL_WORKLOADS = {"transactions": "sharded", "buckets": "buckets", "levels": "levels", "operator": "operator"}
-
-
-def page_of(catalogue: Path) -> Path:
-    """The page that shows the mutants of this file."""
-    own = catalogue.with_suffix(".md")
-    return own if own.exists() else catalogue.with_name("raft.md")
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+import logging
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -29,6 +30,8 @@ from ostraka.errors import AlreadyExists, Conflict, Refused
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
+
+log: Final = logging.getLogger("ostraka.client")
 
 READ_ROWS: Final = 100  # Rows that are read at a time.
 
@@ -57,9 +60,9 @@ class Selection(TypedDict, total=False):
     prefix: RowKey
     """Only rows with exactly these values."""
     start: RowKey
-    """Only rows from these values on."""
+    """Only rows from these values on. With a prefix, repeat its values: `prefix=7, start=(7, monday)`."""
     end: RowKey
-    """Only rows before these values. None is not before any value."""
+    """Only rows before these values, which begin like those of `start`. None is not before any value."""
     reverse: bool
     """Begin with the last row."""
 
@@ -116,6 +119,7 @@ class AsyncCollection(Generic[Row]):
         declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
         self._indexes: Final = Indexes(client, name, self._type, declared)
         self._building = asyncio.Lock()
+        self._warned: Final[set[tuple[bytes, str]]] = set()  # A bound gets one warning for each index.
         self._transaction: AsyncTransaction | None = None
         self._reader = self._reader_in(None)
         forks.register(self)
@@ -290,7 +294,12 @@ class AsyncCollection(Generic[Row]):
     def _ranges(self, index: IndexSchema | None, selection: Selection) -> Ranges:
         fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
-        return Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
+        ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
+        for bound in ranges.idle_bounds:
+            if (base, bound) not in self._warned:
+                self._warned.add((base, bound))
+                log.warning("%s: %s", self.name, _advice_on_bound(selection, bound, len(fields)))
+        return ranges
 
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
@@ -449,6 +458,17 @@ class AsyncRowWatch(Generic[Row]):
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:
     for row in rows:
         yield row
+
+
+def _advice_on_bound(selection: Mapping[str, Any], name: str, field_count: int) -> str:
+    """The warning for a `start` or `end` that can't narrow its prefix."""
+    prefix, bound = selection["prefix"], selection[name]
+    joined = tuple(value for part in (prefix, bound) for value in (part if isinstance(part, tuple) else (part,)))
+    advice = f"write {name}={joined!r:.200}" if len(joined) <= field_count else "omit one of them"
+    return (
+        f"{name}={bound!r:.80} selects all rows of prefix={prefix!r:.80}, or none, since a bound begins with the "
+        f"first field, too: {advice}"
+    )
 
 
 def _names_of(index: Names | Unique) -> Names:

@@ -55,6 +55,12 @@ class Ranges:
             encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
         )
         self.has_values: Final = bool(fixed or starts or ends)
+        self.idle_bounds: Final = [
+            name
+            for name, bound, values in (("start", start, starts), ("end", end, ends))
+            if fixed and bound is not None and (len(values) <= len(fixed) or values[: len(fixed)] != fixed)
+        ]
+        """The bounds that can't narrow the prefix: they leave all of its keys, or none."""
         has_bounds = start is not None or end is not None
         self._has_bounds: Final = has_bounds
         self._base: Final = base

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -21,6 +22,8 @@ directory_for_tests: Callable[[], Path] | None = None
 """Set by the pytest plugin. Its result replaces the environment's address, certificates and login."""
 TEST_VARIABLE: Final = "PYTEST_OSTRAKA_DIRECTORY"
 """The same directory, for child processes. Empty: the tests have asked for the environment's database."""
+NOTES_SUFFIX: Final = ".addresses"
+"""The file of `note_address` has the path of that directory, and this suffix."""
 
 
 def connect(address: DatabaseAddress = None, **options: Any) -> Client:
@@ -71,17 +74,17 @@ def _resolve(address: DatabaseAddress, options: dict[str, Any]) -> Path | Sequen
     from ostraka.client.address import parse_address
 
     if isinstance(address, str | os.PathLike):
-        return parse_address(address)
+        return note_address(parse_address(address))
     if address is not None:
         try:
             text = ",".join(address)
         except TypeError:
             raise TypeError(f"{address!r} is not an address: give a text, a Path, or a list of endpoints") from None
-        return parse_address(text)
+        return note_address(parse_address(text))
     if not options.get("config") and (directory := _test_directory()):
         return directory
     given = environment.defaults(options.get("config"))
-    found = parse_address(str(given["endpoints"]))
+    found = note_address(parse_address(str(given["endpoints"])))
     if not isinstance(found, Path):
         return None
     for name in ("cluster_keys", "user_key"):
@@ -100,6 +103,22 @@ def _test_directory() -> Path | None:
     if inherited is None and "PYTEST_VERSION" in os.environ:  # pytest sets it before it imports any plugin.
         refuse_without_plugin()
     return Path(inherited) if inherited else None
+
+
+def note_address(address: Path | list[str]) -> Path | list[str]:
+    """Under pytest, tell the plugin that this test uses this address. A file also works for child processes."""
+    if directory := os.environ.get(TEST_VARIABLE):
+        import json
+
+        test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]  # The last word is the test's phase.
+        line = json.dumps([test, str(address) if isinstance(address, Path) else address]) + "\n"
+        with suppress(OSError):  # A test must not fail for the sake of a warning.
+            notes = os.open(directory + NOTES_SUFFIX, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+            try:
+                os.write(notes, line.encode())
+            finally:
+                os.close(notes)
+    return address
 
 
 def refuse_without_plugin() -> NoReturn:

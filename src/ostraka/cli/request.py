@@ -33,6 +33,7 @@ from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
+from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
@@ -148,6 +149,7 @@ class Parser(argparse.ArgumentParser):
         if options.config or os.environ.get(CONFIG_VARIABLE):
             use_config_file(self, options.config)
             options = parse()
+        note_address(options.endpoints)
         options.directory = None
         if isinstance(options.endpoints, Path):
             options.directory = options.endpoints

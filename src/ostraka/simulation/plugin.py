@@ -6,6 +6,8 @@ A test with this fixture runs once for each seed. The fixture is a function that
         ostraka_world(workload=MyMachine, nodes=3).run()
 
 A failure shows the seed and the command that repeats the test. The simulator is imported when a test first needs it.
+
+Each run of pytest loads this plugin, so it must work with pytest 6.2 and pluggy 1.0: no `stash`, no `wrapper=True`.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ pytest_plugins = ("ostraka.testing.plugin",)  # The fixtures for real clusters. 
 pytest.register_assert_rewrite("ostraka.testing.engine_contract", "ostraka.testing.engine_cluster")
 SEEDS = 10
 FIXTURE = "ostraka_world"
+FAILED = "ostraka_failed"  # An attribute of a test that has failed.
 
 
 class MakeWorld(Protocol):
@@ -74,24 +77,23 @@ def ostraka_world(request: pytest.FixtureRequest) -> Iterator[MakeWorld]:
         return World(request.param, sink=None if folder is None else events.append, **options)
 
     yield make
-    if folder is not None and request.node.stash.get(FAILED, False):
+    if folder is not None and getattr(request.node, FAILED, False):
         from ostraka.simulation.tools.trace_formats import html
 
         folder.mkdir(parents=True, exist_ok=True)
         (folder / f"{request.node.name}.html").write_text(html(events), encoding="utf-8")
 
 
-FAILED = pytest.StashKey[bool]()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report: pytest.TestReport = yield
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    outcome = yield
+    if outcome.excinfo is not None:
+        return
+    report: pytest.TestReport = outcome.get_result()
     seed = getattr(item, "callspec", None) and item.callspec.params.get(FIXTURE)  # type: ignore[attr-defined]
     if report.when == "call" and report.failed and seed is not None:
-        item.stash[FAILED] = True
+        setattr(item, FAILED, True)
         test = item.nodeid.partition("[")[0]
         report.sections.append(
             ("seed", f"{seed}; to run it again:\n    pytest {shlex.quote(test)} --ostraka-seed {seed}")
         )
-    return report

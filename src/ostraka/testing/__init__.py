@@ -2,6 +2,8 @@
 
 - `plugin`   the pytest fixtures, such as `ostraka_database`, `ostraka_cluster` and `ostraka_program`
 - `database` the temporary database of `ostraka.connect()`
+- `summary`  the lines about databases at the end of a run
+- `exported` finds the tests that have used the environment's database
 - `plain_imports`  keeps pytest from rewriting the modules that threads import
 - `cluster`  `ClusterUnderTest` and `ProgramUnderTest`, which the fixtures return
 - `server`   the server of these clusters

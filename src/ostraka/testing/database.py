@@ -11,17 +11,26 @@ import secrets
 import shutil
 import tempfile
 import threading
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ostraka.connecting import connect
 
 if TYPE_CHECKING:
-    from ostraka.client import Client
+    from ostraka.client import Bucket, Client
 
 CLEARING_TIMEOUT: Final = 60.0  # Seconds. A test may leave many keys.
 _access: Final = os.access  # A suite that never connects may mock the file system, so that each path exists.
+
+
+class StoredKey(NamedTuple):
+    """A key in the database."""
+
+    place: str  # The name of its keyspace or bucket.
+    key: bytes
+    revision: int  # That of its last write. 0 in a bucket.
 
 
 class TemporaryDatabase:
@@ -50,21 +59,47 @@ class TemporaryDatabase:
                 self._stack.callback(self._client.close)
             return self._client
 
+    @property
+    def is_used(self) -> bool:
+        """True if this process or a child has connected."""
+        return self._client is not None or _access(self.path, os.F_OK)
+
+    def contents(self) -> set[StoredKey]:
+        """The keys of all keyspaces and buckets."""
+        if not self.is_used:
+            return set()
+        found = set()
+        for name, keyspace in self._keyspaces():
+            found |= {StoredKey(name, pair.key, pair.mod_revision) for pair in keyspace.scan(prefix="", keys_only=True)}
+        for name, bucket in self._buckets():
+            found |= {StoredKey(name, key, 0) for key, _ in bucket.scan()}
+        return found
+
     def clear(self) -> None:
-        """Delete the keys of all keyspaces and buckets, also if only a child process has connected."""
-        if self._client is None and not _access(self.path, os.F_OK):
+        """Delete the keys of all keyspaces and buckets."""
+        if not self.is_used:
             return
+        for _, keyspace in self._keyspaces():
+            keyspace.delete(prefix="")
+        for _, bucket in self._buckets():
+            for key, _ in bucket.scan():
+                bucket.register(key).delete()  # A deletion is the same for all types.
+
+    def _keyspaces(self) -> Iterator[tuple[str, Client]]:
         from ostraka.api import etcd
 
         client = self._connect()
-        client.delete(prefix="")
+        yield "", client
         for each in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
             with connect(self.path, keyspace=each.name, timeout=CLEARING_TIMEOUT) as sharded:
-                sharded.delete(prefix="")
+                yield each.name, sharded
+
+    def _buckets(self) -> Iterator[tuple[str, Bucket]]:
+        from ostraka.api import etcd
+
+        client = self._connect()
         for each in client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).buckets:
-            bucket = client.bucket(each.name)
-            for key, _ in bucket.scan():
-                bucket.register(key).delete()  # A deletion is the same for all types.
+            yield each.name, client.bucket(each.name)
 
     def close(self) -> None:
         self._stack.close()

@@ -13,20 +13,21 @@ from __future__ import annotations
 import atexit
 from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
 import pytest
 
 from ostraka import connecting
 from ostraka.testing import plain_imports
 from ostraka.testing.database import TemporaryDatabase
+from ostraka.testing.summary import Summary
 
 if TYPE_CHECKING:
     from ostraka.client import Client
     from ostraka.testing.cluster import Argument, ClusterUnderTest, ProgramUnderTest
 
 MARK = "ostraka_cluster"
-_DATABASE = pytest.StashKey[TemporaryDatabase]()
+_SUMMARY = "ostraka-summary"  # The name of the run's `Summary` among the plugins.
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -43,19 +44,25 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def _prepare_database(config: pytest.Config) -> None:
-    if _DATABASE in config.stash:
+    if config.pluginmanager.has_plugin(_SUMMARY):
         return
     plain_imports.install(config)
-    config.stash[_DATABASE] = database = TemporaryDatabase()
+    database = TemporaryDatabase()
     config.add_cleanup(database.close)
+    uses_environment = getattr(config.known_args_namespace, "ostraka_environment", False)
+    config.pluginmanager.register(Summary(config, database, replaces_environment=not uses_environment), _SUMMARY)
     patch = pytest.MonkeyPatch()
     config.add_cleanup(patch.undo)
-    if getattr(config.known_args_namespace, "ostraka_environment", False):
+    if uses_environment:
         _use_environment(patch)
     else:
         patch.setattr(connecting, "directory_for_tests", database.directory)
         patch.setenv(connecting.TEST_VARIABLE, str(database.path))
         config.add_cleanup(_guard_exit_handlers)
+
+
+def _summary(config: pytest.Config) -> Summary:
+    return cast(Summary, config.pluginmanager.get_plugin(_SUMMARY))
 
 
 def _use_environment(patch: pytest.MonkeyPatch) -> None:
@@ -78,7 +85,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(autouse=True)
 def _ostraka_empty_database(pytestconfig: pytest.Config) -> None:
-    pytestconfig.stash[_DATABASE].clear()
+    _summary(pytestconfig).empty_database()
 
 
 @pytest.fixture
@@ -92,7 +99,7 @@ def ostraka_database(pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatc
     """A client of the temporary database of `ostraka.connect()`. Commands get its address, too."""
     from ostraka.client.environment import CONFIG_VARIABLE, ENDPOINTS_VARIABLE, VARIABLES
 
-    directory = pytestconfig.stash[_DATABASE].directory()
+    directory = _summary(pytestconfig).database.directory()
     for name in (CONFIG_VARIABLE, *VARIABLES.values()):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv(ENDPOINTS_VARIABLE, str(directory))

@@ -23,7 +23,7 @@ from ostraka.testing.cluster import ClusterUnderTest
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
-REAL, EMBEDDED, SIMULATED = re.findall(
+REAL, _, EMBEDDED, SIMULATED = re.findall(
     r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/use/testing.md").read_text(), re.DOTALL
 )
 CALLS = (trace.Called, trace.Answered)

@@ -42,16 +42,18 @@ def is_compiled() -> bool:
     return not quorum.__file__.endswith(".py")
 
 
-def __getattr__(name: str) -> Any:
-    if name not in __all__:
-        raise AttributeError(f"module 'ostraka' has no attribute {name!r}")
-    if name == "blocking":
-        return import_module("ostraka.embed.blocking")
-    if name in ("connect", "connect_async"):
-        return getattr(import_module("ostraka.connecting"), name)
-    if name in ("AsyncClient", "Client"):
-        return getattr(import_module("ostraka.client"), name)
-    return getattr(import_module("ostraka.embed"), name)
+if not TYPE_CHECKING:  # Otherwise type checkers would accept any name.
+
+    def __getattr__(name: str) -> Any:
+        if name not in __all__:
+            raise AttributeError(f"module 'ostraka' has no attribute {name!r}")
+        if name == "blocking":
+            return import_module("ostraka.embed.blocking")
+        if name in ("connect", "connect_async"):
+            return getattr(import_module("ostraka.connecting"), name)
+        if name in ("AsyncClient", "Client"):
+            return getattr(import_module("ostraka.client"), name)
+        return getattr(import_module("ostraka.embed"), name)
 
 
 def __dir__() -> list[str]:

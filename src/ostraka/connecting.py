@@ -11,10 +11,13 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, TypedDict, Unpack
 
 if TYPE_CHECKING:
+    import ssl
+
     from ostraka.client import AsyncClient, Client
+    from ostraka.client.durations import Seconds
 
 DatabaseAddress = str | os.PathLike[str] | Sequence[str] | None
 
@@ -26,7 +29,26 @@ NOTES_SUFFIX: Final = ".addresses"
 """The file of `note_address` has the path of that directory, and this suffix."""
 
 
-def connect(address: DatabaseAddress = None, **options: Any) -> Client:
+class ClientOptions(TypedDict, total=False):
+    """The arguments of `Client` and `AsyncClient` after the endpoints."""
+
+    timeout: Seconds
+    sync_every: Seconds
+    keyspace: str
+    cluster_keys: str | os.PathLike[str] | None
+    user_key: str | os.PathLike[str] | None
+    ca_cert: str | os.PathLike[str] | None
+    cert: str | os.PathLike[str] | None
+    cert_key: str | os.PathLike[str] | None
+    server_name: str
+    verify: bool | ssl.SSLContext
+    user: str
+    password: str
+    token: str
+    config: str | os.PathLike[str] | None
+
+
+def connect(address: DatabaseAddress = None, **options: Unpack[ClientOptions]) -> Client:
     """A client of the database at this address, for threads.
 
         db = ostraka.connect("./shop.ostraka")
@@ -50,7 +72,7 @@ def connect(address: DatabaseAddress = None, **options: Any) -> Client:
     return Client(found, **options)
 
 
-def connect_async(address: DatabaseAddress = None, **options: Any) -> AsyncClient:
+def connect_async(address: DatabaseAddress = None, **options: Unpack[ClientOptions]) -> AsyncClient:
     """`connect` for asyncio.
 
         async with ostraka.connect_async() as db:
@@ -68,7 +90,7 @@ def connect_async(address: DatabaseAddress = None, **options: Any) -> AsyncClien
     return AsyncClient(found, **options)
 
 
-def _resolve(address: DatabaseAddress, options: dict[str, Any]) -> Path | Sequence[str] | None:
+def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequence[str] | None:
     """The directory or the endpoints. None: the client reads the environment. Adds a directory's login to `options`."""
     from ostraka.client import environment
     from ostraka.client.address import parse_address
@@ -87,8 +109,8 @@ def _resolve(address: DatabaseAddress, options: dict[str, Any]) -> Path | Sequen
     found = note_address(parse_address(str(given["endpoints"])))
     if not isinstance(found, Path):
         return None
-    for name in ("cluster_keys", "user_key"):
-        options[name] = options.get(name) or given[name]
+    options["cluster_keys"] = options.get("cluster_keys") or given["cluster_keys"]
+    options["user_key"] = options.get("user_key") or given["user_key"]
     if not options.get("token") and not options["cluster_keys"]:
         login = environment.complete_login(given, options.get("user", ""), options.get("password", ""))
         options["user"], options["password"] = login

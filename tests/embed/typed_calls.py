@@ -1,9 +1,12 @@
-"""Right and wrong calls of replicated objects, for mypy and pyright. Each wrong one has a comment."""
+"""Right and wrong calls of `connect` and of replicated objects, for mypy and pyright. Each wrong one has a comment."""
 
+from datetime import timedelta
 from pathlib import Path
 from typing import assert_type
 
 import ostraka
+import ostraka.admin
+import ostraka.client
 
 
 class Hall(ostraka.Replicable):
@@ -53,3 +56,13 @@ def wrong_in_threads() -> None:
     hall = ostraka.blocking.replicate(Hall)
     hall.boook(7, "ann")  # type: ignore[attr-defined]
     hall.book("7", "ann")  # type: ignore[arg-type]
+
+
+def connections(directory: Path) -> None:
+    assert_type(ostraka.connect(directory, timeout=timedelta(seconds=1), ca_cert=directory), ostraka.Client)
+    assert_type(ostraka.connect_async(keyspace="orders"), ostraka.AsyncClient)
+    ostraka.connect(timout=1)  # type: ignore[call-arg]
+    ostraka.connect_async(timeout="1s")  # type: ignore[arg-type]
+    ostraka.conect()  # type: ignore[attr-defined]
+    ostraka.client.uniqe("seat")  # type: ignore[attr-defined]
+    ostraka.admin.save_backups()  # type: ignore[attr-defined]

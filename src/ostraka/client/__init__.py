@@ -124,7 +124,9 @@ _LOADED_LATER: Final = {
 """The names for buckets and collections, with their modules."""
 
 
-def __getattr__(name: str) -> Any:
-    if name in _LOADED_LATER:
-        return getattr(import_module(f"ostraka.client.{_LOADED_LATER[name]}"), name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+if not TYPE_CHECKING:  # Otherwise type checkers would accept any name.
+
+    def __getattr__(name: str) -> Any:
+        if name in _LOADED_LATER:
+            return getattr(import_module(f"ostraka.client.{_LOADED_LATER[name]}"), name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -499,7 +499,14 @@ class Client(KV[AsyncClient]):
         indexes: Sequence[Names | Unique] = (),
         values: ValueRule = None,
     ) -> Collection[Row]:
-        """Typed rows with indexes: see `AsyncClient.collection`."""
+        """Rows of a dataclass, a msgspec Struct or a pydantic model: see `Collection`. This sends no request.
+
+            orders = client.collection("orders", Order, key="id", indexes=["customer", unique("email")], values="exact")
+
+        The key and each index are the name of a field, or a tuple of names.
+        `values`: with "exact", `get` returns the fields that `put` was given. With "recomputed", the code of the class
+        decides the fields that it sets. None: this is inferred from that code.
+        """
         from ostraka.client.collections.blocking import Collection
 
         return Collection(

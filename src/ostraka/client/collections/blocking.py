@@ -1,4 +1,7 @@
-"""`Collection`, the blocking version of `AsyncCollection`. `threads.blocking` would lose the type of the rows."""
+"""`Collection`, the blocking version of `AsyncCollection`. `threads.blocking` would lose the type of the rows.
+
+The docstrings repeat those for asyncio, since editors follow no references. A test keeps them equal.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Answer]) -> Answer
 
 
 class RowWatch(BlockingContext[AsyncRowWatch[Row]]):
-    """The blocking version of `AsyncRowWatch`: use it with `with` and `for`."""
+    """The changes of a collection's rows: use it with `with` and `for`, like a `Watch`."""
 
     def __iter__(self) -> Self:
         return self
@@ -87,7 +90,10 @@ class _CallingThread:
 
 
 class Collection(BlockingWrapper[AsyncCollection[Row]]):
-    """The blocking version of `AsyncCollection`."""
+    """Rows of one class, created by `Client.collection`. Each call is a transaction, except with `within`.
+
+    The methods raise the errors of transactions, and ValueError for a row or key that does not fit the class.
+    """
 
     @property
     def name(self) -> str:
@@ -99,15 +105,22 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         return Collection(self._wrapped.within(transaction._wrapped), transaction._thread)
 
     def get(self, key: RowKey) -> Row | None:
-        """See `AsyncCollection.get`."""
+        """The row with this key, or None."""
         return _read(self._thread, self._wrapped.get(key))
 
     def put(self, row: Row) -> None:
-        """See `AsyncCollection.put`."""
+        """Add a row, or replace the one with its key, except for stored fields that the class lacks.
+
+        Raises AlreadyExists if another row has its unique values.
+        """
         self._thread.wait(self._wrapped.put(row))
 
     def put_many(self, rows: Iterable[Row]) -> int:
-        """See `AsyncCollection.put_many`. The iterable runs in this thread, so it may block and use the client."""
+        """`put` each row in order, in many small transactions and bounded memory. Returns the number of rows.
+
+        Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
+        The iterable runs in this thread, so it may block and use the client.
+        """
         source = iter(rows)
         bulk = self._wrapped._bulk_write()
         with bulk.reporting(commits=self._wrapped._transaction is None):
@@ -122,23 +135,26 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         return bulk.stored
 
     def insert(self, row: Row) -> None:
-        """See `AsyncCollection.insert`."""
+        """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
         self._thread.wait(self._wrapped.insert(row))
 
     def delete(self, key: RowKey) -> Row | None:
-        """See `AsyncCollection.delete`."""
+        """Delete the row with this key, and return it. None: there was none."""
         return self._thread.wait(self._wrapped.delete(key))
 
     def find(self, /, **values: FieldValue) -> list[Row]:
-        """See `AsyncCollection.find`."""
+        """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
         return _read(self._thread, self._wrapped.find(**values))
 
     def count(self, **selection: Unpack[Selection]) -> int:
-        """See `AsyncCollection.count`."""
+        """The number of rows in a `Selection`, without fetching them: `count(index="customer", prefix="ann")`."""
         return _read(self._thread, self._wrapped.count(**selection))
 
     def scan(self, **selection: Unpack[Selection]) -> Iterator[Row]:
-        """See `AsyncCollection.scan`. Iterate with `for`."""
+        """The rows of a `Selection` in order, all at one revision. Iterate with `for`.
+
+        In a transaction, it visits each row once, in the order that the rows had when it began.
+        """
         batches = self._wrapped._scan_batches(selection)
 
         async def next_rows() -> list[Row] | None:
@@ -151,11 +167,14 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
             yield from rows
 
     def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
-        """See `AsyncCollection.page`."""
+        """At most `limit` rows of a `Selection`. `cursor`: that of the page before, with the same selection."""
         return _read(self._thread, self._wrapped.page(limit, cursor=cursor, **selection))
 
     def watch(self, *, start_revision: int = 0) -> RowWatch[Row]:
-        """See `AsyncCollection.watch`. The watch is created when this returns."""
+        """The changes of all rows, from `start_revision` on; 0: from now on. It is never part of a transaction.
+
+        The watch is created when this returns.
+        """
 
         async def begin() -> AsyncRowWatch[Row]:
             return await self._wrapped.watch(start_revision=start_revision).__aenter__()
@@ -171,7 +190,12 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         remove: Sequence[str] = (),
         progress: Callable[[int], object] | None = None,
     ) -> int:
-        """See `AsyncCollection.rewrite`. Both functions run in this thread, so they may block and use the client."""
+        """Replace each row by the function's result, in many small transactions. Returns the number of rows.
+
+        A rewrite changes each row once: another call with the same `name` only continues it. `old_class`: the function
+        gets rows of this class. `remove`: stored fields to remove. `progress` gets the number of finished rows.
+        Both functions run in this thread, so they may block and use the client.
+        """
         caller = _CallingThread(self._thread)
         function_there, progress_there = caller.wrap(function), caller.wrap(progress)
         return caller.serve(

@@ -51,12 +51,13 @@ WITHOUT_LINUX = """
 import sys, time
 from unittest import mock
 from freezegun import freeze_time
-import asyncio, ostraka
+import asyncio  # Not ostraka: freezegun would load all its names, and with them the clocks of Linux.
 
 del time.CLOCK_BOOTTIME
 with freeze_time("2020-01-01"):
     with mock.patch("sys.platform", "darwin"):
         import ostraka.transport.clocks
+    assert "clock_gettime" not in repr(ostraka.transport.clocks.monotonic)
     client = ostraka.connect(sys.argv[1])
     client.put("key", "1", ttl=1)
     while client.get("key"):

@@ -1,7 +1,8 @@
 """Accepts the connections of a port with TLS.
 
 The first byte of a connection is read before the handshake. If the caller does not use TLS, it gets an error with
-the reason. The duration and the number of handshakes are limited: above the limit, the oldest one is aborted.
+the reason. The duration and the number of handshakes are limited: above the limit, the oldest one is aborted. Their
+work is spread over the turns of the event loop: see `handshake_queue`.
 """
 
 from __future__ import annotations
@@ -10,27 +11,22 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from functools import partial
-from itertools import count
 from typing import Any, Final
-from weakref import WeakValueDictionary
 
 from ostraka.transport import clocks
+from ostraka.transport.handshake_queue import HandshakeQueue
 from ostraka.transport.tls import Credentials, send_alert
+from ostraka.transport.tls_handshake import HANDSHAKE_TIMEOUT, MakeProtocol, TlsHandshake
 
-HANDSHAKE_TIMEOUT: Final = 10.0  # Seconds for a caller's first byte, and then for its handshake. As in etcd.
 MIN_HANDSHAKE_TIME: Final = 1.0  # Seconds before a handshake can be aborted for a new one.
 MAX_HANDSHAKES: Final = 512  # The default limit of simultaneous handshakes.
-MAX_ACCEPTS_PER_TURN: Final = 8  # New connections in one turn of the event loop.
-MAX_RECENT_PER_ADDRESS: Final = 16  # Unfinished handshakes from one address, younger than `MIN_HANDSHAKE_TIME`.
-SHUTDOWN_TIMEOUT: Final = 2.0  # Seconds that a closed connection waits for the other side to close it, too.
 ACCEPT_RETRY_DELAY: Final = 1.0  # Seconds after a failure to accept a connection, as when too many files are open.
 CLOSE_DELAY: Final = 0.5  # Seconds before a connection with a failed handshake is closed.
 MAX_UNCLOSED: Final = 64  # Maximum number of connections that wait for `CLOSE_DELAY`.
 TLS_HANDSHAKE: Final = b"\x16"  # The first byte of a connection with TLS. (RFC 8446 §5.1)
 
-MakeProtocol = Callable[[], asyncio.BaseProtocol]
 LogProblem = Callable[[str, str], None]
 """Logs a problem with a caller. Arguments: the address of the caller, and the problem."""
 
@@ -63,7 +59,7 @@ class TlsAcceptor:
         self._report: Final = report
         self._max_handshakes: Final = max_handshakes
         self._failed: set[socket.socket] = set()  # Connections with a failed handshake that are not closed yet.
-        self._slots: Final = WeakValueDictionary[str, asyncio.Semaphore]()  # By address: see `_slot_of`.
+        self._queue: Final = HandshakeQueue(loop, partial(report, "the listener"))
         self._one_ended: Final = asyncio.Event()
         sock.setblocking(False)
         self._accepting: Final = loop.create_task(self._accept())
@@ -79,14 +75,7 @@ class TlsAcceptor:
             sock.close()
 
     async def _accept(self) -> None:
-        """Accept connections, a few in each turn of the loop. The others wait in the kernel, where they cost nothing.
-
-        A handshake occupies the loop for a few milliseconds. If thousands of clients reconnect, doing all their
-        handshakes in one turn would block the loop for seconds, and delay heartbeats and lease renewals.
-        """
-        for attempt in count(1):
-            if attempt % MAX_ACCEPTS_PER_TURN == 0:
-                await clocks.sleep(0)
+        while True:
             await self._wait_for_room()
             try:
                 sock, address = self._socket.accept()
@@ -113,7 +102,8 @@ class TlsAcceptor:
         while len(self.handshakes) >= self._max_handshakes:
             oldest, began = next(iter(self.handshakes.items()))
             left = began + MIN_HANDSHAKE_TIME - self._loop.time()
-            if left <= 0:
+            # If the handshakes wait for this port and not for their callers, an abort would only make a call fail.
+            if left <= 0 and not self._queue.is_catching_up():
                 self._report(
                     "the listener", f"{self._max_handshakes} handshakes are in progress: the oldest is aborted"
                 )
@@ -131,19 +121,14 @@ class TlsAcceptor:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                 first = await self._peek(sock)
             if first == TLS_HANDSHAKE:
-                async with self._slot_of(caller), asyncio.timeout(HANDSHAKE_TIMEOUT):
-                    send_alert.set(partial(self._send_alert, sock))
-                    context = self._credentials.server_context()
-                    await self._loop.connect_accepted_socket(
-                        self._secured, sock, ssl=context, ssl_shutdown_timeout=SHUTDOWN_TIMEOUT
-                    )
+                await self._secure(socket.socket(fileno=sock.detach()), caller)
             elif first:
                 # If it were cancelled, uvloop would close the transport without telling its protocol.
                 accepted = socket.socket(fileno=sock.detach())
                 await asyncio.shield(self._loop.connect_accepted_socket(self._plain, accepted))
             else:
                 sock.close()
-        except TimeoutError:
+        except (TimeoutError, ConnectionAbortedError):
             self._report(caller, f"the connection is closed: no TLS handshake within {HANDSHAKE_TIMEOUT:.0f} s")
         except ssl.SSLError as error:
             self._report(caller, f"the TLS handshake failed: {explain(error)}")
@@ -152,22 +137,16 @@ class TlsAcceptor:
         except OSError:
             return  # The caller has closed the connection, as probes do.
 
-    @contextlib.asynccontextmanager
-    async def _slot_of(self, caller: str) -> AsyncIterator[None]:
-        """Wait until this address may begin another handshake.
+    async def _secure(self, sock: socket.socket, caller: str) -> None:
+        """Run the handshake. The loop's transport owns the socket from now on. Raises like `TlsHandshake.wait`."""
 
-        A machine that reconnects thousands of clients is too busy to answer at first. If all their handshakes began
-        meanwhile, its answers would later arrive together, and the loop would verify them all in one turn.
+        def make_context() -> ssl.SSLContext:
+            send_alert.set(partial(self._send_alert, sock))
+            return self._credentials.server_context()
 
-        A slot is free again after `MIN_HANDSHAKE_TIME` at the latest. Otherwise a few stalled clients behind a proxy
-        would block all other clients of that proxy.
-        """
-        slots = self._slots.setdefault(caller, asyncio.Semaphore(MAX_RECENT_PER_ADDRESS))
-        await slots.acquire()
-        with contextlib.ExitStack() as slot:  # Closing it twice releases it once.
-            slot.callback(slots.release)
-            slot.callback(self._loop.call_later(MIN_HANDSHAKE_TIME, slot.close).cancel)
-            yield
+        handshake = TlsHandshake(self._queue, caller, make_context, self._secured)
+        await self._loop.connect_accepted_socket(lambda: handshake, sock)
+        await handshake.wait()
 
     def _send_alert(self, sock: socket.socket, alert: bytes) -> None:
         """Send the TLS alert of a failed handshake, and close the connection after `CLOSE_DELAY`.

@@ -13,7 +13,7 @@ from typing import Any, Final
 from ostraka.errors import ConfigurationError
 from ostraka.transport.resolver import Protocol, connect_tcp, race_addresses
 from ostraka.transport.tls import Credentials, uses_tls
-from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT
+from ostraka.transport.tls_handshake import SHUTDOWN_TIMEOUT
 from ostraka.transport.urls import UNIX, endpoint, server_name
 
 dialed: Final[set[str | tuple[str, int]]] = set()

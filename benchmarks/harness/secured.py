@@ -33,15 +33,26 @@ class SecuredCluster(Cluster):
         self._folders = self.directory / "init"
 
     def start(self) -> None:
-        init = sys.executable, "-P", "-m", "ostraka.cli", "init", "--dir", self._folders
-        _run(*init, *[node.endpoint for node in self.nodes])
-        _run(*init, "--add-user", "app")
+        self._init(*[node.endpoint for node in self.nodes])
+        self._init("--add-user", "app")
         admin = self._folders / "admin"
         self.tls.load_cert_chain(admin / "client.crt", admin / "client.key")
         super().start()
         keys = f"--cacert={admin}/ca.crt", f"--cert={admin}/client.crt", f"--key={admin}/client.key"
         for command in USER_COMMANDS:
             _run(find_etcdctl(), f"--endpoints={self.nodes[0].client_url}", *keys, *command.split())
+
+    def start_data_node(self) -> MemberProcess:
+        """Returns it when it serves. Only for Ostraka."""
+        self._init("--add-data-node", local.HOST)
+        folder = self._folders / f"d{len(self.data_nodes) + 1}"
+        login = f"--join-cacert={folder}/ca.crt", f"--join-cert={folder}/join.crt", f"--join-key={folder}/join.key"
+        node = self.add_data_node(flags=login)
+        self.await_ready(nodes=[node])
+        return node
+
+    def _init(self, *arguments: str) -> None:
+        _run(sys.executable, "-P", "-m", "ostraka.cli", "init", "--dir", self._folders, *arguments)
 
     def node_flags(self, node: MemberProcess) -> list[str]:
         flags = [*local.Cluster.node_flags(self, node), "--log-level=warn"]

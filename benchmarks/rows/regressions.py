@@ -23,6 +23,7 @@ from functools import partial
 from benchmarks.harness import driver
 from benchmarks.harness.options import fraction, new_parser
 from benchmarks.ordinary.builds import Build, find_build
+from benchmarks.ordinary.distant import DISTANT_LOADS, run_distant
 from benchmarks.ordinary.loads import LOADS, RESTORED
 from benchmarks.ordinary.running import run_on_cluster, run_quiet_object, run_restore
 from benchmarks.ordinary.verdict import Run, judge
@@ -32,6 +33,7 @@ RESTORE = "restore"
 QUIET_OBJECT = "quiet-object"
 SUMMARIES = {
     **{name: load.summary for name, load in LOADS.items()},
+    **{name: load.summary for name, load in DISTANT_LOADS.items()},
     RESTORE: f"`snapshot restore` of {RESTORED.keys:,} small keys, with the first start",
     QUIET_OBJECT: "an embedded object with 20,000 records gets a call every 12 s",
 }
@@ -43,6 +45,8 @@ def runner_of(name: str, share: float) -> Callable[[Build], Run]:
     load_program = driver.Driver(driver.build(), seconds=0, warmup=0)
     if name == RESTORE:
         return partial(run_restore, load_program)
+    if name in DISTANT_LOADS:
+        return partial(run_distant, load_program, DISTANT_LOADS[name])
     load = replace(LOADS[name], share=min(share, LOADS[name].share))
     return partial(run_on_cluster, load_program, load)
 

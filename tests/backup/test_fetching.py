@@ -11,6 +11,7 @@ import pytest
 
 from ostraka.admin import Catalog
 from ostraka.backup.chains import merging
+from ostraka.backup.restoring import local_files
 from ostraka.backup.scratch import scratch_directory
 from ostraka.backup.whole.locations import Directory
 from ostraka.cli.__main__ import main
@@ -45,6 +46,14 @@ def test_copies_stay_for_a_second_reading_only_if_there_is_room(place, scratch, 
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
     assert main(["backup", "verify", str(place), f"--extract={place.parent}/plain"]) == 0
     assert list(fetched.values()) == [fetches] * 4 and not any(scratch.iterdir())
+
+
+def test_few_copies_stay_since_each_takes_a_file_descriptor(place, scratch, monkeypatch):
+    fetched, download = Counter(), Directory.download
+    monkeypatch.setattr(Directory, "download", lambda place, name: fetched.update([name]) or download(place, name))
+    monkeypatch.setattr(local_files, "MAX_KEPT_FILES", 1)
+    assert main(["backup", "verify", str(place), f"--extract={place.parent}/plain"]) == 0
+    assert set(fetched.values()) == {1, 2}
 
 
 def test_room_for_the_largest_part_is_enough(place, scratch, monkeypatch):

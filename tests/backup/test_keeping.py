@@ -10,6 +10,7 @@ import pytest
 
 from ostraka.admin import Catalog
 from ostraka.backup.chains.spool import Spool
+from ostraka.backup.chains.stream import KEYS, Header, Page
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
@@ -201,3 +202,13 @@ def test_members_of_pbft_skip_unchanged_backups_too(cluster):
     assert settled(cluster) == before
     cluster.client().put("a", "1")
     assert {each.name[:2] for each in settled(cluster) - before} == {"n1", "n2", "n3", "n4"}
+
+
+def test_the_changes_during_a_save_leave_most_of_the_disk_to_the_member(tmp_path, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=100_000))
+    spool = Spool(tmp_path / "spool", [])
+    pages = [Page(KEYS, [(b"key", Random(0).randbytes(15_000))])]
+    spool.add("default", 1, Header(2, 0), pages)
+    with pytest.raises(OSError, match="has no room for the changes"):
+        spool.add("default", 2, Header(3, 0), pages)
+    assert len(spool.added) == 1

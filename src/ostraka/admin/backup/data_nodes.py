@@ -3,7 +3,7 @@
 Data nodes can join only after the restore's command has let the members found their cluster. Without a wait, the
 members alone would get all sharded keyspaces and buckets, with fewer groups and replicas, and might have no room.
 
-Evidence: tests/advice/test_lost_disks.py. Design: docs/decisions/0078.
+Evidence: tests/advice/test_lost_disks.py, tests/backup/test_waits_for_nodes.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations

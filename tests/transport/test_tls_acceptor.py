@@ -209,9 +209,11 @@ def test_the_steps_of_callers_that_leave_are_dropped(credentials):
 
 def test_input_that_waits_for_its_step_is_bounded(credentials):
     with slow_port(credentials):
-        *_, last = send_hellos(20)
+        send_hellos(30)
+        time.sleep(STEP_TIME)
+        [last] = send_hellos(1)
         last.socket.sendall(bytes(1 << 20))
-        time.sleep(10 * STEP_TIME)
+        time.sleep(20 * STEP_TIME)
         assert last.socket.endpoint.unread > 1 << 19
 
 

@@ -218,6 +218,9 @@ def test_the_calls_of_a_session_have_their_own_numbers():
         session(b"12", b"4", b"3x"),
         session(b"1", b"", b" 3"),
         usual + b"4",
+        usual[usual.index(b"\x00\x0f") :],
+        literal(b"ostraka-acked", b"7"),
+        literal(b"token", b"t"),
         literal(b"ostraka-request", b"0"),
         literal(b"other", usual),
         literal(b"grpc-timeout", b"5S"),
@@ -227,6 +230,7 @@ def test_the_calls_of_a_session_have_their_own_numbers():
     connection = confirmed(RequestCache())
     for some in product([request(), b""], parts, parts):
         connection.read(b"".join(some))
+        connection.read(b"".join(reversed(some)))
     assert connection.read(request() + usual)[0].metadata["ostraka-request"] == "3"
 
 

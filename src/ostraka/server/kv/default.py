@@ -364,13 +364,19 @@ def request_of(rpc: Rpc, command: Command) -> Request:
 def session_named_by(rpc: Rpc) -> tuple[int, int, int]:
     """The session of a call that names one, the request's number, and the last acknowledged one. Raises CallRefused."""
     metadata = rpc.call.head.metadata
-    ids = [metadata.get(name, "") for name in ("ostraka-client", "ostraka-request", "ostraka-acked")]
-    if not all(each.isascii() and each.isdigit() and len(each) < 20 for each in ids):
-        raise CallRefused(INVALID_SESSION_METADATA)
-    client, number, acked = map(int, ids)
+    client = _id_in(metadata.get("ostraka-client", ""))
+    number = _id_in(metadata.get("ostraka-request", ""))
+    acked = _id_in(metadata.get("ostraka-acked", ""))
     if not (0 < client <= _LARGEST_ID and 0 < number <= _LARGEST_ID and acked <= _LARGEST_ID):
         raise CallRefused(INVALID_SESSION_METADATA)
     return client, number, acked
+
+
+def _id_in(text: str) -> int:
+    """Raises CallRefused."""
+    if not (text.isascii() and text.isdigit() and len(text) < 20):
+        raise CallRefused(INVALID_SESSION_METADATA)
+    return int(text)
 
 
 def _refusal_for(reply: Any) -> Refusal:

@@ -5,11 +5,11 @@ peer has acknowledged this, its table is empty (§4.2), so the same bytes mean t
 one cache can serve the whole process.
 
 - A prefix of whole fields is itself a block. So **only the fields after the longest cached prefix are decoded**.
-  The fields that change come late in most blocks: a `traceparent`, a request id, or the numbers of a session. If
-  Ostraka reads none of these fields, the call gets the head (`RequestHead`) of that prefix. Calls with the same head
-  can form a batch.
+  The fields that change come late in most blocks: a `traceparent`, or a request id. If Ostraka reads none of these
+  fields, the call gets the head (`RequestHead`) of that prefix. Calls with the same head can form a batch.
 - The value of `grpc-timeout` is different in each call, and comes early in the block. So that field is removed from a
   request before the cache lookup. Calls that differ only in their timeout share one head.
+- So are the two numbers of a request in a session, as our client sends them. They are added to a copy of the head.
 
 Evidence: tests/transport/http2/test_header_cache.py, and the fuzz target `headers`: the cache changes no result.
           benchmarks/rows/http2.py measures it.
@@ -17,7 +17,9 @@ Evidence: tests/transport/http2/test_header_cache.py, and the fuzz target `heade
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from types import MappingProxyType
 from typing import Final, Generic, TypeVar
 
 from ostraka.model.ids import Duration
@@ -67,6 +69,9 @@ _MAX_PSEUDO_FIELDS: Final = len(EMPTY_REQUEST.pseudo_names)
 
 _REQUEST_NUMBER: Final = b"ostraka-request"
 """The metadata key for the number of a call in a session. A block with this key never repeats, so it is not cached."""
+
+_NUMBERS: Final = re.compile(rb"\x00\x0fostraka-request([\x01-\x13])([0-9]+)\x00\x0dostraka-acked([\x01-\x13])([0-9]+)")
+"""Two literal fields in a row, without Huffman code. The groups are the length and the digits of each value."""
 
 _TABLE_SIZE_0: Final = b"\x20"
 """A dynamic table size update to 0. Most peers begin their first block after our settings with it."""
@@ -151,7 +156,7 @@ class BlockCache(Generic[HeadType]):
 
 
 class RequestCache(BlockCache[RequestHead]):
-    """A cache that keeps requests without their timeout."""
+    """A cache that keeps requests without their timeout, and without their numbers in a session."""
 
     def __init__(self) -> None:
         super().__init__(EMPTY_REQUEST, read_request)
@@ -160,6 +165,36 @@ class RequestCache(BlockCache[RequestHead]):
         known = self._known.get(block)
         if known is not None:
             return known.entry
+        numbers = _NUMBERS.search(block)
+        entry = None if numbers is None else self._read_numbered(block, numbers)
+        return entry or self._read_timed(block)
+
+    def _read_numbered(self, block: bytes, numbers: re.Match[bytes]) -> Entry[RequestHead] | None:
+        """Read a request without its numbers, and add them. None: that might change the result."""
+        number_length, number, acked_length, acked = numbers.groups()
+        if number_length[0] != len(number) or acked_length[0] != len(acked):
+            return None
+        # The bytes that look like numbers may be part of another field, or come before a pseudo-header field.
+        before = block[: numbers.start()]
+        beginning = self.read(before)
+        if beginning is None or beginning[0].error is not None:
+            return None
+        entry = self._read_timed(before + block[numbers.end() :])
+        if entry is None:
+            return None
+        head, timeout = entry
+        if head.error is not None or "ostraka-request" in head.metadata or "ostraka-acked" in head.metadata:
+            return None
+        metadata = {
+            **beginning[0].metadata,  # Only for the order of the keys.
+            "ostraka-request": number.decode(),
+            "ostraka-acked": acked.decode(),
+            **head.metadata,
+        }
+        return RequestHead(head.path, MappingProxyType(metadata), head.encoding, head.content_length), timeout
+
+    def _read_timed(self, block: bytes) -> Entry[RequestHead] | None:
+        """Read a request without its timeout, if it has one."""
         start, end, timeout = _find_timeout(block)
         if timeout is not None:
             known = self._find_or_learn(block[:start] + block[end:])

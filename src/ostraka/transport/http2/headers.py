@@ -13,6 +13,7 @@ import base64
 import binascii
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Final
 
@@ -161,6 +162,8 @@ def _integer(value: int, prefix: int) -> bytes:
 
 def literal(name: bytes, value: bytes) -> bytes:
     """Encode a field as a literal without indexing: the peer's dynamic table stays the same. (RFC 7541 §6.2.2)"""
+    if len(name) < 127 and len(value) < 127:  # Each length is one byte.
+        return b"\x00%c%b%c%b" % (len(name), name, len(value), value)
     return b"\x00" + _integer(len(name), 7) + name + _integer(len(value), 7) + value
 
 
@@ -173,13 +176,20 @@ def metadata_block(metadata: Iterable[tuple[str, str]]) -> bytes:
     """Encode the metadata of an application. Raises ValueError for a key or value that gRPC does not allow."""
     block = b""
     for key, text in metadata:
-        name, value = key.encode("ascii"), text.encode("latin-1")
-        if not _NAME.fullmatch(name) or name.startswith(b"grpc-") or name in _GRPC_FIELDS or name in _CONNECTION_FIELDS:
-            raise ValueError(f"{key!r} can't be a metadata key: it must be lower-case and not reserved")
+        name, value = _metadata_name(key), text.encode("latin-1")
         if _is_forbidden(value):
             raise ValueError(f"the metadata value of {key!r} contains a line break or a zero byte")
         block += literal(name, value)
     return block
+
+
+@lru_cache(maxsize=256)
+def _metadata_name(key: str) -> bytes:
+    """Raises ValueError."""
+    name = key.encode("ascii")
+    if not _NAME.fullmatch(name) or name.startswith(b"grpc-") or name in _GRPC_FIELDS or name in _CONNECTION_FIELDS:
+        raise ValueError(f"{key!r} can't be a metadata key: it must be lower-case and not reserved")
+    return name
 
 
 def _is_forbidden(value: bytes) -> bool:

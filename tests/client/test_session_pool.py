@@ -1,20 +1,28 @@
-"""The sessions of a shared node's client: a burst of writes before their registration, and closing."""
+"""The sessions of a shared node's client: bursts of writes, their timeouts, and closing."""
 
 import asyncio
 from collections import Counter
+from types import SimpleNamespace
+
+import pytest
 
 from ostraka.api import etcd
 from ostraka.client.kv import TXN
 from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool, WriteSessions
+from ostraka.client.write_queue import MAX_RUNNING_WRITES
+from ostraka.errors import OutcomeUnknown, Unavailable
+from tests.virtual.coroutines import run_virtually
 
 
 class CountedCalls:
+    timeout = 600.0
+
     def __init__(self):
         self.turn = 0
         self.writes_by_turn = Counter()
 
     def seconds_for(self, timeout):
-        return 600.0
+        return timeout or self.timeout
 
     async def unary(self, path, *arguments, **options):
         await asyncio.sleep(0)
@@ -35,6 +43,107 @@ def test_the_writes_that_have_waited_for_a_registration_are_sent_together():
     calls = CountedCalls()
     asyncio.run(burst())
     assert calls.writes_by_turn.total() == 2 * REQUEST_WINDOW and len(calls.writes_by_turn) <= 2
+
+
+class SlowCalls(CountedCalls):
+    """The calls to a member that executes this many writes in a second, in order. After `limit`, it is silent."""
+
+    timeout = 5.0
+    endpoints = SimpleNamespace(each=[SimpleNamespace(name="member")])
+
+    def __init__(self, rate, limit=float("inf")):
+        self.rate = rate
+        self.limit = limit
+        self.registered = 0
+        self.sent = []
+        self.busy_until = 0
+
+    async def unary(self, path, request, timeout, **options):
+        if path == REGISTER:
+            self.registered += 1
+            return etcd.RegisterResponse(client=self.registered)
+        self.sent.append(request)
+        now = asyncio.get_running_loop().time()
+        self.busy_until = max(self.busy_until, now) + 1 / self.rate
+        if len(self.sent) > self.limit or self.busy_until > now + timeout:
+            await asyncio.sleep(timeout)
+            raise OutcomeUnknown("timed out")
+        await asyncio.sleep(self.busy_until - now)
+        return etcd.PutResponse()
+
+
+@pytest.fixture
+def ten_at_a_time(monkeypatch):
+    monkeypatch.setattr("ostraka.client.write_queue.MAX_RUNNING_WRITES", 10)
+
+
+def run_burst(calls, size):
+    """The count of each type of result, and the seconds until the last one."""
+
+    async def burst():
+        pool = SessionPool(calls)
+        began = asyncio.get_running_loop().time()
+        results = await asyncio.gather(*(pool.write("put", n, None) for n in range(size)), return_exceptions=True)
+        return Counter(map(type, results)), asyncio.get_running_loop().time() - began
+
+    return run_virtually(burst())
+
+
+@pytest.mark.cluster
+def test_a_burst_may_take_longer_than_the_timeout_and_needs_few_sessions():
+    size = 3 * MAX_RUNNING_WRITES
+    calls = SlowCalls(rate=size / 9)
+    results, seconds = run_burst(calls, size)
+    assert results == {etcd.PutResponse: size}
+    assert seconds > calls.timeout
+    assert calls.sent == list(range(size))
+    assert calls.registered <= MAX_RUNNING_WRITES // REQUEST_WINDOW + 2
+
+
+def test_no_write_takes_longer_than_two_timeouts(ten_at_a_time):
+    calls = SlowCalls(rate=10)
+    results, seconds = run_burst(calls, 300)
+    assert results[etcd.PutResponse] >= 99
+    assert results[Unavailable] == 300 - len(calls.sent) > 150
+    assert seconds == pytest.approx(2 * calls.timeout, abs=0.1)
+
+
+@pytest.mark.parametrize("executed", [0, 20])
+def test_waiting_writes_are_not_sent_if_the_member_is_silent_for_a_timeout(executed, ten_at_a_time):
+    calls = SlowCalls(rate=10, limit=executed)
+    results, seconds = run_burst(calls, 100)
+    assert results[etcd.PutResponse] == executed
+    assert results[Unavailable] == 100 - len(calls.sent) > 50
+    assert seconds == pytest.approx(executed / calls.rate + calls.timeout, abs=0.1)
+
+
+def test_a_write_with_its_own_timeout_keeps_to_it_behind_a_burst(ten_at_a_time):
+    async def run():
+        pool = SessionPool(SlowCalls(rate=10))
+        burst = asyncio.gather(*(pool.write("put", n, None) for n in range(30)))
+        await asyncio.sleep(0)
+        with pytest.raises(OutcomeUnknown):
+            await asyncio.wait_for(pool.write("put", "hasty", 0.2), 0.25)
+        await burst
+
+    run_virtually(run())
+
+
+@pytest.mark.parametrize("has_its_turn", [False, True])
+def test_a_cancelled_write_is_not_sent_and_keeps_no_place(has_its_turn, monkeypatch):
+    async def run():
+        pool = SessionPool(calls)
+        cancelled = asyncio.ensure_future(pool.write("put", "cancelled", None))
+        if not has_its_turn:
+            asyncio.get_running_loop().call_soon(cancelled.cancel)
+        await pool.write("put", "first", None)
+        cancelled.cancel()
+        await asyncio.wait_for(pool.write("put", "last", None), 1)
+
+    monkeypatch.setattr("ostraka.client.write_queue.MAX_RUNNING_WRITES", 1)
+    calls = SlowCalls(rate=10)
+    run_virtually(run())
+    assert calls.sent == ["first", "last"]
 
 
 def test_closing_does_not_wait_for_a_silent_member(monkeypatch):

@@ -29,6 +29,7 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.refusals import TIMED_OUT
 from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
+from tests.client.connections.direct_calls import eager_connections, until_direct
 from tests.embed.banks import bank, load, source
 from tests.embed.machines import Counter
 
@@ -266,6 +267,11 @@ def test_writes_that_wait_in_vain_for_a_takeover_are_not_executed(tmp_path):
         await node.close()
 
     asyncio.run(run())
+
+
+def test_a_thread_that_only_writes_to_a_shared_node_sends_the_writes_itself(tmp_path):
+    with eager_connections(), ostraka.blocking.Node(data_dir=tmp_path, shared=True, timeout=60) as node:
+        until_direct(lambda: node.client().put("key"))
 
 
 def test_a_slow_write_at_a_shared_node_delays_no_other(tmp_path, monkeypatch):

@@ -167,10 +167,10 @@ class AsyncClient(AsyncKV):
             raise ValueError("only a session can make reads with the consistency session: use client.session()")
         return await self._calls.read(path, request, timeout, level or Level())
 
-    async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+    def _write(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
         if self._write_session is not None:
-            return await self._write_session.write(path, request, timeout)
-        return await self._calls.unary(path, request, timeout, writes=True)
+            return self._write_session.write(path, request, timeout)
+        return self._calls.unary(path, request, timeout, writes=True)
 
     def _expect_restarts(self) -> None:
         """Let calls wait while another worker takes over a shared node. Writes are repeated, and executed once."""

@@ -9,11 +9,11 @@ Evidence: tests/client/test_sessions.py, with a proxy that loses replies.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 from ostraka.api import etcd
 from ostraka.client.connections import forks
@@ -24,6 +24,7 @@ from ostraka.client.connections.shared_member import describe_process
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import TXN, AsyncKV
 from ostraka.client.levels import Level
+from ostraka.client.write_queue import WriteQueue
 from ostraka.errors import NotSupported, OstrakaError, OutcomeUnknown, SessionExpired, Unavailable
 from ostraka.model.consistency import SessionToken
 
@@ -32,6 +33,9 @@ REQUEST_WINDOW: Final = 128
 """Maximum difference between the numbers of the oldest and the newest pending request."""
 LARGE_REPLY_BYTES: Final = 4 << 10  # Larger replies are acknowledged when a shared node's client is closed.
 ACKNOWLEDGE_TIMEOUT: Final = 0.5  # Seconds by which that may delay the closing.
+
+Write = Callable[[str, Any, Seconds | None], Coroutine[Any, Any, Any]]
+"""Sends a request to a path, with a timeout, and returns the reply."""
 
 
 class ClusterSession:
@@ -44,26 +48,45 @@ class ClusterSession:
         self._open: dict[int, None] = {}  # Numbers of pending requests, ascending.
         self._room = asyncio.Event()
 
+    @property
+    def has_room(self) -> bool:
+        """True if the next request fits in the window."""
+        return not self._open or self._last + 1 - next(iter(self._open)) < REQUEST_WINDOW
+
     async def wait_for_room(self) -> None:
         """Wait until the next request fits in the window."""
-        while self._open and self._last + 1 - next(iter(self._open)) >= REQUEST_WINDOW:
+        while not self.has_room:
             self._room.clear()
             await self._room.wait()
 
-    @contextmanager
-    def request(self) -> Iterator[tuple[int, int]]:
+    def begin_request(self) -> tuple[int, int]:
         """The number of the next request, and `acked`: replies up to this number are not needed any more.
 
-        The request may be sent repeatedly, but only within the context.
+        The request may be sent repeatedly, but only until `end_request`.
         """
         self._last += 1
-        number = self._last
-        self._open[number] = None
+        self._open[self._last] = None
+        return self._last, next(iter(self._open)) - 1
+
+    def end_request(self, number: int) -> None:
+        del self._open[number]
+        self._room.set()
+
+    @contextmanager
+    def request(self) -> Iterator[tuple[int, int]]:
+        """`begin_request` and `end_request` as a context."""
+        number, acked = self.begin_request()
         try:
-            yield number, next(iter(self._open)) - 1
+            yield number, acked
         finally:
-            del self._open[number]
-            self._room.set()
+            self.end_request(number)
+
+
+class _Registration(NamedTuple):
+    """A call that registers a session. Other writes of the session wait for it."""
+
+    deadline: float
+    ended: asyncio.Event
 
 
 class AsyncSession(AsyncKV):
@@ -79,13 +102,13 @@ class AsyncSession(AsyncKV):
         self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
         self._session: ClusterSession | None = None
-        self._registering: asyncio.Event | None = None  # It is set at the end of the present registration.
+        self._registration: _Registration | None = None
         forks.register(self)
 
     def _after_fork(self) -> None:
         # With the same session, the cluster would take the writes of one process for repetitions of the other's.
         self._session = None
-        self._registering = None
+        self._registration = None
 
     @property
     def token(self) -> str:
@@ -97,9 +120,9 @@ class AsyncSession(AsyncKV):
 
     def _record(self, reply: Any) -> Any:
         """Record the revision of a reply, and return the reply."""
-        found = SessionToken(reply.header.cluster_id, reply.header.revision)
-        if self._newest is None or found.cluster != self._newest.cluster or found.revision > self._newest.revision:
-            self._newest = found
+        header, newest = reply.header, self._newest
+        if newest is None or header.revision > newest.revision or header.cluster_id != newest.cluster:
+            self._newest = SessionToken(header.cluster_id, header.revision)
         return reply
 
     async def __aenter__(self) -> Self:
@@ -108,35 +131,50 @@ class AsyncSession(AsyncKV):
         Then its first write registers it, so that it can begin while only one member can be reached.
         """
         if not self._level.consistency:
-            await self._ensure_session(None, None)
+            await self._ensure_session(None, loop_time() + self._calls.seconds_for(None))
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         """Do nothing: the cluster evicts unused sessions."""
 
-    async def _ensure_session(self, evicted: ClusterSession | None, timeout: Seconds | None) -> ClusterSession:
+    async def _ensure_session(self, evicted: ClusterSession | None, deadline: float) -> ClusterSession:
         """The registered session. If it is `evicted`, a new one is registered.
 
-        Raises NotSupported if the servers have no sessions.
+        Raises NotExecuted, and NotSupported if the servers have no sessions.
         """
         # A lock would let one waiter pass in each turn of the loop, and so each write of a burst would need a sync.
-        while self._registering is not None:
-            await self._registering.wait()
-        if self._session is evicted:
-            self._registering = ended = asyncio.Event()
+        while (registration := self._registration) is not None:
+            if registration.deadline <= deadline:
+                await registration.ended.wait()  # It ends in time, so the writes of a burst need no timers.
+                continue
             try:
-                request = etcd.RegisterRequest(nonce=secrets.getrandbits(63))
-                reply = await self._calls.unary(REGISTER, request, timeout, repeatable=True)
-                self._session = ClusterSession(reply.client)
-            except NotSupported as error:
-                if self._calls.metadata:
-                    raise  # The members are not upgraded yet, and the error says so.
-                raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
-            finally:
-                self._registering = None
-                ended.set()
+                async with asyncio.timeout_at(deadline):
+                    await registration.ended.wait()
+            except TimeoutError as error:
+                raise _not_sent(self._calls) from error
+        if self._session is evicted:
+            await self._register(deadline)
         assert self._session is not None, "it was registered above"
         return self._session
+
+    async def _register(self, deadline: float) -> None:
+        seconds = deadline - loop_time()
+        if seconds <= 0:
+            raise _not_sent(self._calls)
+        self._registration = registration = _Registration(deadline, asyncio.Event())
+        try:
+            request = etcd.RegisterRequest(nonce=secrets.getrandbits(63))
+            reply = await self._calls.unary(REGISTER, request, seconds, repeatable=True)
+            self._session = ClusterSession(reply.client)
+        except OutcomeUnknown as error:
+            raise _not_sent(self._calls) from error
+        except NotSupported as error:
+            if self._calls.metadata:
+                raise  # The members are not upgraded yet, and the error says so.
+            raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
+        finally:
+            self._registration = None
+            registration.ended.set()
 
     async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         await to_loop()
@@ -147,32 +185,44 @@ class AsyncSession(AsyncKV):
         await to_loop()
         return await self._write_here(path, request, timeout)
 
-    def _write_here(self, path: str, request: Any, timeout: Seconds | None) -> Awaitable[Any]:
+    def _write_here(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
         """Write without a move to the loop. An inline caller must use the session alone, and not after an interrupt."""
         # The cluster may store a refusal as the reply to its number, so the retry needs a new one.
         return retry_overloaded(partial(self._write_once, path, request), self._calls.seconds_for(timeout))
 
     async def _write_once(self, path: str, request: Any, timeout: float) -> Any:
-        session = self._session or await self._ensure_session(None, timeout)
+        deadline = loop_time() + timeout
+        session = self._session or await self._ensure_session(None, deadline)
         while True:
-            await session.wait_for_room()
-            with session.request() as (number, acked):
+            # Each coroutine or context of a pending write makes the garbage collections of a burst longer.
+            if not session.has_room:
+                await session.wait_for_room()
+                deadline = loop_time() + timeout  # A burst that is larger than the window must not time out for that.
+            seconds = max(deadline - loop_time(), FIRST_RETRY_PAUSE)
+            number, acked = session.begin_request()
+            try:
                 metadata = (
                     ("ostraka-client", str(session.client)),
                     ("ostraka-request", str(number)),
                     ("ostraka-acked", str(acked)),
                 )
-                try:
-                    reply = await self._calls.unary(
-                        path, request, timeout, repeatable=True, metadata=metadata, retries_overloaded=False
-                    )
-                    if reply.ByteSize() > LARGE_REPLY_BYTES:
-                        session.key_of_large_reply = next(_written_keys(request), b"")
-                    return self._record(reply)
-                except SessionExpired as error:
-                    if error.__cause__ is not None:
-                        raise  # An earlier attempt may have been executed.
-            session = await self._ensure_session(session, timeout)
+                reply = await self._calls.unary(
+                    path, request, seconds, repeatable=True, metadata=metadata, retries_overloaded=False
+                )
+                if reply.ByteSize() > LARGE_REPLY_BYTES:
+                    session.key_of_large_reply = next(_written_keys(request), b"")
+                return self._record(reply)
+            except SessionExpired as error:
+                if error.__cause__ is not None:
+                    raise  # An earlier attempt may have been executed.
+            finally:
+                session.end_request(number)
+            session = await self._ensure_session(session, deadline)
+
+
+def _not_sent(calls: Calls) -> Unavailable:
+    advice = describe_process(calls.endpoints.each[0].name) or "; see `ostraka status`"
+    return Unavailable(f"the write was not sent: no member has answered in time{advice}")
 
 
 def _written_keys(request: Any) -> Iterator[bytes]:
@@ -188,14 +238,20 @@ def _written_keys(request: Any) -> Iterator[bytes]:
 class InlineSession:
     """A session for inline writes. One caller at a time borrows it."""
 
-    def __init__(self, calls: Calls, write_in_loop: Callable[[str, Any, Seconds | None], Awaitable[Any]]) -> None:
+    def __init__(self, calls: Calls, write_in_loop: Write) -> None:
         """`write_in_loop`: for the other callers."""
         self._calls: Final = calls
         self._write_in_loop: Final = write_in_loop
         self._free: Final = [AsyncSession(calls)]
 
-    async def write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
-        session = self._borrow() if is_inline() and self._calls.direct.are_open else None
+    def write(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
+        # This does not wait for a direct connection: only inline calls count towards opening one.
+        if is_inline() and not self._calls.direct.is_crowded:
+            return self._write_inline(path, request, timeout)
+        return self._write_in_loop(path, request, timeout)
+
+    async def _write_inline(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        session = self._borrow()
         if session is None:
             return await self._write_in_loop(path, request, timeout)
         try:
@@ -226,45 +282,47 @@ class SessionPool:
 
     def __init__(self, calls: Calls) -> None:
         self._calls: Final = calls
-        self._sessions: list[_PooledSession] = []
+        self._after_fork()
         forks.register(self)
 
     def _after_fork(self) -> None:
-        self._sessions = []
+        self._sessions: list[_PooledSession] = []
+        self._queue = WriteQueue(self._calls.timeout)
 
     async def write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         await to_loop()
-        seconds = self._calls.seconds_for(timeout)
+        forks.reset_if_forked()
+        if timeout is not None:  # A write in the queue could exceed it.
+            return await self._write_now(path, request, timeout)
+        queue = self._queue
+        seconds = await queue.acquire()
+        succeeded = False
+        try:
+            if seconds <= 0:
+                raise _not_sent(self._calls)
+            reply = await self._write_now(path, request, seconds)
+            succeeded = True
+            return reply
+        finally:
+            queue.release(succeeded)
+
+    async def _write_now(self, path: str, request: Any, timeout: Seconds) -> Any:
         pooled = self._with_room()
         pooled.used += 1
         pooled.pending += 1
         try:
-            if pooled.session._session is None:
-                seconds = await self._register(pooled.session, seconds)
-            return await pooled.session._write_here(path, request, seconds)
+            return await pooled.session._write_here(path, request, timeout)
         finally:
             pooled.pending -= 1
             if not pooled.pending:
                 pooled.used = 0
 
     def _with_room(self) -> _PooledSession:
-        forks.reset_if_forked()
         for each in self._sessions:
             if each.used < REQUEST_WINDOW:
                 return each
         self._sessions.append(_PooledSession(AsyncSession(self._calls)))
         return self._sessions[-1]
-
-    async def _register(self, session: AsyncSession, seconds: float) -> float:
-        """Register a session within the seconds of a write, and return those that are left. Raises NotExecuted."""
-        deadline = loop_time() + seconds
-        try:
-            async with asyncio.timeout(seconds):  # Another write may be registering it, with a longer timeout.
-                await session._ensure_session(None, seconds)
-        except (TimeoutError, OutcomeUnknown) as error:
-            advice = describe_process(self._calls.endpoints.each[0].name) or "; see `ostraka status`"
-            raise Unavailable(f"the write was not sent: no member has answered in time{advice}") from error
-        return max(deadline - loop_time(), FIRST_RETRY_PAUSE)
 
 
 class WriteSessions(InlineSession):

@@ -13,15 +13,17 @@ from dataclasses import replace
 from pathlib import Path
 from subprocess import PIPE
 
+import msgspec
+
 from benchmarks.harness.cluster import DATA, MAX_WAIT, Cluster
 from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, LoadFailed
-from benchmarks.harness.jobs import Job, run_jobs
+from benchmarks.harness.jobs import Job, JobResult, run_jobs
 from benchmarks.harness.restoring import restore_and_start, save_snapshot
 from benchmarks.harness.secured import SecuredCluster
 from benchmarks.harness.settings import KEYSPACE
 from benchmarks.harness.usage import await_idle, cpu_us, written_bytes
 from benchmarks.ordinary import quiet_object
-from benchmarks.ordinary.builds import Build
+from benchmarks.ordinary.builds import Build, environment_for
 from benchmarks.ordinary.loads import RESTORED, Load
 from benchmarks.ordinary.verdict import Run
 from ostraka.api import etcd
@@ -116,19 +118,34 @@ def run_restore(driver: Driver, build: Build) -> Run:
 
 def run_quiet_object(build: Build) -> Run:
     """Raises LoadFailed."""
+    costs, _ = _run_program(build, quiet_object.__file__)
+    return costs
+
+
+def run_service(load: str, build: Build) -> Run:
+    """`load`: one of `SERVICE_LOADS`. Raises LoadFailed."""
+    costs, results = _run_program(build, str(Path(__file__).with_name("service.py")), load)
+    return replace(costs, jobs=msgspec.json.decode(results, type=dict[str, JobResult]))
+
+
+def _run_program(build: Build, *arguments: str) -> tuple[Run, bytes]:
+    """Run a program on a new directory. Returns its costs between its two pauses, and its line before the second."""
     with tempfile.TemporaryDirectory(dir=DATA) as directory:
-        command = [build.python, "-P", quiet_object.__file__, f"{directory}/data"]
-        with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0) as program:
+        command = [build.python, "-P", *arguments, f"{directory}/data"]
+        environment = environment_for(build.source)
+        with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0, env=environment) as program:
             try:
                 _await_pause(program)
                 meter = Meter([program.pid])
                 program.stdin.write(b"\n")
-                _await_pause(program)
-                return meter.read()
+                line = _await_pause(program)
+                return meter.read(), line
             finally:
                 program.kill()
 
 
-def _await_pause(program: subprocess.Popen[bytes]) -> None:
-    if not program.stdout.readline():
+def _await_pause(program: subprocess.Popen[bytes]) -> bytes:
+    line = program.stdout.readline()
+    if not line:
         raise LoadFailed(f"the program has ended with code {program.wait()}")
+    return line

@@ -61,14 +61,50 @@ def ages(saver):
     return [(saver.time - each.began).total_seconds() for each in Catalog(saver.place).backups]
 
 
-def test_each_minute_stays_for_an_hour_each_hour_for_a_day_and_each_day_for_the_period():
+def test_each_minute_stays_for_an_hour_each_hour_for_four_days_and_each_day_for_the_period():
     points = []
-    for now in range(1000, 4 * DAY, 61):
-        points = sorted(kept([*points, Point("", now)], Rule(1, 2 * DAY)))
-        assert len(points) <= 60 + 25 + 3 and min(now - 1000, 2 * DAY) <= now - points[0].time <= 3 * DAY + 61
+    for now in range(1000, 8 * DAY, 301):
+        points = sorted(kept([*points, Point("", now)], Rule(1, 6 * DAY)))
+        assert len(points) <= 13 + 97 + 3 and min(now - 1000, 6 * DAY) <= now - points[0].time <= 7 * DAY + 301
         for before, after in pairwise(points):
             age = now - after.time
-            assert after.time - before.time <= 61 + (0 if age < HOUR - 61 else HOUR if age < DAY - 61 else DAY)
+            assert after.time - before.time <= 301 + (0 if age < HOUR - 301 else HOUR if age < 4 * DAY - 301 else DAY)
+
+
+def test_a_period_of_two_days_keeps_the_first_backup_of_the_day_before_it():
+    points = [Point("", hour * HOUR) for hour in range(4 * 24 + 12)]
+    assert sorted(kept(points, Rule(1, 2 * DAY))) == [points[48], *points[-49:]]
+
+
+def test_the_hours_before_the_last_day_go_first_if_space_is_short():
+    points = sorted(kept([Point("", now) for now in range(0, 9 * DAY + 1, 60)], Rule(1, WEEK)))
+    old_hours = {each for each in points if each.time % DAY and each.time <= 8 * DAY - HOUR}
+    assert len(old_hours) > 60 and set(eviction_order(points, Rule(1, WEEK))[: len(old_hours)]) == old_hours
+
+
+def test_incomplete_backups_make_room_before_whole_ones():
+    points = [Point("", hour * HOUR, is_whole=hour < 3) for hour in range(5)]
+    assert eviction_order(points, Rule(24)) == [*points[3:], *points[:3]]
+
+
+@pytest.mark.parametrize("hours", [6, 24, 30, 48, 7 * 24])
+def test_no_backup_needs_a_file_that_is_twice_as_old_as_the_period(saver, hours):
+    saver.period = hours * HOUR
+    saver.bucket = [b"settings", b"key"]
+    step = 12 * 60 if hours > 48 else 3 * 60 if hours > 6 else 60
+    written = {}
+    for _ in range(3 * hours * 60 // step):
+        run(saver, 1, step, lambda _: None)
+        written = {each: written.get(each, saver.time) for each in saver.place.iterdir()}
+        assert (saver.time - min(written.values())).total_seconds() < 2 * saver.period
+        assert len(list(saver.place.glob("*.zst"))) <= 2 * 6
+    assert ages(saver)[0] >= saver.period and not Catalog(saver.place).broken
+
+
+def test_the_first_backup_after_a_long_outage_needs_no_older_file(saver):
+    run(saver, 2, 1, lambda _: None)
+    saver.time += timedelta(days=13)
+    assert run(saver, 1, 1, lambda _: None).added >= COPY
 
 
 @pytest.mark.parametrize(("room", "gap"), [(4, 4), (7, 2), (10, 1)])
@@ -171,8 +207,8 @@ def test_an_unchanged_cluster_adds_no_link_whoever_saves_it(saver):
     saver.database.do(LeaseGrant(1, 60))
     saver.bucket = [b"settings", b"key"]
     saver.save()
-    run(saver, 10, 24 * 60, ChainSaver.restart)
-    assert {each.added for each in Catalog(saver.place).backups} == {0}
+    run(saver, 3, 24 * 60, ChainSaver.restart)
+    assert [each.added for each in Catalog(saver.place).backups][1:] == [0, 0, 0]
     saver.database.do(LeaseRevoke(1))
     assert saver.save("b").added
 

@@ -188,16 +188,22 @@ class ChainWriter:
 
         With a period, the first backup of a day or an hour stays long. If it begins a chain, it keeps one file alive,
         and not all the minutes before it. That pays each day, and each hour if the changes are costly.
+
+        Even a chain without changes ends, since a store may delete or unlock old files. No backup then needs a file
+        that is twice as old as the period. A store goes by the time of day, so this age does, too.
         """
         state, now = end.part.chain, self._upkeep.time
         assert state is not None, "it is a link"
         links, changes = position_of(end.part.file), end.part.size - state.full_size
         if changes > state.full_size or links + 1 >= MAX_LINKS:
             return True
-        if not (self._upkeep.period and end.time):
-            return abs(self._time - state.began) >= MAX_CHAIN_AGE
+        period, age = self._upkeep.period, abs(self._time - state.began)
+        if not (period and end.time):
+            return age >= MAX_CHAIN_AGE
+        if age.total_seconds() >= max(period // 2, HOUR):
+            return True
         if end.time // DAY != now // DAY:
-            return links > 0
+            return links > 0 or DAY < period <= 2 * DAY  # This backup may stay for a day longer than the period.
         is_costly = 2 * changes > state.full_size or links > max(FEW_LINKS, state.full_size // REQUEST_BYTES)
         return is_costly and end.time // HOUR != now // HOUR
 

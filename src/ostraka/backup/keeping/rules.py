@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ostraka.backup.whole.series_time import DAY, HOUR
+
+HOURLY_SPAN: Final = 4 * DAY  # Seconds. A mistake on Friday may be noticed only after a long weekend.
 
 
 class Point(NamedTuple):
@@ -40,23 +42,22 @@ def kept(points: Sequence[Point], rule: Rule) -> set[Point]:
 
 
 def _within(points: Sequence[Point], period: int) -> set[Point]:
-    """All points of the last hour, one for each hour of the last day, and one for each day of the period.
-
-    The newest point from before the period stays, too. Without it, a week would reach back only six days.
-    """
+    """All points of the last hour, one for each hour of the last four days, and one for each day of the period."""
     if not points:
         return set()
     now = points[-1].time
-    chosen = [points[0]]
-    for before, point in pairwise(points):
-        slot = _slot_begun(before, point)
-        age = now - point.time
-        # Hourly points stay for 25 hours, so that one precedes each moment of the last day. With 24, a restore to
-        # 23 hours and 50 minutes ago might have to go back to the first point of that day.
-        if slot == DAY or (slot == HOUR and age < DAY + HOUR) or age <= HOUR:
-            chosen.append(point)
-    expired = sum(now - each.time >= period for each in chosen)
-    return set(chosen[max(expired - 1, 0) :])
+    slots = {points[0]: DAY} | {point: _slot_begun(before, point) for before, point in pairwise(points)}
+    frequent = [each for each in points if slots[each] or now - each.time <= HOUR]
+    chosen = _covering(frequent, now - min(period, HOURLY_SPAN))
+    if period > DAY:
+        chosen += _covering([each for each in points if slots[each] == DAY], now - period)
+    return set(chosen)
+
+
+def _covering(points: list[Point], since: int) -> list[Point]:
+    """The points after this time, and the last one before it. Without that, a week would reach back only six days."""
+    expired = sum(each.time <= since for each in points)
+    return points[max(expired - 1, 0) :]
 
 
 def _slot_begun(before: Point, point: Point) -> int:
@@ -67,18 +68,21 @@ def _slot_begun(before: Point, point: Point) -> int:
 def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:
     """The order in which points go if space is short.
 
-    With a period: the minutes, then every second hour, every second of the rest, and so on, then the days in the same
-    way. The oldest point goes last, since it alone covers the period. If the oldest of each kind went first, no later
-    point would grow old enough to take its place.
+    With a period: the hours before the last day, the minutes, the other hours, and the days. Of the hours and days,
+    every second one goes, then every second of the rest, and so on. The oldest point goes last, since it alone covers
+    the period. If the oldest of each kind went first, no later point would grow old enough to take its place.
+
+    Incomplete points go before all others, or the retries of a save that does not fit would replace the whole ones.
     """
     whole = [each for each in points if each.is_whole]
     if not rule.period or not whole:
-        return list(points)
-    ranks: dict[Point, tuple[int, int]] = {}
+        return sorted(points, key=lambda each: each.is_whole)
+    ranks = {whole[0]: (0, 0)}
     for before, point in pairwise(whole):
         slot = _slot_begun(before, point)
         number = point.time // slot if slot else 0
-        ranks[point] = slot, number & -number  # The largest power of two that divides it.
+        is_old_hour = slot == HOUR and points[-1].time - point.time >= DAY + HOUR
+        ranks[point] = -1 if is_old_hour else slot, number & -number  # The largest power of two that divides it.
     if points[-1].time - whole[0].time < 2 * (rule.period + DAY):  # With room for no successor, it would stay for ever.
         ranks[whole[0]] = DAY + 1, 0
-    return sorted(points, key=lambda each: ranks.get(each, (0, 0)))
+    return sorted(points, key=lambda each: (each.is_whole, ranks.get(each, (0, 0))))

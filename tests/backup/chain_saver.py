@@ -46,7 +46,7 @@ class ChainSaver:
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(regular, "Client", lambda *_, **__: nullcontext("default"))
         monkeypatch.setattr(regular_saves, "another_client", lambda _, keyspace: nullcontext(keyspace))
-        monkeypatch.setattr(regular_saves, "MIN_FREE_RATIO", 0)
+        monkeypatch.setattr(regular_saves, "MIN_FREE_BYTES", 0)
         monkeypatch.setattr(saving, "_keyspace_ids", lambda _: {})
         monkeypatch.setattr(IncrementalSave, "run", lambda save: ChainSaver._run(self, save))
         monkeypatch.setattr(IncrementalSave, "_changes", self._changes)

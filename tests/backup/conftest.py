@@ -30,5 +30,6 @@ def saver(tmp_path, monkeypatch):
     saver = Saver(tmp_path)
     monkeypatch.setattr(ClusterSave, "run", partialmethod(save_zeros, saver))
     monkeypatch.setattr(shutil, "disk_usage", saver.disk_usage)
+    monkeypatch.setattr("ostraka.admin.backup.regular_saves.MIN_FREE_BYTES", 100)
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     return saver

@@ -14,6 +14,7 @@ from ostraka.backup.chains.stream import KEYS, Header, Page
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
+from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES
 from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
@@ -93,7 +94,7 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
         stem = name.partition(".")[0]
         attempts[stem] += 1
         if attempts[stem] == 1:
-            member.machine.free_bytes = member.machine.disk_bytes // 20
+            member.machine.free_bytes = 100 << 20
         upload(place, name, pieces)
 
     [member] = cluster.found(1)
@@ -116,7 +117,7 @@ def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, mon
     def disk_usage(path, usual=shutil.disk_usage):
         if str(path) != str(cluster.place):
             return usual(path)
-        return SimpleNamespace(total=0, free=room - used())
+        return SimpleNamespace(free=RECOVERED_FREE_BYTES + room - used())
 
     def used():
         return sum(each.stat().st_size for each in cluster.place.iterdir())
@@ -137,6 +138,35 @@ def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, mon
     member.start()
     until(lambda: "make room" in member.output())
     assert len(before) > 2 and set(cluster.place.glob("*.manifest.json")) == before
+
+
+@pytest.mark.cluster
+def test_no_backup_goes_for_another_programs_files(cluster):
+    [member] = cluster.found(1, *cluster.flags, "--backup-retention=7d")
+    client, backups = cluster.client(), set()
+    tenth = member.machine.disk_bytes // 10
+    for number, free in enumerate([tenth + 100_000, tenth + 10_000, tenth, tenth - 10_000, 1 << 30]):
+        member.machine.free_bytes = free
+        client.put("key", Random(number).randbytes(20_000))
+        assert backups < (backups := settled(cluster))
+    member.machine.free_bytes = 100 << 20  # The member needs this itself, and all backups together are far smaller.
+    client.put("key", "value")
+    assert settled(cluster) == backups and "deleting old backups would not help" in member.output()
+
+
+@pytest.mark.cluster
+def test_an_emptied_location_is_a_finding_although_another_member_takes_over(cluster):
+    members = cluster.found(3, *cluster.flags, "--backup-retention=7d")
+    [first] = {each.name[:2] for each in settled(cluster)}
+    [saver] = [each for each in members if each.name == first]
+    saver.stop()
+    shutil.rmtree(cluster.place)
+    cluster.client().put("a", "1")
+    until(lambda: settled(cluster))
+    saver.flags.append("--backup-interval=1h")  # So it saves none itself.
+    cluster.start()
+    until(lambda: "the backups reach back only" in cluster.run("doctor", code=None), 20)
+    assert first not in {each.name[:2] for each in cluster.place.iterdir()}
 
 
 def test_deletions_that_fail_are_a_finding(cluster, monkeypatch):

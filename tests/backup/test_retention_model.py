@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup import regular, regular_saves
+from ostraka.admin.backup import regular_saves
 from ostraka.backup.chains import writer
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
@@ -39,7 +39,6 @@ def saver(tmp_path, monkeypatch):
     saver = ChainSaver(tmp_path, monkeypatch)
     saver.period, saver.room = WEEK, 10**9
     monkeypatch.setattr(shutil, "disk_usage", disk_usage)
-    monkeypatch.setattr(regular, "_shares_disk", lambda *_: False)
     monkeypatch.setattr(writer, "SCRUB_BYTES", 0)
     rewrite(saver)
     return saver
@@ -129,8 +128,42 @@ def test_room_for_seven_copies_covers_the_week_and_is_reported(saver):
     run(saver, 15, 1)
     assert ages(saver)[0] >= WEEK and "thinned" in saver.record.shortfall
     saver.room = 10**9
-    run(saver, 3, 30)
+    run(saver, 3, 60)
+    assert "thinned" in saver.record.shortfall
+    run(saver, 16, 12 * 60)
     assert not saver.record.shortfall
+
+
+@pytest.mark.parametrize("jump", [0, -400, 400])
+def test_an_emptied_location_is_reported_until_the_period_is_covered_again(saver, jump):
+    run(saver, 4, 24 * 60)
+    saver.time += timedelta(days=jump)
+    run(saver, 1, 24 * 60)
+    shutil.rmtree(saver.place)
+    saver.restart()
+    run(saver, 1, 24 * 60)
+    assert saver.record.shortfall == "the backups reach back only 0 min of 7 days"
+    run(saver, 6, 24 * 60)
+    assert saver.record.shortfall == "the backups reach back only 6 days of 7 days"
+    run(saver, 2, 24 * 60)
+    assert not saver.record.shortfall
+
+
+@pytest.mark.parametrize(("period", "text"), [(0, "only 5 of 6 backups"), (WEEK, "thinned from 6 to 5")])
+def test_a_backup_that_somebody_deletes_is_reported(saver, period, text):
+    saver.period = period
+    run(saver, 5, 24 * 60)
+    os.unlink(Catalog(saver.place).backups[2].path)
+    run(saver, 1, 24 * 60)
+    assert text in saver.record.shortfall
+
+
+@pytest.mark.parametrize("periods", [(0, 0), (0, WEEK), (WEEK, 0), (HOUR, WEEK), (2 * DAY, WEEK)])
+def test_neither_the_deletions_of_another_member_nor_larger_settings_are_reported(saver, periods):
+    for saver.period, saver.keep in zip(periods, (2, 10), strict=True):
+        for member in "abbab":
+            run(saver, 2, 9 * 60, member=member)
+            assert not saver.record.shortfall
 
 
 @pytest.mark.parametrize("period", [0, WEEK])
@@ -152,7 +185,7 @@ def test_a_save_that_cannot_fit_deletes_no_backup(saver, monkeypatch, period, re
         assert set(saver.place.iterdir()) == before
     saver.room = 45 * COPY
     assert {each.key for each in newest_pairs(file_of(saver.save()))} == {b"import", b"z"}
-    assert len(ages(saver)) > 2 and "lack of space" in saver.record.shortfall
+    assert len(ages(saver)) > 2 and "lack of space" in saver.text and saver.record.shortfall
 
 
 def test_a_count_that_does_not_fit_is_reported(saver):

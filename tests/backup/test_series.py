@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
-from ostraka.admin.backup import regular
 from ostraka.backup.whole.locations import Directory
+from ostraka.backup.whole.schedule import MemberSpace
 from ostraka.errors import NotExecuted
 
 
@@ -80,11 +80,11 @@ def test_a_backup_leaves_a_part_of_the_disk_free(saver):
     assert list(saver.place.iterdir()) == []
 
 
-@pytest.mark.parametrize(("shares_disk", "kept"), [(False, 8), (True, 4)])
-def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, monkeypatch, shares_disk, kept):
-    monkeypatch.setattr(regular, "_shares_disk", lambda *paths: shares_disk)
+@pytest.mark.parametrize(("data_size", "kept"), [(None, 8), (200, 6), (10_000, 4)])
+def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, data_size, kept):
+    space = MemberSpace((str(saver.directory),), 100, data_size) if data_size else MemberSpace()
     saver.keep, saver.size, saver.room = 24, 50, 900
-    assert "for lack of space, it has deleted 1 backups" in saver.save(*range(20))
+    assert "for lack of space, it has deleted 1 backups" in saver.save(*range(20), member_space=space)
     assert saver.hours("*") == sorted([*range(20 - kept, 20)] * 3)
 
 

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.admin.backup.lost_cluster import restore_lost
-from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
+from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave, shares_disk
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.spool import Spool
@@ -105,6 +105,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     name = _reserve_name(location, found, job, msgspec.json.encode(series) if job.series else disk)
     retention = Retention(location, series, name, found, Rule(job.keep, job.period))
     upkeep = next_upkeep(list(retention.own().values()), int(job.time), job.period)
+    record.seen = retention.coverage(record.seen).seen()  # Before this save deletes any backup for space.
     writer = _chain_writer(location, name, job, upkeep, found, stamps, cache)
     try:
         if any(each.endswith(UNFINISHED) for each in found.names):
@@ -114,7 +115,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
             record.own = [*series.earlier, name]
             record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
         with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
-            arguments = client, location, name, retention, report
+            arguments = client, location, name, retention, job.member_space, report
             save = IncrementalSave(*arguments, writer) if writer else RegularSave(*arguments)
             manifest = save.run()
         manifest.is_empty = save.is_empty
@@ -125,11 +126,11 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     finally:
         with suppress(OSError):
             retention.delete_unfinished(disk, is_running=False)
-    record.shares_disk = isinstance(location, Directory) and _shares_disk(Path(job.location), path.parent)
+    record.shares_disk = isinstance(location, Directory) and shares_disk(Path(job.location), path.parent)
     notes = [f"{name} in {job.location}, {manifest.added} bytes", *report.warnings]
     if series.id:
         notes.append(f"its series is {series.id}")
-    notes += _delete_old(retention, save, job, record, upkeep.time)
+    notes += _delete_old(retention, save, job, record)
     record.damage = ""
     if writer:
         notes += writer.notes
@@ -162,7 +163,7 @@ def _chain_writer(
 
 def _damage(checks: ChainChecks, retention: Retention, stamps: dict[str, str]) -> str:
     """The value for `BackupRecord.damage`."""
-    kept = [each for name, each in retention.found.manifests.items() if name in stamps and retention.is_own(name, each)]
+    kept = [each for name, each in retention.own().items() if name in stamps]
     problems = checks.known_problems(part for each in kept for part in each.parts if part.chain)
     broken = [each for each in kept if any(part.file in problems for part in each.parts)]
     if not broken:
@@ -220,20 +221,19 @@ def _remember(record: BackupRecord, name: str, manifest: Manifest, job: BackupJo
     record.write(Path(job.record))
 
 
-def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record: BackupRecord, time: int) -> list[str]:
+def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record: BackupRecord) -> list[str]:
     """Delete old backups after a save, and put the findings into the record. Returns notes for its event."""
     notes = []
     record.undeleted = ""
     try:
         retention.delete_old(job.is_settled)
-        if record.shares_disk:
-            save.yield_to_data(job.location)
+        save.yield_to_data()
     except OSError as error:
         record.undeleted = str(error)
         notes.append(f"old backups stay: {error}")
-    evicted_at = time if save.deleted else record.evicted_at
-    record.shortfall = retention.shortfall(evicted_at)
-    record.evicted_at = evicted_at if record.shortfall else 0
+    coverage = retention.coverage(record.seen)
+    record.seen = coverage.seen()
+    record.shortfall = coverage.shortfall()
     if change := retention.pending_change():
         notes.append(change)
     found = retention.found
@@ -241,7 +241,7 @@ def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record:
         notes.append(f"{len(found.unreadable)} backups stay, since their manifests can't be read")
     if save.deleted:
         notes.append(f"for lack of space, it has deleted {save.deleted} backups that its settings would keep")
-    own = {backup_of(name): each for name, each in found.manifests.items() if retention.is_own(name, each)}
+    own = {backup_of(name): each for name, each in retention.own().items()}
     chains = {chain_of(part.file) for each in own.values() for part in each.parts if part.chain}
     others = [name for each, files in files_by_backup(found.names).items() if each not in own for name in files]
     if foreign := sum(chain_of(name) not in chains for name in others):
@@ -257,10 +257,6 @@ def _unrestored(job: BackupJob, found: Survey) -> str:
     return next(
         (name for name, each in lost if name in found.unretired and each.ended.timestamp() < job.founded_at), ""
     )
-
-
-def _shares_disk(one: Path, other: Path) -> bool:
-    return one.stat().st_dev == other.stat().st_dev
 
 
 def _print(output: SaverOutput) -> None:

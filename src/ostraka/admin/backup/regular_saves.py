@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
+from math import ceil
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -25,12 +26,13 @@ from ostraka.backup.whole.locations import Directory, Location
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
 from ostraka.backup.whole.names import file_name
+from ostraka.backup.whole.schedule import MemberSpace
 from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup
 from ostraka.errors import NotExecuted, OstrakaError
 
-MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since the member's data may be there, too.
+MIN_FREE_BYTES = 1 << 20  # The room for manifests and markers, on a disk without a member's data.
 SPOOL_INTERVAL: Final = 30.0  # Seconds between two readings of the changes that arrive during a save.
 READ_AHEAD_BYTES: Final = 64 << 20  # The most of a file that waits in memory while room is made for it.
 
@@ -41,40 +43,68 @@ class _MeasuredError(Exception):
     """A file has room now, but its content must be read again."""
 
 
+def shares_disk(one: Path, other: Path) -> bool:
+    return one.stat().st_dev == other.stat().st_dev
+
+
 class RegularSave(ClusterSave):
-    """A save without the history, which no restore loads. It leaves a part of the disk free."""
+    """A save without the history, which no restore loads. It leaves the member the room that it needs."""
 
     _metadata = (*ClusterSave._metadata, (WITHOUT_HISTORY, "1"))
 
-    def __init__(self, client: Client, location: Location, name: str, retention: Retention, reporter: Reporter) -> None:
+    def __init__(
+        self,
+        client: Client,
+        location: Location,
+        name: str,
+        retention: Retention,
+        space: MemberSpace,
+        reporter: Reporter,
+    ) -> None:
         super().__init__(client, location, partial(file_name, name), reporter)
         self.deleted = 0
         self._retention: Final = retention
+        self._space: Final = space
+
+    def _is_on_members_disk(self, directory: Path) -> bool:
+        return any(shares_disk(directory, Path(each)) for each in self._space.directories)
+
+    def _margin(self, directory: Path) -> int:
+        """The bytes that must stay free on the disk of this directory."""
+        return self._space.margin if self._is_on_members_disk(directory) else MIN_FREE_BYTES
+
+    def _room(self, directory: Path) -> int:
+        """The bytes that a save may add there. It is negative if other files have taken the margin."""
+        return shutil.disk_usage(directory).free - self._margin(directory)
 
     def _has_space(self, directory: Path, size: int) -> bool:
-        disk = shutil.disk_usage(directory)
-        return disk.free >= size + MIN_FREE_RATIO * disk.total
+        return size <= self._room(directory)
 
     def _require_space(self, directory: Path, size: int) -> None:
-        disk = shutil.disk_usage(directory)
-        needed = size + MIN_FREE_RATIO * disk.total
-        if disk.free >= needed:
+        missing = size - self._room(directory)
+        if missing <= 0:
             return
         is_local = isinstance(self._location, Directory)  # Deletions in S3 free nothing in `directory`.
         self._retention.look()
-        count = self._retention.make_room(needed - disk.free, True, self._is_whole) if is_local else 0
+        count = self._retention.make_room(missing, self._is_whole) if is_local else 0
         self.deleted += count
         if not count:
             raise OSError(
-                f"the backup must leave {MIN_FREE_RATIO:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
-                f"{directory} has {disk.free >> 20} MiB; make room, as with `ostraka backup retire --delete`, or "
-                "give --backup-dir a larger disk"
+                f"{directory} lacks {ceil(missing / (1 << 20))} MiB for the backup, which must leave "
+                f"{self._margin(directory) >> 20} MiB of that disk free, and deleting old backups would not help; make "
+                "room, as with `ostraka backup retire --delete`, or give --backup-dir a larger disk"
             )
 
-    def yield_to_data(self, directory: str) -> None:
-        """On the disk of the member's data, leave at least as much free as the backups take."""
-        excess = self._retention.size() - shutil.disk_usage(directory).free
-        self.deleted += self._retention.make_room(excess / 2, False, self._is_whole)
+    def yield_to_data(self) -> None:
+        """On the member's disk, leave room for its data to double.
+
+        If that leaves too little for backups, they and the free space share the room equally.
+        """
+        location = self._location
+        if isinstance(location, Directory) and self._is_on_members_disk(location.path):
+            room = self._room(location.path)
+            needed = min(self._space.data_size, (room + self._retention.size()) // 2)
+            self.deleted += self._retention.make_room(needed - room, self._is_whole)
 
     def _is_whole(self, manifest: Manifest) -> bool:
         return True
@@ -89,10 +119,11 @@ class IncrementalSave(RegularSave):
         location: Location,
         name: str,
         retention: Retention,
+        space: MemberSpace,
         reporter: Reporter,
         writer: ChainWriter,
     ) -> None:
-        super().__init__(client, location, name, retention, reporter)
+        super().__init__(client, location, name, retention, space, reporter)
         self._writer: Final = writer
         self._spooled: dict[tuple[str, int], int] = {}  # The last revision of each keyspace, by its name and id.
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import pairwise
 from typing import Final
 
 import msgspec
 
+from ostraka.backup.keeping.coverage import Coverage, shown
 from ostraka.backup.keeping.files import ChainUses, beside_unreadable, delete_backups
 from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
 from ostraka.backup.whole.branches import is_in_past
@@ -28,7 +28,8 @@ from ostraka.backup.whole.names import (
     files_by_backup,
     time_of,
 )
-from ostraka.backup.whole.series_time import DAY, HOUR, times_of
+from ostraka.backup.whole.schedule import SeenBackups
+from ostraka.backup.whole.series_time import DAY, times_of
 from ostraka.backup.whole.survey import Survey, survey
 from ostraka.database.commands import Series
 
@@ -58,20 +59,9 @@ class Retention:
                 with suppress(OSError):  # Its save has just ended, or it is another user's.
                     self._markers[name.removesuffix(UNFINISHED)] = self._location.read(name)
 
-    def is_own(self, name: str, manifest: Manifest) -> bool:
-        series = self._series
-        if not (manifest.name or manifest.parts[0].file).startswith(backup_of(name)):  # Somebody has copied a manifest.
-            return False
-        if manifest.series:
-            return manifest.series.id == series.id and series.includes(manifest.series)
-        # A cluster's first series takes over its backups from before the upgrade.
-        return series.parent is None and backup_of(name) in (*series.earlier, self._backup)
-
     def own(self) -> dict[str, Manifest]:
         """The readable backups of this series, the oldest first."""
-        own = [(name, each) for name, each in self.found.manifests.items() if self.is_own(name, each)]
-        own.sort(key=lambda pair: (pair[1].past.number, time_of(pair[0])))
-        return dict(own)
+        return backups_of(self._series, self.found, self._backup)
 
     def _deletable(self) -> dict[str, Manifest]:
         """Those of them that this save may delete."""
@@ -178,8 +168,8 @@ class Retention:
         uses = ChainUses(self.found)
         return sum(uses.release(part) for each in own.values() for part in each.parts)
 
-    def make_room(self, size: float, only_if_enough: bool, is_whole: Callable[[Manifest], bool] = bool) -> int:
-        """Delete backups until `size` bytes are freed, but never the newest whole one. Returns their number."""
+    def make_room(self, size: int, is_whole: Callable[[Manifest], bool] = bool) -> int:
+        """Delete backups if that frees `size` bytes, but never the newest whole one. Returns their number."""
         own = self._deletable()
         whole, incomplete = _by_kind(own)
         if size <= 0 or not whole:
@@ -192,7 +182,7 @@ class Retention:
             if size > 0 and name not in spared:
                 chosen[name] = _replaced_parts(own[name], own[whole[-1]])
                 size -= sum(map(uses.release, chosen[name]))
-        if size > 0 and only_if_enough:
+        if size > 0:  # Even all of them would not help.
             return 0
         # A backup whose links all stay for later ones costs nothing.
         chosen = {name: parts for name, parts in chosen.items() if not all(uses.is_needed(each.file) for each in parts)}
@@ -204,32 +194,28 @@ class Retention:
         if self._rule.period == self._asked_period:
             return ""
         return (
-            f"--backup-retention is shortened from {_shown(self._rule.period)} to {_shown(self._asked_period)}, which "
+            f"--backup-retention is shortened from {shown(self._rule.period)} to {shown(self._asked_period)}, which "
             "deletes the older backups within a day"
         )
 
-    def shortfall(self, evicted_at: int) -> str:
-        """A text for users if the backups are fewer than the settings ask for.
+    def coverage(self, seen: SeenBackups | None) -> Coverage:
+        return Coverage(self._series.id, self.own(), self._rule._replace(period=self._asked_period), seen)
 
-        `evicted_at`: the series time when some were last deleted for lack of space; 0: never.
-        """
-        own = self.own()
-        if not self._rule.period:
-            count, keep = len(_by_kind(own)[0]), self._rule.keep
-            return f"for lack of space, only {count} of {keep} backups are kept" if evicted_at and count < keep else ""
-        times = times_of(list(own.values()))
-        upkeep = [*own.values()][-1].upkeep if own else None
-        if not upkeep:
-            return ""
-        # Compare with `owed_since`, not with the period. Otherwise a series that is two days old, or whose period was
-        # just raised from two days to seven, would report a shortfall although it has lost nothing.
-        if times[0] > upkeep.owed_since:
-            return f"the backups reach back only {_shown(upkeep.time - times[0])} of {_shown(upkeep.period)}"
-        # Eviction takes the oldest backup last (see `eviction_order`), so the period may be covered with wide gaps.
-        if evicted_at and upkeep.time - evicted_at <= HOUR:
-            gap = max([after - before for before, after in pairwise(times)], default=0)
-            return f"for lack of space, the backups are thinned to {len(times)}, which are up to {_shown(gap)} apart"
-        return ""
+
+def backups_of(series: Series, found: Survey, running: str = "") -> dict[str, Manifest]:
+    """The readable backups of a series, the oldest first. `running`: the name of the present save."""
+
+    def is_own(name: str, manifest: Manifest) -> bool:
+        if not (manifest.name or manifest.parts[0].file).startswith(backup_of(name)):  # Somebody has copied a manifest.
+            return False
+        if manifest.series:
+            return manifest.series.id == series.id and series.includes(manifest.series)
+        # A cluster's first series takes over its backups from before the upgrade.
+        return series.parent is None and backup_of(name) in (*series.earlier, running)
+
+    own = [(name, each) for name, each in found.manifests.items() if is_own(name, each)]
+    own.sort(key=lambda pair: (pair[1].past.number, time_of(pair[0])))
+    return dict(own)
 
 
 def _in_effect(rule: Rule, backups: list[Manifest]) -> Rule:
@@ -257,12 +243,6 @@ def _kept_by_own_settings(points: list[Point], backups: dict[str, Manifest]) -> 
         if newest.time - point.time < (each.period or is_other_kind * each.past.keep * each.past.interval):
             staying.add(point)
     return staying
-
-
-def _shown(seconds: int) -> str:
-    if seconds >= 2 * DAY:
-        return f"{seconds // DAY} days"
-    return f"{seconds // HOUR} hours" if seconds >= 2 * HOUR else f"{seconds // 60} min"
 
 
 def _record_in(marker: bytes) -> Series | None:

@@ -23,6 +23,14 @@ class ClusterFlags(msgspec.Struct, frozen=True):
     peer_urls: list[str]  # One of each voter.
 
 
+class MemberSpace(msgspec.Struct, frozen=True):
+    """The room that a member needs on its own disks. Sizes are in bytes."""
+
+    directories: tuple[str, ...] = ()  # Of its data and its log.
+    margin: int = 0  # With less free space, it could refuse writes.
+    data_size: int = 0  # A snapshot needs as much again.
+
+
 class BackupJob(msgspec.Struct, frozen=True):
     """The order to save one backup, or to restore one."""
 
@@ -42,6 +50,7 @@ class BackupJob(msgspec.Struct, frozen=True):
     is_ordered: bool = False  # True if an operator has asked for that restore.
     is_incremental: bool = False  # It needs a series.
     period: int = 0  # Seconds. Unless it is 0, it replaces `keep`.
+    member_space: MemberSpace = MemberSpace()
 
 
 class SaverCache(msgspec.Struct):
@@ -59,6 +68,15 @@ class SaverOutput(msgspec.Struct, omit_defaults=True):
     memory: bytes = b""  # For the next `SaverCache`.
 
 
+class SeenBackups(msgspec.Struct, frozen=True):
+    """The whole backups that a series had at a member's last save, or should have had. See `Coverage`."""
+
+    series: str
+    keep: int  # The settings at that time, as in `Rule`.
+    period: int
+    times: dict[str, int]  # The series time of each, by its manifest.
+
+
 class BackupRecord(msgspec.Struct):
     """A member's memory of regular backups, in its data directory."""
 
@@ -72,8 +90,8 @@ class BackupRecord(msgspec.Struct):
     revisions: dict[str, int] = {}  # Of each keyspace in its last backup, if that was incremental.
     damage: str = ""  # The broken chains that this backup has found, as a text for users.
     undeleted: str = ""  # The error that has kept it from deleting old backups.
-    shortfall: str = ""  # See `Retention.shortfall`, also for the next field.
-    evicted_at: int = 0
+    shortfall: str = ""  # See `Coverage.shortfall`.
+    seen: SeenBackups | None = None
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:

@@ -23,6 +23,7 @@ from ostraka.backup.whole.schedule import (
     BackupJob,
     BackupRecord,
     ClusterFlags,
+    MemberSpace,
     SaverCache,
     SaverOutput,
     read_record,
@@ -40,6 +41,7 @@ from ostraka.server.connections.listener import Listener
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import founding
 from ostraka.server.services.cluster.service import known_members
+from ostraka.server.tasks.disk_space import free_bytes
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
@@ -80,9 +82,15 @@ class RegularBackups:
         self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
     ) -> None:
         settings = self._config.backups.in_effect(series is not None)
-        job = replace(self._job(time, heard), series=series, is_settled=is_settled)
+        job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=self._space())
         job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental, period=settings.period // SECOND)
         self._task = self._listener.loop.create_task(self._run(job, done))
+
+    def _space(self) -> MemberSpace:
+        member = self._listener.member
+        for_merges = max(free_bytes(self._config.data_dir) - member.host.table_free(), 0)
+        directories = tuple([str(each.absolute()) for each in self._config.directories])
+        return MemberSpace(directories, member.host.disk_margin + for_merges, member.state_size())
 
     def restore(self, is_ordered: bool, done: Callable[[str, str], None]) -> None:
         self._task = self._listener.loop.create_task(

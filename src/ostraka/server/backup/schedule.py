@@ -41,6 +41,7 @@ INCREMENTAL_RETRY_INTERVAL: Final[Duration] = 20 * SECOND
 """The least such time for incremental backups, or a third of their interval. An incomplete one counts as failed."""
 USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is current, even for a shorter interval.
 VERSION_TIMEOUT: Final[Duration] = 10 * SECOND
+REVIEW_INTERVAL: Final[Duration] = 600 * SECOND  # Time between two checks of the backups by a former saver.
 
 _FAILED: Final = Problem(
     "its regular backup fails",
@@ -57,7 +58,8 @@ _DAMAGE_ADVICE: Final = (
 )
 _MORE_ROOM: Final = (
     "give --backup-dir more room, and let only the members change its files; or ask for fewer backups, with "
-    "--backup-interval, and --backup-retention or --backup-keep"
+    "--backup-interval, and --backup-retention or --backup-keep. This finding ends when the missing backups "
+    "would have expired"
 )
 _ALLOW_DELETIONS: Final = "allow the members' deletions in --backup-dir, which otherwise grows without limit"
 
@@ -79,6 +81,8 @@ class BackupSchedule:
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
         self._series: Final = SeriesWriter(member, saver, self._states)
         self._changes: Final = ChangeDetector(member)
+        self._next_review: Instant = 0
+        self._reviewed_shortfall = ""
         self._may_skip_until: Instant = 0  # 0 unless this member's last attempt has saved a whole backup.
 
     @property
@@ -114,7 +118,7 @@ class BackupSchedule:
         )
         damage = self._series.record.damage if own.saved_at >= saved_at else ""
         host.report("backup_damaged", Problem(damage, _DAMAGE_ADVICE) if damage else None)
-        host.report("backup_retention", self._retention_problem() if own.saved_at >= saved_at else None)
+        self._report_retention(is_last_saver=own.saved_at >= saved_at)
         host.report("unrestored", self._unrestored())
         if member.id != min(running, key=lambda node: (running[node].failed_at, node)):
             self._series.findings.clear()
@@ -134,11 +138,23 @@ class BackupSchedule:
         least = min(self._interval // 3, INCREMENTAL_RETRY_INTERVAL) if self._settings.is_incremental else 0
         return max(min(self._interval // 10, MAX_RETRY_INTERVAL), least, SECOND)
 
-    def _retention_problem(self) -> Problem | None:
-        record = self._series.record
-        if record.undeleted:
-            return Problem(f"old backups can't be deleted: {record.undeleted}", _ALLOW_DELETIONS)
-        return Problem(record.shortfall, _MORE_ROOM) if record.shortfall else None
+    def _report_retention(self, is_last_saver: bool) -> None:
+        host, record = self._member.host, self._series.record
+        if is_last_saver:
+            self._next_review = 0
+            self._reviewed_shortfall = ""
+        elif record.seen and host.clock.now() >= self._next_review:
+            self._next_review = host.clock.now() + REVIEW_INTERVAL
+            spawn(host, self._review(), key="review of backups")
+        shortfall = record.shortfall if is_last_saver else self._reviewed_shortfall
+        problem = Problem(shortfall, _MORE_ROOM) if shortfall else None
+        if is_last_saver and record.undeleted:
+            problem = Problem(f"old backups can't be deleted: {record.undeleted}", _ALLOW_DELETIONS)
+        host.report("backup_retention", problem)
+
+    def _review(self) -> Waits[None]:
+        """Look for lost backups. The member that has taken over may never have seen them."""
+        self._reviewed_shortfall = yield from self._series.shortfall()
 
     def _unrestored(self) -> Problem | None:
         if not self._series.record.unrestored or self._member.group.query(ReadMirror()).epoch:

@@ -14,6 +14,9 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from ostraka.backup.keeping.coverage import Coverage
+from ostraka.backup.keeping.retention import backups_of
+from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.whole.names import WHOLE
 from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.backup.whole.series import Rivals, Writer, next_save, rivals_of, with_earlier
@@ -91,6 +94,17 @@ class SeriesWriter:
         found = yield from self._survey()
         last = found.manifests.get(self.record.series.newest + WHOLE)
         return last is not None and found.has_files(last)
+
+    def shortfall(self) -> Waits[str]:
+        """`Coverage.shortfall` by this member's memory, while another member saves. Raises OstrakaError."""
+        found = yield from self._survey()
+        yield from self.catch_up()  # A stale record lacks the newest backups of the other members.
+        series = self._past(found)
+        backups = backups_of(series, found)
+        newest = [*backups.values()][-1] if backups else None
+        if newest is None or not newest.series or newest.series.member == self._member.id:
+            return ""  # The other member has a directory of its own.
+        return Coverage(series.id, backups, Rule(newest.series.keep, newest.period), self.record.seen).shortfall()
 
     def is_settled(self) -> bool:
         return self._settles_at is not None and self._member.host.clock.now() >= self._settles_at

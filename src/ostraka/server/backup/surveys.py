@@ -23,8 +23,8 @@ class Surveyor:
         self._loop: Final = loop
         self._location: Location | None = None
         self._last: Survey | None = None
-        # A save and a look may wait together. Older callers have timed out.
-        self._waiting: Final[deque[Callable[[Survey | NotExecuted], None]]] = deque(maxlen=2)
+        # A save, a look and a review may wait together. Older callers have timed out.
+        self._waiting: Final[deque[Callable[[Survey | NotExecuted], None]]] = deque(maxlen=3)
 
     def manifests(self) -> dict[str, Manifest]:
         """The manifests of the last survey."""

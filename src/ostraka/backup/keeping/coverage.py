@@ -1,0 +1,73 @@
+"""The comparison of the backups that a series has with those that it should have.
+
+A location can't tell what it has lost. So each saving member remembers the backups that it has seen, for as long as the
+rules would keep them. It does not matter why one is missing: for lack of space, or because somebody has deleted it.
+
+Evidence: tests/backup/test_retention_model.py, tests/backup/test_keeping.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import pairwise
+
+from ostraka.backup.keeping.rules import Point, Rule, kept
+from ostraka.backup.whole.manifest import Manifest
+from ostraka.backup.whole.schedule import SeenBackups
+from ostraka.backup.whole.series_time import DAY, HOUR, times_of
+
+
+class Coverage:
+    """The whole backups of a series at one time."""
+
+    def __init__(self, series: str, backups: Mapping[str, Manifest], rule: Rule, seen: SeenBackups | None) -> None:
+        """`backups`: those that the series has now, the oldest first. `seen`: the result of an earlier `seen`."""
+        times = times_of(list(backups.values()))
+        self._series = series
+        self._rule = rule
+        self._upkeep = [*backups.values()][-1].upkeep if backups else None
+        self._points = [Point(name, time) for name, time in zip(backups, times, strict=True)]
+        self._present = [each for each in self._points if not backups[each.name].missing]
+        self._lost: list[Point] = []
+        if seen and seen.series == series and bool(seen.period) == bool(rule.period):
+            gone = [Point(name, time) for name, time in seen.times.items() if name not in backups]
+            if times:  # In an emptied location, series time begins again, and may be earlier than before.
+                gone = [each._replace(time=min(each.time, times[-1] - 1)) for each in gone]
+            # If the settings have changed since then, another member may rightly have deleted by the lower ones.
+            lower = Rule(min(seen.keep, rule.keep), min(seen.period, rule.period))
+            owed = kept(self._with(gone), lower)
+            self._lost = [each for each in gone if each in owed]
+
+    def _with(self, lost: list[Point]) -> list[Point]:
+        return sorted([*lost, *self._present], key=lambda each: each.time)
+
+    def seen(self) -> SeenBackups:
+        """The backups to remember: the present ones, and the lost ones that the rule would still keep."""
+        times = {each.name: each.time for each in self._with(self._lost)}
+        return SeenBackups(self._series, self._rule.keep, self._rule.period, times)
+
+    def shortfall(self) -> str:
+        """A text for users if the backups cover less than they once did, and than the settings ask for."""
+        rule, present = self._rule, self._present
+        if not present:
+            return ""
+        # Numbers are compared, not names: the next backup of the same hour can stand in for a lost one.
+        count, owed = len(kept(present, rule)), len(kept(self._with(self._lost), rule))
+        if not rule.period:
+            return f"only {count} of {owed} backups are left" if count < owed else ""
+        # The manifests record the beginning, too, for a member that has never saved.
+        oldest, now = self._points[0].time, self._points[-1].time
+        owed_since = min([self._upkeep.owed_since if self._upkeep else oldest, *[each.time for each in self._lost]])
+        if oldest > max(owed_since, now - rule.period):
+            return f"the backups reach back only {shown(now - oldest)} of {shown(rule.period)}"
+        if count < owed:
+            gap = max([after.time - before.time for before, after in pairwise(present)], default=0)
+            return f"the backups are thinned from {owed} to {count}, which are up to {shown(gap)} apart"
+        return ""
+
+
+def shown(seconds: int) -> str:
+    """A duration for users."""
+    if seconds >= 2 * DAY:
+        return f"{seconds // DAY} days"
+    return f"{seconds // HOUR} hours" if seconds >= 2 * HOUR else f"{seconds // 60} min"

@@ -31,6 +31,7 @@ KINDS: Final = {
     "clock": "the clocks differ",
     "space": "a disk or quota is nearly full",
     "old_history": "old history takes far more space than the present values",
+    "short_history": "history was compacted early for lack of space",
     "data_dir": "a node's data is not in its configured directory",
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",

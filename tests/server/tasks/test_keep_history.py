@@ -9,11 +9,12 @@ from random import Random
 import pytest
 
 from ostraka.embed import Node
-from ostraka.errors import Compacted, Corruption
+from ostraka.errors import Compacted, Corruption, NoSpace
 from ostraka.files import directory_size
 from ostraka.server.monitoring.checks import largest_snapshot, snapshot_room
 from ostraka.server.process.config import DAY, Retention
 from ostraka.transport.keys import make_keys
+from tests.seeds import with_long_searches
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import World
 
@@ -241,7 +242,7 @@ def test_a_node_stops_if_it_finds_damage_while_it_measures_its_history(cluster, 
     def read_damaged_rows(*_):
         raise Corruption("a damaged block")
 
-    monkeypatch.setattr("ostraka.server.tasks.snapshot_room.obsolete_rows", read_damaged_rows)
+    monkeypatch.setattr("ostraka.server.tasks.droppable_history.obsolete_rows", read_damaged_rows)
     node = found_on_a_small_disk(cluster)
     host = node.server.host
     writes = write_on_a_small_disk(cluster, cluster.client(), keys=40, megabytes=40)
@@ -255,6 +256,84 @@ def test_history_stays_if_its_compaction_would_free_nothing(cluster):
     first, *_ = write_on_a_small_disk(cluster, client, keys=1000, megabytes=36)
     time.sleep(3)
     assert has(client, first)
+
+
+def kinds_of_findings(cluster):
+    return [each["kind"] for each in json.loads(cluster.run("doctor", "-o", "json", code=None))["findings"]]
+
+
+def write_history(cluster, size, keys, *flags):
+    """Write 24 MiB on disks of 128 MiB, whose margins are small. Returns the revisions."""
+    for number in range(size):
+        cluster.platform.world.machine(cluster.platform.place(number + 1)[0]).disk_bytes = 128 * MIB
+    cluster.found(size, *flags)
+    client, dice = cluster.client(), Random(0)
+    revisions = [client.put(f"{number % keys}", dice.randbytes(MIB // 2)).revision for number in range(48)]
+    cluster.run("defrag")
+    time.sleep(6)
+    return revisions
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("free", with_long_searches([0, 20 * MIB], 20 * MIB))
+def test_history_stays_if_another_program_fills_a_disk_for_a_moment(cluster, free):
+    first, *_ = write_history(cluster, 3, 4, "--keep-history=24h")
+    follower = next(each for each in cluster.nodes if each is not cluster.leader())
+    follower.machine.free_bytes = free
+    time.sleep(20)
+    follower.machine.free_bytes = 100 * MIB
+    time.sleep(2)
+    assert has(cluster.client(), first)
+
+
+@pytest.mark.cluster
+def test_history_stays_on_a_full_disk_if_it_is_less_than_the_missing_room(cluster, monkeypatch):
+    monkeypatch.setattr("ostraka.server.tasks.early_compaction.OTHER_FILES_DELAY", 0)
+    first, *_ = write_history(cluster, 1, 40, "--keep-history=24h")
+    cluster.nodes[0].machine.free_bytes = 0
+    time.sleep(15)
+    assert has(cluster.client(), first) and "short_history" not in kinds_of_findings(cluster)
+
+
+@pytest.mark.cluster
+def test_a_full_disk_costs_only_the_oldest_history_and_doctor_says_so_while_it_is_missed(cluster, monkeypatch):
+    monkeypatch.setattr("ostraka.server.tasks.early_compaction.OTHER_FILES_DELAY", 0)
+    revisions = write_history(cluster, 1, 4, "--keep-history=60s")
+    client, [member] = cluster.client(), cluster.nodes
+    member.machine.free_bytes = 11 * MIB  # It stays so, as if the other program took all that is freed.
+    time.sleep(25)
+    assert not has(client, revisions[0]) and has(client, revisions[-20])
+    member.machine.free_bytes = 100 * MIB
+    assert "short_history" in kinds_of_findings(cluster)
+    restart(cluster)
+    time.sleep(2)
+    assert "short_history" in kinds_of_findings(cluster)
+    until(lambda: time.sleep(5) or not kinds_of_findings(cluster), 60)
+
+
+@pytest.mark.cluster
+def test_history_stays_while_new_keys_fill_a_quota(cluster):
+    cluster.found(1, "--quota-backend-bytes=4000000")
+    old = overwrite(client := cluster.client())
+    with pytest.raises(NoSpace):
+        for number in range(100):
+            client.put(f"{number}", Random(number).randbytes(50_000))
+            time.sleep(0.2)
+    time.sleep(12)
+    assert has(client, old)
+
+
+@pytest.mark.cluster
+def test_a_full_quota_has_room_again_soon_after_a_deletion(cluster):
+    cluster.found(1, "--quota-backend-bytes=4000000")
+    client = cluster.client()
+    with pytest.raises(NoSpace):
+        for number in range(100):
+            client.put(f"{number}", Random(number).randbytes(50_000))
+    time.sleep(12)
+    client.delete(prefix="1")
+    client.delete(prefix="2")
+    until(lambda: client.put("key", bytes(50_000)), 30)
 
 
 @pytest.mark.parametrize(("keyspace", "keys", "is_advised"), [("", 1, True), ("orders", 1, True), ("", 3, False)])

@@ -325,8 +325,11 @@ class ServerNode:
         self.corruption_check.start()
         self.host.table_free = platform.free_table_bytes
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
-        early = EarlyCompaction(member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room)
-        disk.on_checked.append(early.check)
+        short = compaction.short_history
+        early = EarlyCompaction(
+            member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
+        )
+        disk.on_checked += [early.check, lambda is_full: short.check()]
         disk.start()
         self._tick()
         if self.lifecycle is None:

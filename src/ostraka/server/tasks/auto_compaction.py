@@ -26,6 +26,7 @@ from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.history_advice import HistoryAdvice
 from ostraka.server.tasks.revision_ages import RevisionAges
+from ostraka.server.tasks.short_history import ShortHistory
 
 REVISION_MODE_INTERVAL: Final[Duration] = 300 * SECOND
 """The time between compactions by number of revisions, as in etcd."""
@@ -52,6 +53,7 @@ class AutoCompaction:
         self._task: Final = Task(member.host, self._check)
         self._wall_clock: Final = wall_clock or member.host.clock.now
         self._advice: Final = HistoryAdvice(member)
+        self.short_history: Final = ShortHistory(member, self._wall_clock)
         self._ages: dict[ServedKeyspace, RevisionAges] = {}
         self._requested = 0  # With PBFT, the last revision that this member has asked the others to agree to.
         self._situation: object = None  # See `follow_changes`.
@@ -111,16 +113,19 @@ class AutoCompaction:
         histories = {each: history for each in self._member.served.all() if (history := each.history())}
         self._ages = {each: self._ages.get(each) or RevisionAges(age) for each in histories}
         old = {}
+        expired = {}
         for keyspace, history in histories.items():
             if retention.revisions:
                 self._compact(keyspace, history, history.revision - retention.revisions)
                 continue
             measured, estimated = self._old_revisions(keyspace, history)
+            expired[keyspace] = estimated
             if self._needed():
                 self._compact(keyspace, history, estimated if retention.max_age else measured)
             elif estimated > history.compacted:
                 old[keyspace] = range(history.compacted, estimated)
         self._advice.update(old)
+        self.short_history.note_expired(expired, age)
 
     def _old_revisions(self, keyspace: ServedKeyspace, history: LocalHistory) -> tuple[int, int]:
         """The newest revision that is older than the period: for certain, and with the help of wall clocks."""

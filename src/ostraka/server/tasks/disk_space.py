@@ -46,6 +46,7 @@ FULL_SCALE_BYTES: Final = 1 << 30
 """Volume size in bytes below which the sizes above are reduced."""
 CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two regular checks.
 MIN_CHECK_INTERVAL: Final[Duration] = SECOND // 50  # The same on small volumes, which fill sooner.
+SETTLING_TIME: Final[Duration] = SECOND  # The time between two checks whether space has returned.
 MIN_QUOTA_ALARM_TIME: Final[Duration] = 5 * SECOND
 """Minimum duration of an alarm for the quota, unless a client clears it.
 
@@ -147,6 +148,31 @@ class DiskSpaceMonitor:
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
         self._must_return_space = True
+
+    def await_space(self) -> Waits[None]:
+        """Wait until compacted history has left the files. That includes the history which a backup still holds."""
+        self.return_space()
+        while self.is_returning_space():
+            yield Pause(SETTLING_TIME)
+
+    def missing_on_disk(self) -> int:
+        """The bytes of files that must go before a full node accepts puts again."""
+        return max(self._free_for_recovery() - self._free(), 0)
+
+    def missing_in_quota(self) -> int:
+        """The same for the quota, without compression."""
+        member = self._member
+        if not member.quota:
+            return 0
+        wanted, used_then = self._refused
+        target = member.quota * _QUOTA_RECOVERY_RATIO
+        # The refused request is forgotten once the data has shrunk: see `_measure_quota`.
+        target = max(target - wanted, min(target, used_then * _QUOTA_RECOVERY_RATIO))
+        return max(member.size_in_use() - int(target), 0)
+
+    def _free_for_recovery(self) -> int:
+        """Puts must not use the space of a reserve that was released."""
+        return self._recovered_free + (0 if self._reserves.exist() else self._reserve)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
@@ -292,9 +318,7 @@ class DiskSpaceMonitor:
     def _why_full(self, was_full: bool) -> str:
         """The reason why there is no space, or "". `was_full`: there was none before."""
         free, quota = self._free(), self._member.quota
-        needed = self.min_free
-        if was_full:  # Puts must not use the space of a reserve that was released.
-            needed = self._recovered_free + (0 if self._reserves.exist() else self._reserve)
+        needed = self._free_for_recovery() if was_full else self.min_free
         if free < needed:
             recovered = max(self._recovered_free, needed) >> 20
             return f"the disk has {max(free, 0) >> 20} MiB left: puts are refused until it has {recovered} MiB"

@@ -1,5 +1,8 @@
 """Early compaction: a node compacts recent history, too, before that history fills its space.
 
+History goes early only if that frees the room that is missing, and only its oldest part. One node's compaction removes
+it for the whole cluster, so the node measures first. New keys and other programs' files leave nothing to free.
+
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
 
@@ -11,17 +14,20 @@ they are slowed too. This also holds if a client or an explicit retention compac
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from ostraka.database.commands import ListNodes, NodeState
-from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.tasks.backlog import MAX_WRITE_GAP, MIN_WRITE_GAP, Pressure
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
+from ostraka.server.tasks.droppable_history import DroppableHistory, OnDropped, measure_history
+from ostraka.server.tasks.short_history import REPORT_INTERVAL
 from ostraka.server.tasks.snapshot_room import SnapshotRoom
 
 KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
@@ -32,7 +38,17 @@ REWRITE_FACTOR: Final = 4  # The room must also last this many times as long as 
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
 INSTALL_TIME: Final[Duration] = 60 * SECOND  # The files of a state that a snapshot has replaced stay about this long.
-REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events.
+MIN_GAIN: Final = 0.25  # The part by which a compaction must enlarge the room that is left, unless the node is full.
+WANTED_GAIN: Final = 2  # The most by which it enlarges that room, as a multiple of it.
+REWRITE_GAIN: Final = 0.1  # The part of the data that it frees if it can, since all files are rewritten for it.
+MEASURE_FACTOR: Final = 10  # A full node pauses this many times as long as its last futile measurement took.
+OTHER_FILES_SHARE: Final = 0.25  # If the disk's capacity falls by this part, another program has taken it.
+OTHER_FILES_DELAY: Duration = 60 * SECOND  # The time that such files get to go away, before history goes for them.
+
+
+class _Shortage(NamedTuple):
+    missing: int  # Bytes on the disk.
+    size: int  # Bytes of the node's files.
 
 
 class EarlyCompaction:
@@ -44,12 +60,19 @@ class EarlyCompaction:
         disk: DiskSpaceMonitor,
         is_allowed: Callable[[], bool],
         keeps_snapshot_room: Callable[[], bool] = lambda: False,
+        on_dropped: OnDropped = lambda keyspace, revision: None,
     ) -> None:
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
         self._keeps_snapshot_room: Final = keeps_snapshot_room
-        self._snapshot_room: Final = SnapshotRoom(member, disk, FULL_RETENTION, self._report)
+        self._snapshot_room: Final = SnapshotRoom(member, disk, FULL_RETENTION, self._report, on_dropped)
+        self._on_dropped: Final = on_dropped
+        self._task: Final = Task(member.host, self._compact)
+        self._is_full = False
+        self._last_drop: _Shortage | None = None  # The state before the last compaction since the node became full.
+        self._disk_capacity = 0  # Its highest value since other files last took a large part of it.
+        self._other_files: tuple[Instant, int] | None = None  # The time of that, and the size of the data then.
         self._lowest = member.capacity_in_use()  # The lowest size since the last compaction.
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
@@ -115,17 +138,42 @@ class EarlyCompaction:
             self._has_two_states_until = now + INSTALL_TIME
         return self._has_two_states_until is not None and now < self._has_two_states_until
 
+    def _note_other_files(self, now: Instant) -> None:
+        member = self._member
+        size = member.state_size()
+        capacity = size + member.disk_headroom
+        if capacity < (1 - OTHER_FILES_SHARE) * self._disk_capacity:
+            self._disk_capacity = capacity
+            self._other_files = now, size
+            if not member.quota:  # The earlier writes have not used the room that is gone now.
+                self._lowest = size
+        self._disk_capacity = max(self._disk_capacity, capacity)
+
+    def _waits_for_other_files(self, now: Instant) -> bool:
+        """True shortly after another program has taken much of the disk, unless writers are filling the rest."""
+        if self._other_files is None:
+            return False
+        member = self._member
+        since, size = self._other_files
+        is_filling = not self._is_full and member.state_size() - size > KEEP_FROM * member.disk_headroom
+        return now - since < OTHER_FILES_DELAY and not is_filling
+
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
         member = self._member
         used, now = member.capacity_in_use(), member.host.clock.now()
         capacity = member.capacity()
-        is_too_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
+        self._is_full = is_full
+        if not is_full:
+            self._last_drop = None
+        self._note_other_files(now)
+        waits = self._waits_for_other_files(now)
+        is_small = not member.quota and used < self._disk.min_free  # Slower writers would gain no room.
         has_two_states = not member.quota and self._has_two_states(now)
-        self._is_tight = used > capacity // 2 and not (is_full or is_too_small or has_two_states)
+        self._is_tight = used > capacity // 2 and not (is_full or is_small or has_two_states)
         self._follow_compactions(used, capacity, now)
         if self._keeps_snapshot_room() and not self._has_two_states(now) and self._is_allowed():
-            self._snapshot_room.check()
+            self._snapshot_room.check(may_compact=not (is_full or waits))
         rooms = capacity - used if self._is_tight else None, None if is_full else self._snapshot_room.room_for_writes()
         self._room = min([each for each in rooms if each is not None], default=None)
         self._slow_writers()
@@ -133,27 +181,69 @@ class EarlyCompaction:
             self._lowest = used
         self._lowest = min(self._lowest, used)
         filled = (used - self._lowest) / max(capacity - self._lowest, 1)
-        is_due = now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT
-        if is_too_small or not (is_full or filled > KEEP_FROM) or not self._is_allowed():
+        is_due = now - self._kept_since >= FULL_RETENTION and not waits if is_full else filled > COMPACT_AT
+        if not (is_full or filled > KEEP_FROM) or not self._is_allowed():
             self._kept = {}
         elif not self._kept:
             self._kept = {each: history.revision for each in member.served.all() if (history := each.history())}
             self._kept_since = now
-        elif is_due and not self._disk.is_sweeping():  # A further compaction would delay the return of space.
-            self._compact(used, now)
+        elif is_due and not (self._task.is_running or self._disk.is_sweeping()):  # It would delay the return of space.
+            self._task.start()
 
-    def _compact(self, used: int, now: Instant) -> None:
-        kept, self._kept, self._lowest = self._kept, {}, used
-        for keyspace in self._member.served.all():
-            history = keyspace.history()
-            if history is not None and kept.get(keyspace, 0) > max(history.compacted, 1):
-                keyspace.auto_compact(kept[keyspace], self._compacted)
-                seconds = (now - self._kept_since) // SECOND
-                self._report(f"only the last {seconds} s of history stay for watches and undo")
+    def _compact(self) -> Waits[None]:
+        kept, since = self._kept, self._kept_since
+        self._kept = {}
+        self._lowest = self._member.capacity_in_use()
         self._disk.return_space()  # Another node may have compacted first.
+        if self._is_full:
+            yield from self._end_shortage(kept, since)
+        else:
+            yield from self._enlarge_room(kept, since)
 
-    def _compacted(self, reply: object, error: OstrakaError | None) -> None:
-        self._disk.return_space()
+    def _enlarge_room(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
+        """Compact while writers fill the room, unless they mostly add keys."""
+        member = self._member
+        history = yield from measure_history(member, kept)
+        freeable = history.size if member.quota else history.size_in_files()
+        used = member.capacity_in_use()
+        room = max(member.capacity() - used, 0)
+        if not self._is_full and freeable > MIN_GAIN * room:
+            yield from self._drop(history, max(WANTED_GAIN * room, REWRITE_GAIN * used) / freeable, since)
+
+    def _end_shortage(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
+        """Compact if a full node then accepts puts again."""
+        member, disk, clock = self._member, self._disk, self._member.host.clock
+        yield from disk.await_space()  # History that is compacted already may be enough.
+        if self._is_freed_space_taken():
+            return
+        began = clock.now()
+        history = yield from measure_history(member, kept)
+        on_disk, in_quota = disk.missing_on_disk(), disk.missing_in_quota()
+        share = max(on_disk / max(history.size_in_files(), 1), in_quota / max(history.size, 1))
+        if self._is_full and 0 < share <= 1:
+            extra = REWRITE_GAIN * member.live_size() / max(history.size_in_files(), 1)
+            before = _Shortage(on_disk, member.state_size())
+            yield from self._drop(history, share + extra, since)
+            self._last_drop = before if self._is_full else None
+            yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
+        else:
+            yield Pause(MEASURE_FACTOR * (clock.now() - began))
+
+    def _is_freed_space_taken(self) -> bool:
+        """True if the disk has gained little from the last compaction. Another program would take the rest, too."""
+        before = self._last_drop
+        if before is None or not before.missing:
+            return False
+        freed = before.size - self._member.state_size()
+        return before.missing - self._disk.missing_on_disk() <= max(freed // 2, 0)
+
+    def _drop(self, history: DroppableHistory, share: float, since: Instant) -> Waits[None]:
+        seconds = (self._member.host.clock.now() - since) // SECOND
+        self._report(f"it drops {min(share, 1):.0%} of the history before the last {seconds} s")
+        try:
+            yield from history.drop(share, self._on_dropped)
+        finally:
+            self._disk.return_space()
 
     def _report(self, consequence: str) -> None:
         member, timeline, now = self._member, self._member.host.timeline, self._member.host.clock.now()

@@ -11,26 +11,24 @@ room, so the history stays: `early_compaction` still guards the disk, and `docto
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import SECOND, Duration, Instant
-from ostraka.node.tasks.runner import Task, rest
-from ostraka.node.tasks.steps import Pause, Wait, Waits, within
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.monitoring.checks import largest_snapshot, snapshot_room
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.disk_space import DiskSpaceMonitor
-from ostraka.server.tasks.obsolete_history import Obsolete, obsolete_rows
+from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
+from ostraka.server.tasks.droppable_history import OnDropped, measure_history
 
 SHRINK_AT: Final = 0.75  # The part of the limit at which a node acts. The rest is for writes until space returns.
 SHRINK_TO: Final = 0.6  # The part of the limit that it aims at.
 MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow between two attempts.
 RETRY_INTERVAL: Final[Duration] = 600 * SECOND  # Without growth, since a deletion frees much and adds little.
 RETRY_FACTOR: Final = 100  # That pause is also this many times as long as the last attempt.
-SETTLING_TIME: Final[Duration] = SECOND  # The time between two checks whether space has returned.
 SAMPLE_INTERVAL: Final[Duration] = SECOND // 2  # Minimum time between two samples of the revisions.
 
 
@@ -42,11 +40,19 @@ class _Sample(NamedTuple):
 class SnapshotRoom:
     """Keeps that room on one node. History that is younger than `spared` always stays."""
 
-    def __init__(self, member: Member, disk: DiskSpaceMonitor, spared: Duration, report: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        member: Member,
+        disk: DiskSpaceMonitor,
+        spared: Duration,
+        report: Callable[[str], None],
+        on_dropped: OnDropped,
+    ) -> None:
         self._member: Final = member
         self._disk: Final = disk
         self._spared: Final = spared
         self._report: Final = report
+        self._on_dropped: Final = on_dropped
         self._task: Final = Task(member.host, self._shrink)
         self._recent: Final[deque[_Sample]] = deque()  # Those that are younger than `spared`.
         self._old_enough: dict[ServedKeyspace, int] = {}  # The revisions up to which it may compact.
@@ -62,13 +68,15 @@ class SnapshotRoom:
             return None
         return max(self._limit - self._member.state_size(), int(MIN_GROWTH * self._limit))
 
-    def check(self) -> None:
+    def check(self, may_compact: bool) -> None:
         member = self._member
         used = member.state_size()
         self._lowest = min(self._lowest, used)
         if used <= self._disk.min_free:
             return
         self._sample_revisions()
+        if not may_compact:
+            return
         # The limit is at least half of `used + disk_headroom`. Well below that, the groups need not be measured.
         if self._task.is_running or not self._old_enough or used <= SHRINK_AT * (used + member.disk_headroom) / 2:
             return
@@ -102,14 +110,14 @@ class SnapshotRoom:
         member, clock = self._member, self._member.host.clock
         began = clock.now()
         self._tried_revisions = self._revisions()
-        yield from self._return_space()  # History that is compacted already may be enough.
+        yield from self._disk.await_space()  # History that is compacted already may be enough.
         try:
             # The next attempt needs a growth of MIN_GROWTH. If this one ended just below SHRINK_AT, the next would
             # begin well above it, with too little room left for writes.
             if member.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
                 yield from self._compact()
                 yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
-                yield from self._return_space()
+                yield from self._disk.await_space()
         except StorageError:  # The runner stops the node.
             raise
         except OstrakaError:  # For example, the leader has changed. The next check tries again.
@@ -119,20 +127,13 @@ class SnapshotRoom:
             self._retry_at = clock.now() + max(RETRY_INTERVAL, RETRY_FACTOR * (clock.now() - began))
         self._lowest = member.state_size()
 
-    def _return_space(self) -> Waits[None]:
-        """Wait until compacted history has left the files. That includes the history which a backup still holds."""
-        self._disk.return_space()
-        while self._disk.is_returning_space():
-            yield Pause(SETTLING_TIME)
-
     def _compact(self) -> Waits[None]:
         """Drop the same part of each keyspace's history."""
         member = self._member
         yield Wait(member.host.flusher.flush)  # Only files have a known size.
         size = member.live_size()
-        compression = size / max(member.host.store.uncompressed_size(member.live_size), 1)
-        found = yield from self._measure(self._old_enough)
-        freeable = compression * sum([each.size for pieces in found.values() for each in pieces])
+        history = yield from measure_history(member, self._old_enough)
+        freeable = history.size_in_files()
         self._is_futile = size - freeable >= self._limit
         is_worthwhile = freeable > MIN_GROWTH * self._limit or size > self._limit
         if self._is_futile or not is_worthwhile or size <= SHRINK_TO * self._limit:
@@ -140,37 +141,4 @@ class SnapshotRoom:
         share = min((size - SHRINK_TO * self._limit) / freeable, 1)
         dropped = f"{share:.0%} of the history before the last {self._spared // SECOND} s"
         self._report(f"it drops {dropped}, so that a lagging node has room for a snapshot")
-        failure = None
-        for keyspace, pieces in found.items():
-            revision = _revision_that_frees(share, pieces)
-            history = keyspace.history() if keyspace in member.served.all() else None
-            if history is not None and revision > history.compacted:
-                compaction = Wait(partial(keyspace.auto_compact, revision))
-                try:
-                    yield within(member.host.clock, member.request_timeout, compaction)
-                except OstrakaError as error:  # A keyspace without a quorum must not hold up the others.
-                    failure = error
-        if failure is not None:
-            raise failure
-
-    def _measure(self, newest: Mapping[ServedKeyspace, int]) -> Waits[dict[ServedKeyspace, list[Obsolete]]]:
-        """Find the rows that compactions up to these revisions would free."""
-        keyspaces = [each for each in self._member.served.all() if each in newest]
-        histories = {each: history for each in keyspaces if (history := each.history())}
-        found: dict[ServedKeyspace, list[Obsolete]] = {each: [] for each in histories}
-        for keyspace, history in histories.items():
-            for group in keyspace.replicas():
-                for piece in obsolete_rows(group, history.compacted, newest[keyspace]):
-                    found[keyspace].append(piece)
-                    yield from rest(self._member.host)
-        return found
-
-
-def _revision_that_frees(share: float, pieces: Sequence[Obsolete]) -> int:
-    missing = share * sum([each.size for each in pieces])
-    revision = 0
-    for piece in sorted(pieces):
-        if missing > 0:
-            revision = piece.revision
-            missing -= piece.size
-    return revision
+        yield from history.drop(share, self._on_dropped)

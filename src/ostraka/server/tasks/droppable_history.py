@@ -1,0 +1,72 @@
+"""The history that a node could drop for space. It is measured first, so that only as much goes as helps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from ostraka.errors import OstrakaError
+from ostraka.node.tasks.runner import rest
+from ostraka.node.tasks.steps import Wait, Waits, within
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.obsolete_history import Obsolete, obsolete_rows
+
+OnDropped = Callable[[ServedKeyspace, int], None]
+"""Gets a keyspace, and the revision up to which its history goes early."""
+
+
+class DroppableHistory:
+    """The result of `measure_history`. Sizes are in bytes."""
+
+    def __init__(self, member: Member, pieces: Mapping[ServedKeyspace, Sequence[Obsolete]]) -> None:
+        self._member: Final = member
+        self._pieces: Final = pieces
+        self.size: Final = sum([each.size for of_keyspace in pieces.values() for each in of_keyspace])  # For a quota.
+
+    def size_in_files(self) -> int:
+        """The same after compression."""
+        member = self._member
+        files = member.live_size()
+        return min(self.size * files // max(member.host.store.uncompressed_size(member.live_size), 1), files)
+
+    def drop(self, share: float, on_dropped: OnDropped) -> Waits[None]:
+        """Compact this part of each keyspace's history, the oldest first. Raises OstrakaError."""
+        member = self._member
+        failure = None
+        for keyspace, pieces in self._pieces.items():
+            revision = _revision_that_frees(share, pieces)
+            history = keyspace.history() if keyspace in member.served.all() else None
+            if history is not None and revision > history.compacted:
+                on_dropped(keyspace, revision)  # It may happen although no answer comes.
+                compaction = Wait(partial(keyspace.auto_compact, revision))
+                try:
+                    yield within(member.host.clock, member.request_timeout, compaction)
+                except OstrakaError as error:  # A keyspace without a quorum must not hold up the others.
+                    failure = error
+        if failure is not None:
+            raise failure
+
+
+def measure_history(member: Member, newest: Mapping[ServedKeyspace, int]) -> Waits[DroppableHistory]:
+    """Find the rows that compactions up to these revisions would free."""
+    keyspaces = [each for each in member.served.all() if each in newest]
+    histories = {each: history for each in keyspaces if (history := each.history())}
+    found: dict[ServedKeyspace, list[Obsolete]] = {each: [] for each in histories}
+    for keyspace, history in histories.items():
+        for group in keyspace.replicas():
+            for piece in obsolete_rows(group, history.compacted, newest[keyspace]):
+                found[keyspace].append(piece)
+                yield from rest(member.host)
+    return DroppableHistory(member, found)
+
+
+def _revision_that_frees(share: float, pieces: Sequence[Obsolete]) -> int:
+    missing = share * sum([each.size for each in pieces])
+    revision = 0
+    for piece in sorted(pieces):
+        if missing > 0:
+            revision = piece.revision
+            missing -= piece.size
+    return revision

@@ -127,7 +127,7 @@ _STORAGE = (
         "backup-retention",
         D,
         "0",
-        "Keep regular backups for this period, such as 7d: all for an hour, then one of each hour for a day,\n"
+        "Keep regular backups for this period, such as 7d: all for an hour, then one of each hour for four days,\n"
         "      then one of each day. 0: count them instead. If you give --backup-keep, that applies.",
     ),
     Flag(

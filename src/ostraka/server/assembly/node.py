@@ -329,7 +329,7 @@ class ServerNode:
         early = EarlyCompaction(
             member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
         )
-        disk.on_checked += [early.check, lambda is_full: short.check()]
+        disk.on_checked.extend([early.check, lambda is_full: short.check()])
         disk.start()
         self._tick()
         if self.lifecycle is None:

@@ -17,7 +17,7 @@ from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import Manifest, Origin, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
-from ostraka.backup.whole.schedule import BackupJob, SaverCache, read_record
+from ostraka.backup.whole.schedule import BackupJob, MemberSpace, SaverCache, read_record
 from ostraka.backup.whole.series import Writer, next_save
 from ostraka.backup.whole.survey import survey
 from ostraka.database.commands import Series
@@ -41,6 +41,7 @@ class ChainSaver:
         self.keep, self.time, self.series = 100, MIDNIGHT, Series()
         self.period, self.interval = 0, 60  # Seconds.
         self.location = str(self.place)
+        self.member_space = MemberSpace()
         self._life, self._found = 0, None
         self.restart()
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
@@ -67,7 +68,8 @@ class ChainSaver:
         cache = self._caches.setdefault(member, SaverCache())
         cache.manifests = self._found.manifests
         self.text = regular.save_regular(
-            replace(job, series=self.series, is_incremental=True, period=self.period), cache
+            replace(job, series=self.series, is_incremental=True, period=self.period, member_space=self.member_space),
+            cache,
         )
         self.record = read_record(path, self.location)
         self.series = self.record.series

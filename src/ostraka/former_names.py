@@ -128,6 +128,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "ostraka.consensus.raft.messages": {
         "Claim": "PriorityClaim", "HardState.refilling": "recovering_log", "Refilling": "AnnounceLogRecovery",
     },
+    "ostraka.embed.node": {"MAX_SOCKET_PATH": "ostraka.transport.urls.MAX_SOCKET_PATH"},
     "ostraka.embed.replica.objects": {
         "EXACT": "ostraka.database.call_journal.EXACT",
         **{name: f"ostraka.embed.classes.program.{name}" for name in ("code_of", "fingerprint_of")},

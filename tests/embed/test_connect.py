@@ -192,6 +192,10 @@ def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
         with served(directory) as server:
             write_at(server.pid)
             assert db.get("key").version == 3
+            db.close()
+            server.terminate()
+            assert server.wait() == 0
+    assert not (directory / "client.sock").exists()
 
 
 OTHER_TESTS = """

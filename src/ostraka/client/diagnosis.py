@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -30,6 +31,7 @@ from ostraka.client.connections.endpoints import UNIX, parse_endpoint
 from ostraka.client.waiting import ask_waiting, lasting_wait
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, TlsError, Unauthenticated
 from ostraka.transport.http2 import PREFACE, frames
+from ostraka.transport.unix import short_path
 
 MAX_ASKED: Final = 8
 """Maximum number of nodes that are asked for their metrics at the same time."""
@@ -278,7 +280,8 @@ def connect(endpoint: str, timeout: float) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     sock.settimeout(timeout)
     try:
-        sock.connect(address.path)
+        with ExitStack() as stack:
+            sock.connect(short_path(address.path, stack))
     except OSError:
         sock.close()
         raise

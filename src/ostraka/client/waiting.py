@@ -19,6 +19,7 @@ from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, UNIX, Address,
 from ostraka.client.connections.tls import Tls
 from ostraka.errors import PermissionDenied
 from ostraka.transport.resolver import connect_tcp
+from ostraka.transport.unix import connect_unix
 
 POLL_INTERVAL: Final = 0.2  # Seconds.
 MAX_ANSWER_BYTES: Final = 64 << 10
@@ -91,5 +92,5 @@ async def _connect(address: Address, tls: Tls | None, reader: asyncio.StreamRead
         options = {"ssl": tls.context(), "server_hostname": tls.server_name or address.server_name}
     make = partial(asyncio.StreamReaderProtocol, reader)
     if address.host.startswith(UNIX):
-        return (await asyncio.get_running_loop().create_unix_connection(make, address.path, **options))[0]
+        return (await connect_unix(make, address.path, **options))[0]
     return (await connect_tcp(make, address.host, address.port, **options))[0]

@@ -9,8 +9,6 @@ import asyncio
 import contextlib
 import logging
 import os
-import shutil
-import tempfile
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -51,7 +49,7 @@ from ostraka.server.process.server import Server
 from ostraka.server.process.shared_directory import SOCKET
 from ostraka.storage.disk import LOCK
 from ostraka.transport import clocks
-from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
+from ostraka.transport.urls import UNIX
 
 T = TypeVar("T")
 Marked = TypeVar("Marked", bound=Replicable)
@@ -233,8 +231,7 @@ class Node:
         self._config = self._configuration(name, peers, client_address, consensus, join, options)
         self._log_options: Final = {name: options[name] for name in logs.OPTIONS if name in options}
         self._logging: Final = contextlib.ExitStack()
-        self._socket_directory: Path | None = None  # Set if the data directory can't have the socket.
-        self._socket = ""
+        self._socket: Final = f"{UNIX}{self.data_dir / SOCKET}"
         self._process = 0  # The process in which the node was started.
         self._client: AsyncClient | None = None
         self._worker: Worker | None = None
@@ -307,7 +304,9 @@ class Node:
         # The program may start the other founders only after this call. Meanwhile, a worker lets its calls wait.
         in_background = _waits_for_founders(self._config)
         self._is_shared = self._is_shared or in_background
-        self._socket, self._process = f"{UNIX}{self._socket_path()}", os.getpid()
+        self._process = os.getpid()
+        with contextlib.suppress(OSError):  # `Server` finds and explains what is wrong.
+            self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._client = AsyncClient([self._socket], timeout=self._client_timeout)
         if self._is_shared:
             self._client._expect_restarts()
@@ -449,7 +448,6 @@ class Node:
         if self._new_files is not None:
             self._new_files.close()
         _nodes.discard(self)
-        self._remove_socket_directory()
 
     async def _stop_member(self) -> None:
         if self._running is not None and self._server is not None and self._queue is not None:
@@ -526,25 +524,6 @@ class Node:
                 server.close()
                 if server.loop.get_exception_handler() == self._on_exception:
                     server.loop.set_exception_handler(self._previous_handler)
-                if not self._is_shared:
-                    self._remove_socket_directory()
-
-    def _socket_path(self) -> Path:
-        """The path of the client's socket: in the data directory, unless its path is too long."""
-        path = self.data_dir / SOCKET
-        with contextlib.suppress(OSError):  # `Server` finds and explains what is wrong.
-            self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if len(os.fsencode(path)) <= MAX_SOCKET_PATH and self.data_dir.is_dir():
-            return path
-        self._socket_directory = directory = Path(tempfile.mkdtemp(prefix="ostraka-"))
-        if self._is_shared:  # All workers must find the same socket.
-            directory /= "data"
-            directory.symlink_to(self.data_dir)
-        return directory / SOCKET
-
-    def _remove_socket_directory(self) -> None:
-        if self._socket_directory is not None:
-            shutil.rmtree(self._socket_directory, ignore_errors=True)
 
     def _on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Stop this member after an uncaught exception in its own turn. Others go to the program's own handler."""

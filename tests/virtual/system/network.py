@@ -1,6 +1,7 @@
 """The kernel's side of connections: ordered streams of bytes, on links that can be slow or cut."""
 
 import errno
+import os
 import socket
 import zlib
 from collections import defaultdict, deque
@@ -38,7 +39,7 @@ class Network:
     def find(self, machine, address):
         """The endpoint that is bound to an address; None if there is none."""
         if isinstance(address, str):
-            return self.bound.get(address)
+            return self.bound.get(os.path.realpath(address))
         keys = [(machine, host, address[1]) for host in (address[0], *ALL_ADDRESSES)]
         return next((self.bound[key] for key in keys if key in self.bound), None)
 

@@ -111,7 +111,7 @@ class Socket:
                 raise failure(errno.EADDRINUSE)
             os.mknod(address, stat.S_IFSOCK | 0o600)
             own.address = address
-            network.bound[address] = own
+            network.bound[os.path.realpath(address)] = own
             return
         address = self._resolved(address)
         if not is_local(address) and address[0] != own.machine:

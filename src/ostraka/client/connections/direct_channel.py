@@ -11,7 +11,7 @@ import socket
 import ssl
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 from ostraka.client.connections.channel import Channel, Metadata, now
@@ -20,6 +20,7 @@ from ostraka.model.ids import SECOND
 from ostraka.transport import clocks
 from ostraka.transport.http2.client import ClientCall, Outcome
 from ostraka.transport.resets import discard_unsent_at_close
+from ostraka.transport.unix import short_path
 
 READ_BYTES: Final = 64 << 10  # More than a record of TLS, so no decrypted bytes stay hidden from `poll`.
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -185,7 +186,9 @@ async def connect_beside(shared: Channel, address: Address) -> DirectChannel:
     sock = socket.socket(original.family)
     try:
         sock.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(sock, peer if address.port else address.path)
+        with ExitStack() as stack:
+            target = peer if address.port else short_path(address.path, stack)
+            await asyncio.get_running_loop().sock_connect(sock, target)
         if tls is not None:
             sock = tls.context.wrap_socket(sock, server_hostname=tls.server_hostname, do_handshake_on_connect=False)
             await _shake_hands(sock)

@@ -20,6 +20,7 @@ from ostraka.errors import TlsError, Unavailable
 from ostraka.transport import clocks
 from ostraka.transport.resolver import connect_tcp
 from ostraka.transport.staggered import ATTEMPT_DELAY, first_connection
+from ostraka.transport.unix import connect_unix
 
 if TYPE_CHECKING:
     from ostraka.client.connections.channel import Channel, Metadata
@@ -202,7 +203,7 @@ class Endpoint:
             if tls is not None:
                 options = {"ssl": tls.context(), "server_hostname": tls.server_name or address.server_name}
             if address.host.startswith(UNIX):
-                await loop.create_unix_connection(lambda: channel, address.path, **options)
+                await connect_unix(lambda: channel, address.path, **options)
             else:
                 await connect_tcp(lambda: channel, address.host, address.port, rotation=rotation, **options)
             connected = True

@@ -35,6 +35,7 @@ from ostraka.storage.birth_record import read_birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
 from ostraka.transport import clocks
+from ostraka.transport.unix import connect_unix
 from ostraka.transport.urls import UNIX
 
 
@@ -86,10 +87,9 @@ class DirectoryNode(Node):
         return self
 
     async def _wait_for_socket(self) -> None:
-        connect = asyncio.get_running_loop().create_unix_connection
         while not self._missing:
             with suppress(OSError):
-                transport, _ = await connect(asyncio.Protocol, self._socket.removeprefix(UNIX))
+                transport, _ = await connect_unix(asyncio.Protocol, self._socket.removeprefix(UNIX))
                 transport.close()
                 return
             await clocks.sleep(LOCK_INTERVAL)

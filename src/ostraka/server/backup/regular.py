@@ -10,8 +10,6 @@ import os
 import secrets
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 import msgspec
@@ -44,7 +42,8 @@ from ostraka.server.services.cluster.service import known_members
 from ostraka.server.tasks.disk_space import free_bytes
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth
-from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
+from ostraka.transport.unix import short_path
+from ostraka.transport.urls import UNIX
 
 FOLDER: Final = "saved-backups"  # In the data directory.
 SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the other members from saving.
@@ -162,9 +161,8 @@ class RegularBackups:
     async def _listen(self) -> str:
         self._record.parent.mkdir(mode=0o700, exist_ok=True)
         path, listener = self._record.with_name("socket"), self._listener
-        if len(os.fsencode(path)) > MAX_SOCKET_PATH:
-            path = Path(self._opened.enter_context(TemporaryDirectory(prefix="ostraka-")), path.name)
+        address = short_path(path, self._opened)
         self._opened.callback(path.unlink, missing_ok=True)
-        server = await listener.loop.create_unix_server(lambda: ProtocolDetector(listener, False), path)
+        server = await listener.loop.create_unix_server(lambda: ProtocolDetector(listener, False), address)
         self._opened.callback(server.close)
         return f"{UNIX}{path}"

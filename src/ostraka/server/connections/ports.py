@@ -5,12 +5,13 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from typing import Final
 
 from ostraka.errors import (
     ConfigurationError,
 )
-from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
+from ostraka.server.connections.sockets import ALL_ADDRESSES, bind, bind_until_closed
 from ostraka.server.connections.wrong_scheme import Only
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport.tls import uses_tls
@@ -24,7 +25,8 @@ class Ports:
         """Bind the ports. `are_shared`: several processes share those for clients. Raises ConfigurationError."""
         self._are_shared: Final = are_shared
         self._is_first: Final = config.process == 1
-        self._closers: Final = closers
+        self._stack: Final = ExitStack()
+        closers.append(self._stack.close)
         self.with_tls: Final[set[socket.socket]] = set()
         self.plain: Final[set[socket.socket]] = set()  # A socket with URLs of both kinds is in both sets.
         self.only: dict[socket.socket, Only] = {}  # The sockets that serve only gRPC, or only HTTP.
@@ -63,12 +65,10 @@ class Ports:
         try:
             if shared and self._is_first:
                 bind(*endpoint(url)).close()  # Otherwise this server could share the port of another one.
-            sock = bind(*endpoint(url), shared, listens=self._is_first or not shared)
+            return bind_until_closed(self._stack, *endpoint(url), shared, listens=self._is_first or not shared)
         except OSError as error:
             if isinstance(error, PermissionError) and error.filename:  # A file has the wrong owner, not the address.
                 raise
             in_use = error.errno == errno.EADDRINUSE
             reason = "address already in use by another process" if in_use else error.strerror or error
             raise ConfigurationError(f"{flag}: can't listen on {url}: {reason}; choose another address") from error
-        self._closers.append(sock.close)
-        return sock

@@ -8,11 +8,12 @@ from __future__ import annotations
 import errno
 import os
 import socket
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 from weakref import WeakSet
 
+from ostraka.transport.unix import short_path
 from ostraka.transport.urls import UNIX
 
 ALL_ADDRESSES: Final = ("0.0.0.0", "::")
@@ -42,6 +43,18 @@ def bind(host: str, port: int, shared: bool = False, listens: bool = True) -> so
     return _listen(sock, address, listens)
 
 
+def bind_until_closed(
+    stack: ExitStack, host: str, port: int, shared: bool = False, listens: bool = True
+) -> socket.socket:
+    """As `bind`, but the stack closes the socket. A Unix socket may have a long path, and leaves no file."""
+    if host.startswith(UNIX):
+        # The short path must last, since event loops and `embed.forks` identify the socket by it.
+        path = short_path(host.removeprefix(UNIX), stack)
+        stack.callback(_clean_up, path)
+        host = UNIX + path
+    return stack.enter_context(bind(host, port, shared, listens))
+
+
 def listening_addresses() -> list[Any]:
     """The addresses of all open results of `bind` in this process."""
     addresses = []
@@ -58,13 +71,24 @@ def _family_rank(found: tuple[Any, ...]) -> bool:
 
 def _bind_path(path: str) -> socket.socket:
     """A Unix socket that listens at this path. A former server's socket is replaced. Raises OSError."""
+    _remove_closed_socket(path)
+    return _listen(socket.socket(socket.AF_UNIX), path)
+
+
+def _clean_up(path: str) -> None:
+    with suppress(OSError):  # The next server replaces the file, as after a crash.
+        _remove_closed_socket(path)
+
+
+def _remove_closed_socket(path: str) -> None:
+    """Delete the file of a socket, unless a server listens there. Raises OSError."""
     with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)  # A suspended server may have a full backlog.
         failure = probe.connect_ex(path) if Path(path).is_socket() else 0
     if failure == errno.ECONNREFUSED:
         os.unlink(path)
     elif failure == errno.EACCES:  # Another user has left it. `bind` would claim that it is in use.
         raise OSError(failure, os.strerror(failure), path)
-    return _listen(socket.socket(socket.AF_UNIX), path)
 
 
 def _listen(sock: socket.socket, address: Any, listens: bool = True) -> socket.socket:

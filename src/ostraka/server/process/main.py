@@ -134,6 +134,7 @@ async def _serve_in(
         if reason:  # Logged before `close`, which may hang on a broken disk.
             log.critical("%s%s", reason, full_disk_advice(reason, config.data_dir))
     finally:
+        directory.stop_serving()
         server.close()
     if reason and not isinstance(server.host.failed, Removed):
         return RESTART_AFTER_FULL_DISK if full_disk_advice(reason, config.data_dir) else 1

@@ -18,16 +18,15 @@ import fcntl
 import logging
 import os
 import socket
-import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ostraka.server.connections.sockets import bind
+from ostraka.server.connections.sockets import bind_until_closed
 from ostraka.transport import clocks
-from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
 from ostraka.transport.urls import SOCKET as SOCKET
+from ostraka.transport.urls import UNIX
 from ostraka.transport.urls import WORKERS_LOCK as WORKERS_LOCK
 
 SERVER_LOCK: Final = "server.lock"
@@ -57,6 +56,7 @@ class SharedDirectory:
     def __init__(self, path: Path) -> None:
         self._path: Final = path.absolute()
         self._stack: Final = ExitStack()
+        self._serving: Final = self._stack.enter_context(ExitStack())
         self._is_taken = False
 
     async def take_over(self) -> None:
@@ -74,7 +74,11 @@ class SharedDirectory:
 
     def serve_workers(self, accept: Callable[[socket.socket], Awaitable[None]]) -> None:
         """Open the socket as soon as a worker uses the directory."""
-        self._stack.callback(asyncio.create_task(self._serve_workers(accept)).cancel)
+        self._serving.callback(asyncio.create_task(self._serve_workers(accept)).cancel)
+
+    def stop_serving(self) -> None:
+        """Delete the socket. Call this while the data is locked: afterwards, the socket may be the next member's."""
+        self._serving.close()
 
     async def _serve_workers(self, accept: Callable[[socket.socket], Awaitable[None]]) -> None:
         while not self._has_workers():
@@ -89,13 +93,9 @@ class SharedDirectory:
         return os.path.exists(self._path / WORKERS_LOCK)
 
     def _bind(self) -> socket.socket:
-        directory = self._path
-        if len(os.fsencode(directory / SOCKET)) > MAX_SOCKET_PATH:
-            directory = Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="ostraka-")), "data")
-            directory.symlink_to(self._path)
         mask = os.umask(0o077)  # It has no TLS, so it is only for the user who can read the data anyway.
         try:
-            return self._stack.enter_context(bind(f"{UNIX}{directory / SOCKET}", 0))
+            return bind_until_closed(self._serving, f"{UNIX}{self._path / SOCKET}", 0)
         finally:
             os.umask(mask)
 

@@ -14,6 +14,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.transport.resolver import Protocol, connect_tcp, race_addresses
 from ostraka.transport.tls import Credentials, uses_tls
 from ostraka.transport.tls_handshake import SHUTDOWN_TIMEOUT
+from ostraka.transport.unix import connect_unix
 from ostraka.transport.urls import UNIX, endpoint, server_name
 
 dialed: Final[set[str | tuple[str, int]]] = set()
@@ -45,14 +46,13 @@ async def show_certificate(url: str, credentials: Credentials, timeout: float) -
 async def _connect(
     url: str, context: ssl.SSLContext | None, make: Callable[[], Protocol], ip: str
 ) -> tuple[asyncio.Transport, Protocol]:
-    loop = asyncio.get_running_loop()
     host, port = endpoint(url)
     tls: dict[str, Any] = {}
     if context is not None:
         tls = {"ssl": context, "server_hostname": server_name(url), "ssl_shutdown_timeout": SHUTDOWN_TIMEOUT}
     if host.startswith(UNIX):
         dialed.add(host.removeprefix(UNIX))
-        return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)
+        return await connect_unix(make, host.removeprefix(UNIX), **tls)
     dialed.add((ip, port))
     return await connect_tcp(make, ip, port, **tls)
 

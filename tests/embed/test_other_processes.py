@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import os
 import pickle
+import shutil
 import signal
 import socket
 import subprocess
@@ -17,8 +18,10 @@ import pytest
 import ostraka
 from ostraka import errors
 from ostraka.checkers.models import BadOperation
+from ostraka.cli.__main__ import main
 from ostraka.embed import forks
 from ostraka.server.process import ownership
+from ostraka.server.process.shared_directory import SharedDirectory
 from ostraka.simulation.cluster.world import SeedFailed
 
 OWNER = (54_321, 54_322)
@@ -69,6 +72,60 @@ def test_root_gives_away_only_new_files_inside_the_directory(tmp_path, monkeypat
     (tmp_path / "outside").touch()
     asyncio.run(create_files())
     assert foreign_files(data) == {"reserve", "birth"} and tmp_path.stat().st_uid == 0
+
+
+@pytest.fixture
+def owned(tmp_path):
+    """A closed database of another user, and a file of root beside it."""
+    (data := tmp_path / "data").mkdir()
+    os.chown(data, *OWNER)
+    with ostraka.connect(data) as client:
+        client.put("a", "1")
+    (victim := tmp_path / "victim").write_text("of root")
+    return data, victim
+
+
+def plant(link, target, is_hard=False):
+    link.unlink(missing_ok=True)
+    if is_hard:
+        link.hardlink_to(target)
+    else:
+        link.symlink_to(target)
+        os.lchown(link, *OWNER)
+
+
+@as_root
+@pytest.mark.cluster
+@pytest.mark.parametrize("is_hard", [False, True])
+def test_root_writes_through_no_link_of_the_owner(owned, capsys, is_hard):
+    data, victim = owned
+    for name in ("workers.lock", "workers.secret", "programs.lock", "LOCK", "log-end", "events.jsonl", "table/LOCK"):
+        plant(data / name, victim, is_hard)
+        with pytest.raises(SystemExit):
+            main(["get", "a", "--endpoints", str(data)])
+        assert f"{name} is a link that another user could have made" in capsys.readouterr().err
+        assert victim.read_text() == "of root"
+        (data / name).unlink()
+
+
+@as_root
+def test_root_creates_nothing_through_a_link_of_the_owner(owned, tmp_path):
+    data, _ = owned
+    plant(data / "server.lock", tmp_path / "new")
+    asyncio.run(SharedDirectory(data).take_over())
+    assert not (tmp_path / "new").exists()
+
+
+@as_root
+def test_root_follows_a_link_to_the_table_only_if_it_is_its_own(owned, tmp_path):
+    data, _ = owned
+    plant(data / "table", (data / "table").rename(tmp_path / "elsewhere"))
+    with pytest.raises(PermissionError, match="table is a link"):
+        ostraka.connect(data)
+    os.lchown(data / "table", 0, 0)
+    shutil.copytree(data, tmp_path / "copy", copy_function=os.link)  # Hard links to the owner's files do no harm.
+    with ostraka.connect(data) as client:
+        assert client.get("a").value == b"1"
 
 
 AS_OWNER = """

@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from ostraka.client.connections.endpoints import DIRECTORY_PREFIXES, parse_endpoint, split_endpoints
+from ostraka.client.connections.endpoints import parse_endpoint, split_endpoints
+from ostraka.transport.urls import DIRECTORY_PREFIXES
 
 
 def parse_address(address: str | os.PathLike[str]) -> Path | list[str]:

@@ -158,7 +158,9 @@ class AsyncClient(AsyncKV):
             await self._calls.close()
 
     def __del__(self) -> None:
+        # Leases, watches and workers refer to their client through `_calls`, so none of them is left.
         if hasattr(self, "_calls") and self._calls.open:
+            self._calls.release_connections()
             text = "a client was not closed: use it in `with` or `async with`"
             warnings.warn(text, ResourceWarning, stacklevel=2, source=self)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Final, NamedTuple
@@ -19,7 +20,8 @@ class OutsideWrites:
     """A context for one execution of a function. It records the writes of this thread or task, and of its new tasks."""
 
     def __init__(self, calls: Calls) -> None:
-        self._calls: Final = calls
+        # A connection keeps the context of the call that has opened it, and must not keep a dropped client.
+        self._calls: Final = weakref.ref(calls)
         self._is_running = False
         self._writes: Final[list[OutsideWrite]] = []
 
@@ -32,7 +34,8 @@ class OutsideWrites:
         _executions.reset(self._token)
 
     def add(self, calls: Calls, write: OutsideWrite) -> None:
-        if self._is_running and (calls is self._calls or _keyspace(calls) == _keyspace(self._calls)):
+        own = self._calls() if self._is_running else None
+        if own is not None and (calls is own or _keyspace(calls) == _keyspace(own)):
             self._writes.append(write)
 
     def conflicting(self, snapshot: int, reads: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:

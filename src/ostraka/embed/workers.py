@@ -15,7 +15,7 @@ import logging
 import os
 import secrets
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -23,13 +23,14 @@ from ostraka.client import AsyncClient
 from ostraka.embed.calling.calls import Call, CallQueue, Queue
 from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, Refused
+from ostraka.links import open_checked
 from ostraka.model.consistency import ReadLevel, SessionToken
-from ostraka.server.process.shared_directory import PROGRAMS_LOCK, WORKERS_LOCK
+from ostraka.server.process.server import full_disk_advice
+from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SECRET_FILE, WORKERS_LOCK
 from ostraka.transport import clocks
 
 LOCK_INTERVAL: Final = 0.05  # Seconds between two attempts to get the lock.
 RESTART_PAUSE = 1.0  # Seconds after a failure of the member, in which another worker can take over.
-SECRET_FILE: Final = "workers.secret"
 SECRET_BYTES: Final = 16
 _YIELD: Final = b"yield"  # In the lock file: the holder's child asks for the member.
 
@@ -53,14 +54,17 @@ class Worker:
         """`gives_way`: returns True while another process has precedence. Raises ConfigurationError."""
         self.refusal: OstrakaError | None = None
         try:
-            self._secret: Final = _secret(data_dir / SECRET_FILE)
-            self._lock: Final = open(data_dir / WORKERS_LOCK, "a+b", buffering=0)  # noqa: SIM115
-            self._lock_status: Final = os.fstat(self._lock.fileno())
-            self._presence: Final = open(data_dir / PROGRAMS_LOCK, "ab")  # noqa: SIM115
-            if not is_command:
-                fcntl.flock(self._presence, fcntl.LOCK_SH)
+            with ExitStack() as files:
+                self._secret: Final = _secret(data_dir / SECRET_FILE)
+                self._lock: Final = files.enter_context(open(data_dir / WORKERS_LOCK, "a+b", 0, opener=open_checked))
+                self._lock_status: Final = os.fstat(self._lock.fileno())
+                self._presence: Final = files.enter_context(open(data_dir / PROGRAMS_LOCK, "ab", opener=open_checked))
+                if not is_command:
+                    fcntl.flock(self._presence, fcntl.LOCK_SH)
+                files.pop_all()
         except OSError as error:
-            raise ConfigurationError(f"data_dir: {error}; run all workers as the user who owns it") from error
+            advice = full_disk_advice(str(error), data_dir) or "; run all workers as the user who owns it"
+            raise ConfigurationError(f"data_dir: {error}{advice}") from error
         self._timeout: Final = timeout
         self._code: Final = code.encode()
         self._start_member: Final = start_member
@@ -213,7 +217,7 @@ class Worker:
 
 def _secret(path: Path) -> bytes:
     """The secret of all workers. The first one creates it."""
-    with open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
+    with open(open_checked(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         secret = file.read()
         if len(secret) != SECRET_BYTES or not any(secret):  # A power cut may leave zeros.

@@ -28,6 +28,7 @@ from typing import Final, Protocol
 
 from ostraka.errors import Corruption, DirectoryInUse
 from ostraka.files import fsync_directory, sync_directory
+from ostraka.links import open_checked
 
 Done = Callable[[OSError | None], None]
 """Called later in the event loop: with None when the data is durable, or with the error."""
@@ -351,7 +352,7 @@ class ThreadDisk:
 
     def _write_block(self, name: str, data: bytes) -> None:
         """Write and sync the first block of a file. Raises OSError."""
-        descriptor = os.open(name, os.O_WRONLY | os.O_CREAT, 0o600, dir_fd=self.directory)
+        descriptor = open_checked(name, os.O_WRONLY | os.O_CREAT, 0o600, dir_fd=self.directory)
         try:
             if not os.fstat(descriptor).st_size:
                 sync_directory(self.path)  # A sync of `self.directory` could hide an error from the log.
@@ -430,7 +431,7 @@ class _ThreadFile:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._name, dir_fd=directory)
         flags = os.O_RDWR | os.O_CREAT | (0 if self._reuse else os.O_EXCL)
-        self._descriptor = os.open(self._name, flags, 0o600, dir_fd=directory)
+        self._descriptor = open_checked(self._name, flags, 0o600, dir_fd=directory)
         self._allocated = os.fstat(self._descriptor).st_size
         held, self._held = b"".join(self._held), []
         if held:
@@ -552,7 +553,7 @@ def make_directories(path: Path) -> None:
 
 def _lock(path: Path) -> int:
     """Lock the directory against other processes. The kernel releases the lock when this process ends."""
-    descriptor = os.open(path / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+    descriptor = open_checked(path / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 UNIX: Final = "unix://"
 UNIX_TLS: Final = "unixs://"
+DIRECTORY_PREFIXES: Final = ("./", "../", "/", "~/")  # They mark an address as a directory: see `client.address`.
 SOCKET: Final = "client.sock"  # In a data directory: see `server.process.shared_directory`.
 WORKERS_LOCK: Final = "workers.lock"  # Beside it. It begins with the id of the process that runs the member.
 MAX_SOCKET_PATH: Final = 100  # Bytes. Unix allows about 104.

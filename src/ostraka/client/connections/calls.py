@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from random import SystemRandom
@@ -496,6 +497,12 @@ class Calls:
         finally:  # A caller that is cancelled here won't close the client again.
             await self.endpoints.close()
             await self._end_tasks()  # Open calls could start further ones until now.
+
+    def release_connections(self) -> None:
+        """Let the loop close the connections of a client that nothing refers to. Any thread may call this."""
+        if self._loop is not None and self._loop.is_running():
+            with suppress(RuntimeError):  # The loop has just been closed.
+                self._loop.call_soon_threadsafe(self.endpoints.drain)
 
     async def _end_tasks(self) -> None:
         for task in self._background:

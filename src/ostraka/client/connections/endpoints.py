@@ -14,13 +14,14 @@ from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.client.connections import forks
-from ostraka.client.connections.shared_member import describe_process
+from ostraka.client.connections.shared_member import describe_process, directory_of
 from ostraka.client.connections.tls import Tls, TlsFault, tls_fault
 from ostraka.errors import TlsError, Unavailable
 from ostraka.transport import clocks
 from ostraka.transport.resolver import connect_tcp
 from ostraka.transport.staggered import ATTEMPT_DELAY, first_connection
 from ostraka.transport.unix import connect_unix
+from ostraka.transport.urls import DIRECTORY_PREFIXES
 
 if TYPE_CHECKING:
     from ostraka.client.connections.channel import Channel, Metadata
@@ -30,7 +31,6 @@ CONNECT_TIMEOUT: Final = 3.0  # Seconds to wait for a connection.
 FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the next attempt to connect. Doubled after each failure.
 MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds between two attempts to connect.
 UNIX: Final = "unix://"
-DIRECTORY_PREFIXES: Final = ("./", "../", "/", "~/")  # See `client.address`.
 _PATH: Final = re.compile(r"(unixs?://|\./|\.\./|~/|/(?!/))((?!://).)*", re.DOTALL)  # With no URL after it.
 
 Check = Callable[["Channel"], Coroutine[Any, Any, bool]]
@@ -413,6 +413,11 @@ class Endpoints:
             return TlsError(f"no connection to any endpoint: {failures}")
         if process := describe_process(self.each[0].name):
             return Unavailable(f"no connection to any endpoint ({failures}){process}")
+        if directory := directory_of(self.each[0].name):
+            return Unavailable(
+                f"no connection to any endpoint ({failures}): the member of {directory} is not running; see the log "
+                "of its program or server"
+            )
         return Unavailable(
             f"no connection to any endpoint ({failures}): is a server running there? "
             "Start one with `ostraka serve`, or give other endpoints"
@@ -434,6 +439,14 @@ class Endpoints:
                 if endpoint.channel is not None:
                     endpoint.channel.drain()
         self.each = [known.get(address) or self._create(address) for address in wanted]
+
+    def drain(self) -> None:
+        """Close each connection after its pending calls, without waiting for that."""
+        for endpoint in self.each:
+            if endpoint.connecting is not None:
+                endpoint.connecting.cancel()
+            if endpoint.channel is not None and not endpoint.channel.gone.done():
+                endpoint.channel.drain()
 
     async def close(self) -> None:
         """Close all connections, and make no more."""

@@ -1,10 +1,11 @@
-"""The clients of a directory. Those of one process share a node, which stops when the last one is closed."""
+"""The clients of a directory. Those of one process share a node, which stops when the last one is closed or dropped."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import threading
+import weakref
 from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -65,6 +66,23 @@ class _OpenDirectories:
 directories: Final = _OpenDirectories()
 
 
+class _NodeUse:
+    """A client's use of a node. It ends with `close`, or after the garbage collection of the client."""
+
+    def __init__(self, client: AsyncClient, stack: ExitStack) -> None:
+        self._stack: Final = stack
+        self._finalizer: Final = weakref.finalize(client, self._close_in_background)
+        self._finalizer.atexit = False  # The node closes itself then.
+
+    def close(self) -> None:
+        self._finalizer.detach()
+        self._stack.close()
+
+    def _close_in_background(self) -> None:
+        # A collection may interrupt any thread, also the node's own, which can't wait for the node.
+        threading.Thread(target=self._stack.close, name="ostraka-close", daemon=True).start()
+
+
 class DirectoryClient(Client):
     """The result of `ostraka.connect` for a directory."""
 
@@ -72,7 +90,7 @@ class DirectoryClient(Client):
         with ExitStack() as stack:
             super().__init__(directories.use(directory, stack), **options)
             self._wrapped._expect_restarts()
-            self._node_use: Final = stack.pop_all()
+            self._node_use: Final = _NodeUse(self._wrapped, stack.pop_all())
 
     def _close(self) -> None:
         super()._close()
@@ -87,7 +105,7 @@ class AsyncDirectoryClient(AsyncClient):
         with ExitStack() as stack:
             super().__init__(directories.use(directory, stack), **options)
             self._expect_restarts()
-            self._node_use: Final = stack.pop_all()
+            self._node_use: Final = _NodeUse(self, stack.pop_all())
 
     async def close(self) -> None:
         """See `AsyncClient.close`."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import logging
 import os
 from contextlib import suppress
 from functools import partial
@@ -23,20 +24,23 @@ from ostraka.database.features import Feature
 from ostraka.embed import blocking
 from ostraka.embed.calling.calls import CallQueue
 from ostraka.embed.node import VERSION_INTERVAL, WITNESS_FILE, Node
-from ostraka.embed.workers import LOCK_INTERVAL, SECRET_FILE
+from ostraka.embed.workers import LOCK_INTERVAL
 from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
 from ostraka.model.requests import Request
 from ostraka.server.process.config import DAY, Retention, ServerConfig
 from ostraka.server.process.membership.adoption import has_etcd_data
 from ostraka.server.process.membership.bootstrap import is_new
 from ostraka.server.process.server import Server
-from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, SOCKET, is_locked
+from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, is_locked, other_files
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
 from ostraka.transport import clocks
 from ostraka.transport.unix import connect_unix
 from ostraka.transport.urls import UNIX
+
+creation_log = logging.getLogger("ostraka.created")
+creation_log.setLevel(logging.WARNING)  # Also in a command, which hides the member's other warnings.
 
 
 class DirectoryNode(Node):
@@ -61,7 +65,7 @@ class DirectoryNode(Node):
             raise ConfigurationError(f"{path} holds the data of an etcd: give the endpoints of its server")
         try:
             is_missing = is_new(self._config)
-            others = _other_files(path) if is_missing else []
+            others = other_files(path) if is_missing else []
         except NotADirectoryError:
             raise ConfigurationError(f"a part of {path} is not a directory: check the address") from None
         except OSError as error:
@@ -107,9 +111,12 @@ class DirectoryNode(Node):
     async def _start_member(self, secret: bytes = b"") -> CallQueue:
         if self._missing:  # Opening the directory again would disturb an operator who repairs it.
             raise self._lacks(self._missing)
-        if not is_new(self._config):
+        creates = is_new(self._config)
+        if not creates:
             self._config = self._stored_configuration()
         queue = await super()._start_member(secret)
+        if creates:  # A relative address names another directory in each folder.
+            creation_log.warning("created a new, empty database in %s", self.data_dir)
         assert self._server is not None, "it runs"
         # Later commands hold the version, so a short first run must not leave it low.
         group = self._server.group
@@ -162,22 +169,6 @@ class DirectoryNode(Node):
             f"the member in {self.data_dir} is not running, and needs {missing}: start its own server or program, or "
             "give the endpoints of running members"
         )
-
-
-def _other_files(directory: Path) -> list[str]:
-    """The user's files in a directory that no node has used.
-
-    It may be a project, a backup, or the parent of the real database. A new database would hide that mistake, and
-    overwrite files that have the names of its own.
-    """
-    try:
-        names = os.listdir(directory)
-    except FileNotFoundError:
-        return []
-    # Another process may be creating the database. It begins with one of these, so look for them after the listing.
-    if any((directory / first).exists() for first in (SECRET_FILE, LOCK)):
-        return []
-    return [name for name in names if not name.startswith(".") and name not in ("lost+found", SOCKET)]
 
 
 async def _mark_times(server: Server, timeout: float) -> None:

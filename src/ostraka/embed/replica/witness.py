@@ -24,6 +24,7 @@ from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.classes.program import code_of, fingerprint_of
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
+from ostraka.links import open_checked
 from ostraka.model.shapes import SCALARS, field_names
 
 CHECKSUM_SHARE: Final = 0.05  # The share of a member's time that checksums of the state may take,
@@ -184,13 +185,13 @@ class Witness:
         with suppress(OSError):  # The log reports a full or failing disk.
             if self._file is None:
                 self._write_initial_states()
-                self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+                self._file = open_checked(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
             os.pwrite(self._file, _framed(self._last), 0)
 
     def _write_initial_states(self) -> None:
         new = self._initial_path.with_suffix(".new")
-        new.touch(0o600)
-        new.write_bytes(_framed((self._code, self._initial)))
+        with open(open_checked(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(_framed((self._code, self._initial)))
         new.replace(self._initial_path)
 
 

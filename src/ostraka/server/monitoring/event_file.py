@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from ostraka.api.monitoring import Event
+from ostraka.links import open_checked
 from ostraka.server.monitoring.records import MAX_EVENTS
 
 
@@ -42,5 +43,5 @@ class EventFile:
         self._run_later(partial(self._write, mode, msgspec.json.Encoder().encode_lines(events)))
 
     def _write(self, mode: str, lines: bytes) -> None:
-        with suppress(OSError), self._path.open(mode) as file:
+        with suppress(OSError), open(self._path, mode, opener=open_checked) as file:
             file.write(lines)

@@ -17,7 +17,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-ROOT: Final = 0
+from ostraka.links import ROOT, check_link
+
 SEARCH_INTERVAL = 1.0  # Seconds.
 
 _OWN_PATH: Final = re.compile(
@@ -35,6 +36,19 @@ _OWN_PATH: Final = re.compile(
     re.VERBOSE,
 )
 """The paths that a member creates in its directories. Root may put other files there, such as a private key."""
+
+
+def refuse_foreign_links(directories: Sequence[Path]) -> None:
+    """Raise PermissionError if root would use a link of another user as one of the database's files.
+
+    RocksDB opens its files itself, so `links.open_checked` does not protect them.
+    """
+    for top in directories if os.geteuid() == ROOT else ():
+        for parent, folders, files in os.walk(top, followlinks=True):
+            own = [name for name in (*folders, *files) if _is_own(Path(parent, name), top, ())]
+            folders[:] = [name for name in folders if name in own]
+            for name in own:
+                check_link(Path(parent, name))
 
 
 class _File(NamedTuple):

@@ -38,7 +38,7 @@ from ostraka.server.process.membership import bootstrap
 from ostraka.server.process.membership.auto_join import AutoJoin, record_members
 from ostraka.server.process.membership.growth import Growth, warn_beside_default
 from ostraka.server.process.membership.rejoining import record_rejoin_id
-from ostraka.server.process.ownership import NewFiles
+from ostraka.server.process.ownership import NewFiles, refuse_foreign_links
 from ostraka.server.process.platform import ServerPlatform
 from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.sync_watchdog import Watched
@@ -114,6 +114,7 @@ class Server:
         require_rocksdict()
         config, loop, clock = self.config, self.loop, self.clock
         key, keys = bootstrap.read_keys(config)
+        refuse_foreign_links(config.directories)
         # The directories come first, because an embedded member has a socket there.
         self.platform = platform = ServerPlatform(loop, clock, config, self._closers)
         platform.signer, platform.make_application = key, make_application
@@ -128,6 +129,7 @@ class Server:
         platform.vitals.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
         is_embedded = make_application is not None
         if joined is None and bootstrap.is_new(config):
+            log.info("creating a new database in %s", config.data_dir.absolute())
             warn_beside_default(config, is_embedded)
         identity, birth = bootstrap.load_or_create_identity(config, platform.disk, platform.secrets, joined, keys)
         if joined is not None:

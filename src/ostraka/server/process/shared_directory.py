@@ -23,7 +23,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from ostraka.links import open_checked
 from ostraka.server.connections.sockets import bind_until_closed
+from ostraka.storage.disk import LOCK
 from ostraka.transport import clocks
 from ostraka.transport.urls import SOCKET as SOCKET
 from ostraka.transport.urls import UNIX
@@ -31,6 +33,7 @@ from ostraka.transport.urls import WORKERS_LOCK as WORKERS_LOCK
 
 SERVER_LOCK: Final = "server.lock"
 PROGRAMS_LOCK: Final = "programs.lock"
+SECRET_FILE: Final = "workers.secret"
 
 HANDOVER_TIMEOUT = 15.0  # Seconds in which a worker must finish its calls, and stop the member.
 HANDOVER_INTERVAL: Final = 0.02  # Seconds between two attempts to get a lock.
@@ -50,6 +53,22 @@ def is_locked(path: Path, probe: int = fcntl.LOCK_SH) -> bool:
     return False
 
 
+def other_files(directory: Path) -> list[str]:
+    """The user's files in a directory that no node has used.
+
+    It may be a project, a backup, or the parent of the real database. A new database would hide that mistake, and
+    overwrite files that have the names of its own.
+    """
+    try:
+        names = os.listdir(directory)
+    except FileNotFoundError:
+        return []
+    # Another process may be creating the database. It begins with one of these, so look for them after the listing.
+    if any((directory / first).exists() for first in (SECRET_FILE, LOCK)):
+        return []
+    return [name for name in names if not name.startswith(".") and name not in ("lost+found", SOCKET)]
+
+
 class SharedDirectory:
     """A server's side. A directory that no worker has used gets no socket, since some tools can't copy one."""
 
@@ -66,8 +85,9 @@ class SharedDirectory:
         self._is_taken = True
         with suppress(OSError):  # It includes TimeoutError.
             async with asyncio.timeout(HANDOVER_TIMEOUT):
-                await _lock(self._stack.enter_context(open(self._path / SERVER_LOCK, "ab")))  # noqa: SIM115
-                with open(self._path / WORKERS_LOCK, "ab") as workers:
+                server = open(self._path / SERVER_LOCK, "ab", opener=open_checked)  # noqa: SIM115
+                await _lock(self._stack.enter_context(server))
+                with open(self._path / WORKERS_LOCK, "ab", opener=open_checked) as workers:
                     await _lock(workers)
                     workers.truncate(0)
                     workers.write(b"%d \n" % os.getpid())

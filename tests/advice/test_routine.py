@@ -106,7 +106,7 @@ def test_a_member_without_init_gets_a_learner_and_promotes_it(operator):
 
 
 def test_the_first_key_of_the_readme_outlasts_its_server(operator):
-    serve, put, get = [each.split() for each in commands_of(ROOT / "README.md") if re.match("serve &|put|get", each)]
+    serve, put, get = [each.split() for each in commands_of(ROOT / "README.md") if re.match("serve .*&|put|get", each)]
     cluster = operator.cluster
     for command in (put, get):
         server = cluster.spawn(serve[:-1], Path("log"))

@@ -16,7 +16,7 @@ def test_a_booking(guest):
     assert find(guest) == [Booking(seat=7, guest=guest)]
 """
 MACHINES = {"default": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
-DIRECTORY, CLUSTER = re.findall(r"OSTRAKA_ENDPOINTS=([^\s`]+)", README)
+DIRECTORY, CLUSTER = re.findall(r'OSTRAKA_ENDPOINTS="?([^\s"]+)', README.replace("$PWD", "."))
 
 
 def member_command(name):

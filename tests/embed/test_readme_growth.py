@@ -11,8 +11,11 @@ from tests.virtual.cluster import OSTRAKA
 from tests.virtual.system.world import World
 
 
-@pytest.mark.parametrize(("order", "had_server"), [("default b c", True), ("c b default", False)])
-def test_the_bookings_outlast_their_first_machine(order, had_server, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("order", "history"),
+    [("default b c", "connect serve"), ("c b default", "connect"), ("b default c", "serve connect")],
+)
+def test_the_bookings_outlast_their_first_machine(order, history, tmp_path, monkeypatch):
     def start(name, command):
         process = world.new_process(world.machine(MACHINES[name]))
         process.start([*OSTRAKA, *command.split()[1:]], {}, tmp_path / f"{name}.log")
@@ -21,10 +24,12 @@ def test_the_bookings_outlast_their_first_machine(order, had_server, tmp_path, m
 
     monkeypatch.chdir(tmp_path)
     with World() as world:
-        with ostraka.connect(DIRECTORY) as db:
-            db.put("seat", "ann")
-        if had_server:  # It records localhost as the member's address.
-            start("default", "ostraka serve").kill()
+        for step in history.split():
+            if step == "serve":  # It records localhost as the member's address.
+                start("default", "ostraka serve").kill()
+            else:
+                with ostraka.connect(DIRECTORY) as db:
+                    db.put("seat", "ann")
         servers = {name: start(name, member_command(name)) for name in order.split()}
         time.sleep(15)
         with ostraka.connect(CLUSTER, timeout=DURING_FAULTS) as db:

@@ -147,7 +147,7 @@ class Parser(argparse.ArgumentParser):
         """Parse the arguments, add those of the client's file, and check the common options."""
         options = parse()
         if options.config or os.environ.get(CONFIG_VARIABLE):
-            use_config_file(self, options.config)
+            use_config_file(self, options.config, has_address=not _is_exported(options.endpoints))
             options = parse()
         note_address(options.endpoints)
         options.directory = None
@@ -192,10 +192,18 @@ class Parser(argparse.ArgumentParser):
         super().error(message)
 
 
-def use_config_file(parser: argparse.ArgumentParser, file: str | None) -> None:
+def _is_exported(address: Path | list[str]) -> bool:
+    """True if `OSTRAKA_ENDPOINTS` has this address."""
+    try:
+        return address == parse_address(os.environ.get(ENDPOINTS_VARIABLE, ""))
+    except ValueError:
+        return False
+
+
+def use_config_file(parser: argparse.ArgumentParser, file: str | None, has_address: bool = False) -> None:
     """Make the settings in a client's file the defaults of the options. Exits if the file can't be used."""
     try:
-        parser.set_defaults(**defaults(file))
+        parser.set_defaults(**defaults(file, has_address))
     except ConfigurationError as error:
         parser.exit(print_error(error))
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import os
+from functools import cache
 from pathlib import Path
 from typing import Final
 
+from ostraka.client.address import parse_address
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR
 from ostraka.text import decode_text
@@ -32,22 +35,47 @@ File = str | os.PathLike[str] | None
 Defaults = dict[str, str | None]
 """A value for each option in `VARIABLES`."""
 
+log = logging.getLogger("ostraka.client")
+
 
 def option(name: str) -> str | None:
     """The value of an option's variable; None if it is missing or empty."""
     return os.environ.get(VARIABLES[name]) or None
 
 
-def defaults(config: File = None) -> Defaults:
+def defaults(config: File = None, has_address: bool = False) -> Defaults:
     """The options in this file. Without it, those in the variables, or else in the file that a variable names.
 
     A file that is given may be for another cluster, which must not get the variables' password.
+    `has_address`: the caller has its own address, so it needs no warning if the variables name two.
     Raises ConfigurationError.
     """
     path = config or os.environ.get(CONFIG_VARIABLE)
     in_file = _read_file(Path(path)) if path else {}
     found = {name: (None if config else option(name)) or in_file.get(name) or None for name in VARIABLES}
+    if not config and not has_address and option("endpoints") and in_file.get("endpoints"):
+        _warn_of_two_addresses(found["endpoints"], str(path), in_file["endpoints"])
     return found | {"endpoints": found["endpoints"] or DEFAULT_ENDPOINTS}
+
+
+@cache
+def _warn_of_two_addresses(exported: str, path: str, in_file: str) -> None:
+    """Warn once if the variable and the default file name different databases."""
+    try:
+        used, ignored = _places(exported), _places(in_file)
+    except ValueError:  # The text may contain a password.
+        return
+    if set(used).isdisjoint(ignored):  # Otherwise the variable chooses some members of the file's cluster.
+        log.warning(
+            "%s names %s, but %s in %s names %s. The former is in use: for the latter, run `unset %s`",
+            *(ENDPOINTS_VARIABLE, ",".join(used), path, CONFIG_VARIABLE, ",".join(ignored), ENDPOINTS_VARIABLE),
+        )
+
+
+def _places(address: str) -> list[str]:
+    """The whole path of a directory, or endpoints without their schemes. Raises ValueError."""
+    found = parse_address(address)
+    return [str(found)] if isinstance(found, Path) else [each.rpartition("://")[2] for each in found]
 
 
 def _read_file(path: Path) -> dict[str, str]:

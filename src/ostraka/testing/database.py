@@ -51,10 +51,13 @@ class TemporaryDatabase:
 
     def _connect(self) -> Client:
         from ostraka.embed.directory.clients import directories
+        from ostraka.embed.directory.node import creation_log
 
         with self._lock:
             if self._client is None:
                 self._stack.callback(directories.close, self.path)  # The program may never close its client.
+                # This database is meant to be new, and a test may assert that nothing is logged.
+                creation_log.addFilter(lambda record: record.args != (self.path,))
                 self._client = connect(self.path, timeout=CLEARING_TIMEOUT)
                 self._stack.callback(self._client.close)
             return self._client

@@ -48,8 +48,9 @@ class ExportedDatabases:
         """The absolute path of a directory, or endpoints. Raises ValueError, ConfigurationError."""
         if not endpoints and not config:
             return []
-        from ostraka.client.connections.endpoints import DIRECTORY_PREFIXES, split_endpoints
+        from ostraka.client.connections.endpoints import split_endpoints
         from ostraka.client.environment import defaults
+        from ostraka.transport.urls import DIRECTORY_PREFIXES
 
         text = (endpoints or str(defaults(self._working_directory / config)["endpoints"])).strip()
         if text.startswith(DIRECTORY_PREFIXES):  # A test may have left another working directory.

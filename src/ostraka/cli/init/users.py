@@ -17,6 +17,7 @@ from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, wr
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
 from ostraka.client import Client
+from ostraka.client.environment import ENDPOINTS_VARIABLE
 from ostraka.client.operations import prefix_end
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
@@ -247,4 +248,6 @@ def _roles(client: Client) -> Sequence[str]:
 
 
 def print_login(folder: Path) -> None:
+    if os.environ.get(ENDPOINTS_VARIABLE):  # It would override the file.
+        print(f"  unset {ENDPOINTS_VARIABLE}")
     print(f"  export OSTRAKA_CLIENT_CONFIG={shell_word(str(folder.absolute() / CLIENT_FILE))}")

@@ -16,6 +16,7 @@ import msgspec
 
 from ostraka import __version__
 from ostraka.cli.serve.auth_token import read_auth_token
+from ostraka.cli.serve.exported import with_exported_directory
 from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, UNSUPPORTED_GATES, usage
 from ostraka.cli.serve.settings import DEFAULT_PREFIX, TRUE, Setting, duration, normal, number, read_settings
 from ostraka.errors import ConfigurationError
@@ -60,7 +61,7 @@ def run(arguments: Sequence[str]) -> int:
         if question:
             print(usage() if question == "help" else _versions())
             return 0
-        config = _in_image(build(settings, warnings), settings, os.environ)
+        config = _find_data(build(settings, warnings), settings, os.environ, warnings)
         logs.start(config.log_level, config.log_format, config.log_outputs)
     except ConfigurationError as error:
         print(f"ostraka serve: {error}", file=sys.stderr)
@@ -90,15 +91,20 @@ def configure(arguments: Sequence[str], environment: Mapping[str, str]) -> tuple
     """The configuration from these flags and environment variables, and the warnings. Raises ConfigurationError."""
     warnings: list[str] = []
     settings, _ = read_settings(arguments, environment, warnings)
-    return _in_image(build(settings, warnings), settings, environment), warnings
+    return _find_data(build(settings, warnings), settings, environment, warnings), warnings
 
 
-def _in_image(config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str]) -> ServerConfig:
-    """In the image, find data that is not in the configured directory. Raises ConfigurationError."""
+def _find_data(
+    config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str], warnings: list[str]
+) -> ServerConfig:
+    """Find data that is not in the configured directory, but in the image's or the exported one.
+
+    Raises ConfigurationError.
+    """
     if default := environment.get(f"{DEFAULT_PREFIX}DATA_DIR"):
         config = _with_earlier_data(config, settings, default)
         _refuse_nested_data(config, config.data_dir / Path(default).name)
-    return config
+    return with_exported_directory(config, settings, environment, warnings)
 
 
 def _refuse_nested_data(config: ServerConfig, nested: Path) -> None:

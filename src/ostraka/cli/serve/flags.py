@@ -38,7 +38,13 @@ T, N, B, D = Kind.TEXT, Kind.NUMBER, Kind.BOOLEAN, Kind.DURATION
 
 _COMMON = (
     Flag("name", T, "default", "Name of this member."),
-    Flag("data-dir", T, "${name}.ostraka", "Path of the data directory."),
+    Flag(
+        "data-dir",
+        T,
+        "${name}.ostraka",
+        "Path of the data directory. Without it, a server that has no data takes the directory\n"
+        "in $OSTRAKA_ENDPOINTS, unless that is for another --name.",
+    ),
     Flag(
         "config-file",
         T,

@@ -65,12 +65,14 @@ class Growth:
         self._config: Final = config
         self._birth: Final = birth
         self._is_embedded: Final = is_embedded
+        # True if it has founded its cluster alone, and now has the settings with which others join it.
+        self._grows: Final = config.auto_join and config.existing and birth.voters == (member.id,)
         self._was_alone: Final = len(member.group.status().everyone) == 1  # A waiting node may be added at once.
 
     def on_ready(self) -> None:
         member = self._member
         # Other servers follow etcd: their flags count only at the first start.
-        if not (self._is_embedded or _lacks_address(self._birth.peer_urls.get(member.id, ()))):
+        if not (self._is_embedded or self._grows or _lacks_address(self._birth.peer_urls.get(member.id, ()))):
             return
         if (view := membership_view(member.host, member.group)) is not None:
             self._record_address(view)
@@ -83,7 +85,9 @@ class Growth:
             return
         if _lacks_address(urls) and not self._config.restores_backups:
             return
-        if self._was_alone or _lacks_address(recorded.peer_urls):
+        # A crash may come between the first addition and this change, so `_was_alone` is not enough.
+        has_default_address = self._grows and recorded.peer_urls == ServerConfig().initial_advertise_peer_urls
+        if self._was_alone or has_default_address or _lacks_address(recorded.peer_urls):
             member.group.propose(Request(encode(UpdateMember(member.id, urls))), lambda reply, error: None)
 
     def _warn_of_strangers(self, view: MembershipView) -> None:

@@ -1,0 +1,77 @@
+"""`ostraka serve` in a shell whose `OSTRAKA_ENDPOINTS` names a directory.
+
+The programs and commands of that shell use the directory, so a server elsewhere would be a second database. It serves
+the directory, unless its settings or its data say that it is another member. Then it warns.
+
+Design:   docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
+Evidence: tests/cli/test_one_address.py.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from ostraka.cli.serve.settings import Setting
+from ostraka.errors import StorageError
+from ostraka.server.process.config import ServerConfig
+from ostraka.transport.urls import DIRECTORY_PREFIXES
+
+
+def with_exported_directory(
+    config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str], warnings: list[str]
+) -> ServerConfig:
+    """The configuration with the exported directory, if the server should use it. Otherwise it adds a warning."""
+    exported = _exported_directory(environment.get("OSTRAKA_ENDPOINTS", ""))
+    if exported is None or os.path.realpath(exported) == os.path.realpath(config.data_dir):
+        return config
+    try:
+        objection = _objection(config, settings.get("data-dir"), exported)
+    except (OSError, StorageError) as error:
+        objection = f"one of them can't be read: {error}"
+    if not objection:
+        return replace(config, data_dir=exported)
+    warnings.append(
+        f"OSTRAKA_ENDPOINTS names {exported}, but this server uses {config.data_dir.absolute()}, since {objection}. "
+        "Programs with that address use another database than this server and its backups: give the server their "
+        "directory as --data-dir, or give them its endpoints"
+    )
+    return config
+
+
+def _exported_directory(address: str) -> Path | None:
+    if not address.strip().startswith(DIRECTORY_PREFIXES):
+        return None
+    from ostraka.client.address import parse_address  # Other servers don't load the client.
+
+    try:
+        found = parse_address(address)
+    except (ValueError, RuntimeError):  # No program can use this address either. `~` may be unknown.
+        return None
+    return found if isinstance(found, Path) else None
+
+
+def _objection(config: ServerConfig, own: Setting | None, exported: Path) -> str:
+    """The reason why the server keeps its own directory; "" if there is none. Raises OSError, StorageError."""
+    # Wrong settings are reported without loading the server.
+    from ostraka.server.process.membership.bootstrap import is_new
+    from ostraka.server.process.shared_directory import other_files
+    from ostraka.storage.birth_record import read_birth
+    from ostraka.storage.log.log_directory import DirectoryFiles
+
+    if config.is_data_node:
+        return "it is a data node"
+    if own is not None and own.text:
+        return f"{own.source} says so"
+    if not is_new(config):
+        return "it has data there"
+    if not is_new(replace(config, data_dir=exported)):
+        name = read_birth(DirectoryFiles(exported)).name
+    elif other_files(exported):
+        return "the former has other files than a database"
+    else:
+        name = ServerConfig().name  # As `connect` would name it. Several members may start in one shell.
+    return "" if name == config.name else f"the former is for the member {name!r}, and --name is {config.name!r}"

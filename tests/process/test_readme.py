@@ -1,0 +1,122 @@
+"""The README's blocks in their order, in one shell, with real processes. Then the first machine loses its disk.
+
+Each machine has its own loopback address, so a member that records `localhost` can't be reached.
+"""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import textwrap
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.conftest import CONSENSUS
+from tests.embed.addresses import free_addresses
+from tests.embed.readme_service import README, SERVICE
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine"),
+    pytest.mark.skipif(sys.platform != "linux" or not shutil.which("curl"), reason="it needs 127.0.0.0/8, and curl"),
+]
+
+INSTALLATION = ("make ", "pip ")  # tests/deploy/test_install.py
+
+READER = """
+set -e
+soon() { for _ in $(seq 120); do "$@" && return; sleep 1; done; return 1; }
+service() { curl -s --noproxy '*' "http://$UVICORN_HOST:8000/$1" "${@:2}"; }
+book() { service bookings -o /dev/null -w '%{http_code}' -H 'Content-Type: application/json' -d "$1"; }
+sell() { test "$(book '{"seat": '$1', "guest": "ann"}') $(book '{"seat": '$1', "guest": "bob"}')" = "200 409"; }
+is_ready() { grep -q "ready to serve" $1.log; }
+all_vote() { test "$(ostraka members | grep -c False)" = 3; }
+"""
+"""The reader's own actions between the blocks."""
+
+
+def blocks():
+    """The README's shell blocks after the installation."""
+    text = re.sub(r"```.*?```", "", README, flags=re.DOTALL)
+    found = [textwrap.dedent(block).splitlines() for block in re.findall(r"(?:^    .*\n)+", text, re.MULTILINE)]
+    kept = ["\n".join(line for line in block if not line.startswith(INSTALLATION)) for block in found]
+    return [block for block in kept if block]
+
+
+def script(network, directory):
+    first_key, stop, service, member, restart = blocks()
+    serve, commands = first_key.split("\n", 1)
+    text = f"""{READER}
+        exec 3>&2 2> first.log
+        {serve}
+        exec 2>&3
+        soon is_ready first
+        {commands}
+        {stop}
+
+        {service} & uvicorn=$!
+        soon service docs -o /dev/null
+        sell 1
+
+        start() {{ NAME=$1 IP=192.0.2.$2; (mkdir -p $3; cd $3; exec {member}) 2> $1.log & }}
+        start default 1 .; first=$!
+        start b 2 machine-b
+        start c 3 machine-c
+        soon is_ready b; soon is_ready c; soon all_vote
+        sell 2
+
+        data=$OSTRAKA_ENDPOINTS
+        kill $uvicorn; wait $uvicorn || true
+        {restart} &
+        soon service docs -o /dev/null
+        sell 3
+
+        kill -9 $first; wait $first || true
+        rm -r "$data" default.log
+        soon ostraka put another key
+        sell 4
+        start default 1 .
+        soon is_ready default; soon all_vote
+        soon ostraka export bookings/@row/ --endpoints 192.0.2.1:2379 > rows.jsonl
+        service 'bookings?guest=ann' > bookings.json
+    """
+    return text.replace("192.0.2.", network).replace("default.ostraka", directory)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("directory", ["default.ostraka", "shop"])
+def test_the_bookings_of_the_readme_survive_the_loss_of_their_first_disk(directory, tmp_path):
+    network = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}."  # Tests run in parallel, on the same ports.
+    clients, peers = free_addresses(2)
+    variables = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
+        "UVICORN_HOST": f"{network}1",
+        # In place of the first server's ports on localhost, which may be in use.
+        "OSTRAKA_ENDPOINTS": clients,
+        "OSTRAKA_DEFAULT_LISTEN_CLIENT_URLS": f"http://{clients}",
+        "OSTRAKA_DEFAULT_ADVERTISE_CLIENT_URLS": f"http://{clients}",
+        "OSTRAKA_DEFAULT_LISTEN_PEER_URLS": f"http://{peers}",
+    }
+    (tmp_path / "app.py").write_text(SERVICE)
+    command = "bash", "-xc", script(network, directory)
+    with (
+        (tmp_path / "shell.log").open("w") as log,
+        subprocess.Popen(command, cwd=tmp_path, env=variables, stdout=log, stderr=log, process_group=0) as shell,
+    ):
+        try:
+            code = shell.wait()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+    printed = (tmp_path / "shell.log").read_text()
+    assert code == 0, printed
+    assert "hello\nworld\n" in printed
+    assert f"created a new, empty database in {tmp_path.resolve() / directory}\n" in printed
+    assert [each["seat"] for each in json.loads((tmp_path / "bookings.json").read_text())] == [1, 2, 3, 4]
+    assert len((tmp_path / "rows.jsonl").read_text().splitlines()) == 4

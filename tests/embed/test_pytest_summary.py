@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.cli.serve.command import configure
 from ostraka.connecting import NOTES_SUFFIX, TEST_VARIABLE, note_address
 from ostraka.testing.exported import ExportedDatabases
 
@@ -143,4 +144,13 @@ def test_an_exported_address_is_found_in_any_spelling(variable, value, used, is_
     exported.read_environment()
     note_address(used.absolute() if isinstance(used, Path) else used)
     monkeypatch.chdir("/")
+    assert bool(exported.uses()) == is_found
+
+
+@pytest.mark.parametrize(("directory", "is_found"), [(None, True), ("real", True), ("other", False)])
+def test_a_server_of_the_exported_directory_is_found(directory, is_found, tmp_path, monkeypatch):
+    monkeypatch.setenv(TEST_VARIABLE, str(tmp_path / "temporary"))
+    exported = ExportedDatabases(tmp_path / f"temporary{NOTES_SUFFIX}", tmp_path)
+    exported.read_environment()
+    configure(["--data-dir", directory] if directory else [], {"OSTRAKA_ENDPOINTS": "./real"})
     assert bool(exported.uses()) == is_found

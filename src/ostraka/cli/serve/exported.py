@@ -16,6 +16,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ostraka.cli.serve.settings import Setting
+from ostraka.connecting import note_address
 from ostraka.errors import StorageError
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport.urls import DIRECTORY_PREFIXES
@@ -26,13 +27,17 @@ def with_exported_directory(
 ) -> ServerConfig:
     """The configuration with the exported directory, if the server should use it. Otherwise it adds a warning."""
     exported = _exported_directory(environment.get("OSTRAKA_ENDPOINTS", ""))
-    if exported is None or os.path.realpath(exported) == os.path.realpath(config.data_dir):
+    if exported is None:
+        return config
+    if os.path.realpath(exported) == os.path.realpath(config.data_dir):
+        note_address(exported)
         return config
     try:
         objection = _objection(config, settings.get("data-dir"), exported)
     except (OSError, StorageError) as error:
         objection = f"one of them can't be read: {error}"
     if not objection:
+        note_address(exported)
         return replace(config, data_dir=exported)
     warnings.append(
         f"OSTRAKA_ENDPOINTS names {exported}, but this server uses {config.data_dir.absolute()}, since {objection}. "

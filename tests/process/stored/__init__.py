@@ -2,7 +2,6 @@
 
 import atexit
 import shutil
-import subprocess
 import tarfile
 import tempfile
 from functools import cache
@@ -30,5 +29,7 @@ def stored_by(release):
     """A folder with the release's data. Tests share it, so they must change only a copy."""
     folder = tempfile.mkdtemp(prefix=f"stored-{release}-")
     atexit.register(shutil.rmtree, folder)
-    subprocess.run(["tar", "-x", "-f", _archive(release), "-C", folder], check=True)
+    with tarfile.open(_archive(release)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python before 3.11.4 has no filters.
+        archive.extractall(folder)
     return Path(folder)

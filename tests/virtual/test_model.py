@@ -1,8 +1,13 @@
 """The scenario's model rejects each kind of wrong history."""
 
+import operator
+import threading
+from types import SimpleNamespace
+
 import pytest
 
-from tests.virtual.scenario.model import Attempt, Counter, Keyspace, Pair, Write
+from ostraka.errors import Unavailable
+from tests.virtual.scenario.model import Attempt, Availability, Condition, Counter, Keyspace, Lock, Pair, Write
 
 FIRST, SECOND = Pair(b"1", 2, 2, 1), Pair(b"2", 2, 3, 2)
 
@@ -18,7 +23,19 @@ def model():
     return model
 
 
+def fail_at(revision, version):
+    """A write after the first one, which reports that its key did not have this version at this revision."""
+    write = Write(b"3", [b"a"], [], 2, condition=Condition(b"a", "version", operator.eq, version), failed_at=revision)
+    return lambda model: model.writes.update({write.value: write})
+
+
 SPOILERS = {
+    "ignored its condition": lambda model: setattr(
+        model.writes[b"1"], "condition", Condition(b"a", "value", operator.ne, b"x")
+    ),
+    "reported a failed condition": lambda model: setattr(model.writes[b"1"], "failed_at", 1),
+    "has a true condition": fail_at(3, version=2),
+    "compared an old state": fail_at(1, version=2),
     "is lost": lambda model: model.events.pop(3),
     "was refused": lambda model: setattr(model.writes[b"1"], "is_refused", True),
     "executed twice": lambda model: model.add_event(4, b"a", Pair(b"2", 2, 4, 3)),
@@ -47,3 +64,28 @@ def test_a_counter_has_the_additions_since_its_last_expiry(now, bounds):
     counter = Counter(ttl=8)
     counter.additions = [Attempt(began=at, acknowledged=at) for at in (0, 20, 25)]
     assert (counter.least(now), counter.most(now)) == bounds
+
+
+def test_a_former_owner_must_know_that_it_has_lost_the_lock():
+    model = Lock()
+    first, second = (SimpleNamespace(token=token, lost=threading.Event()) for token in (5, 8))
+    model.acquired(first)
+    model.acquired(second)
+    with pytest.raises(AssertionError, match="both hold the lock"):
+        model.check_owner(first)
+    first.lost.set()
+    model.check_owner(first)
+    with pytest.raises(AssertionError, match="two owners have the token 8"):
+        model.acquired(second)
+
+
+@pytest.mark.parametrize(
+    ("is_required", "timeout", "raised"),
+    [(True, None, AssertionError), (True, 0.1, Unavailable), (False, None, Unavailable)],
+)
+def test_a_call_may_fail_only_during_a_fault_or_with_its_own_timeout(is_required, timeout, raised):
+    availability = Availability()
+    availability.is_required = is_required
+    with pytest.raises(raised), availability.call("put", timeout):
+        raise Unavailable("no endpoint is reachable")
+    assert availability.open_calls == []

@@ -15,7 +15,7 @@ from tests import releases
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.real import real_cluster
 
-from .life import Life
+from . import run_life
 
 
 def run_seed(seed, is_real):
@@ -24,7 +24,7 @@ def run_seed(seed, is_real):
     try:
         with real_cluster(directory) if is_real else virtual_cluster(directory, seed) as cluster:
             founded = time.monotonic()
-            Life(cluster, seed).run()
+            run_life(cluster, seed)
             summary = f"{time.monotonic() - founded:.0f} s"
             if not is_real:
                 summary += f", checksum {cluster.platform.world.network.checksum:x}"

@@ -1,32 +1,19 @@
-"""The operator's steps and the faults. The steps are those of docs/operate/cluster.md."""
+"""The order of the scenario's steps, and its faults. A subclass has the steps that depend on the engine."""
 
 import http.client
 import math
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
-from random import Random
+from abc import ABC, abstractmethod
+from contextlib import closing, contextmanager, suppress
 
-from packaging.version import Version
+from tests.virtual.cluster import VirtualPlatform, until
+from tests.virtual.system.world import OWN_ADDRESS
 
-import ostraka
-from ostraka.admin import Catalog
-from ostraka.errors import OstrakaError
-from tests.virtual.cluster import TIMEOUT, VirtualPlatform, until
+from .applications import Applications
 
-from .applications import BUCKET_TTLS, PREFIX, Applications, key_of
-
-HAS_RETENTION = Version(ostraka.__version__) >= Version("0.8.0")  # With --release, the code may be older.
-FLAGS_OF_INIT = (
-    "--auto-join",
-    "--await-restore",
-    "--backup-incremental",
-    *(["--backup-retention=7d"] if HAS_RETENTION else []),
-    "--auto-compaction-retention=auto",
-)
-DEFAULT_BACKUP_INTERVAL = 60  # Seconds.
 MAX_WATCH_DELAY = 7  # Seconds from a write's reply to its event, while one member is faulty.
+MIN_LINK_DELAY = 0.001  # Seconds. With less, nearly all writes would end within the shortest timeout.
+REPLY_LOSS_TIME = 2.6  # Seconds. With the default timeout, a session repeats its write after 2.5.
 
 
 def passes_readyz(node):
@@ -37,51 +24,75 @@ def passes_readyz(node):
     return False
 
 
-class Life:
-    def __init__(self, cluster, seed):
+class Life(ABC):
+    slowdown = 1  # Of the applications.
+
+    def __init__(self, cluster, engine, random):
         self.cluster = cluster
-        self.random = random = Random(seed)
+        self.random = random
         self.is_virtual = isinstance(cluster.platform, VirtualPlatform)
+        self.engine_flag = f"--consensus={engine}"
         self.sync_time = random.choice([0.0002, 0.001, 0.01])  # Seconds. A server syncs a slow disk in a thread.
-        self.has_moved = False
-        self.backups = cluster.directory / "backups"
-        self.keyspaces = random.choice([["default"], ["default", "orders"]])
-        self.flags = [*FLAGS_OF_INIT, f"--backup-dir={self.backups}", f"--initial-cluster-token=seed-{seed}"]
-        self.flags += random.choice([[], [], ["--consensus=multipaxos"]])
-        # Most seeds save more often than the default, so that their few faults meet backups.
-        self.interval = DEFAULT_BACKUP_INTERVAL if random.random() < 0.1 else 10
-        if self.interval != DEFAULT_BACKUP_INTERVAL:
-            self.flags.append(f"--backup-interval={self.interval}s")
+        self.max_link_delay = random.choice([0.002, 0.01, 0.03])  # Seconds.
+        self.members = []  # The other nodes of the cluster are data nodes.
+        self.keyspaces = ["default"]
+        self.buckets = {}  # The TTL of each one, in seconds.
+        self.client_options = {}
         self.applications = None
         self.saved_until = 0  # A restore must have each write that was acknowledged before this time.
+        self.note(engine, f"with links of up to {self.max_link_delay} s, and syncs of {self.sync_time} s")
+
+    @abstractmethod
+    def found(self):
+        """Start a cluster with the keyspaces and buckets."""
+
+    @abstractmethod
+    def lose_disk(self, node):
+        """Lose the node's disk, and prepare its next start."""
+
+    @abstractmethod
+    def back_up(self):
+        """Get a backup that begins after this moment."""
+
+    @abstractmethod
+    def restore(self):
+        """Start a new cluster from the newest backup, and call `check_restore`."""
 
     def run(self):
         random = self.random
-        self.step(random.choice([self.found_three, self.grow_from_one]))
-        self.create_data()
+        self.found()
         with self.new_applications() as applications:
-            applications.fill()
+            with applications.without_faults():
+                applications.fill()
             others = [self.crash, self.crash_all, self.pause, self.restart_in_turn, self.lose_disk, self.cut_one_way]
-            for fault in random.sample([self.lose_disk, self.partition, *random.sample(others, 2)], 4):
-                self.step(fault, random.choice([self.cluster.leader(), random.choice(self.cluster.nodes)]))
-            self.step(self.await_backup)
+            faults = [self.lose_disk, self.partition, self.lose_replies, random.choice(others)]
+            for fault in random.sample(faults, len(faults)):
+                self.survive(fault)
+            with applications.without_faults():
+                self.saved_until = time.monotonic()
+                self.step(self.back_up)
         self.survive_disaster()
         if random.random() < 0.3:  # The next disaster comes after a few writes, mostly before the next backup.
             with self.applications:
                 self.wait(0.1)
             self.survive_disaster()
         with self.applications:
-            self.step(random.choice([self.crash, self.lose_disk]), random.choice(self.cluster.nodes))
+            self.survive(random.choice([self.crash, self.lose_disk]))
         for client in map(self.client, self.keyspaces):
             until(lambda client=client: not client.get_prefix("leased/").kvs)
         for log in self.cluster.directory.glob("*.log"):
             assert "Traceback" not in log.read_text(), f"{log} has a traceback"
 
+    def survive(self, fault):
+        """A fault of the leader or of any node. It has ended when all nodes are ready."""
+        leader = self.cluster.leader(*self.members)
+        self.step(fault, self.random.choice([leader, self.random.choice(self.cluster.nodes)]))
+        with self.applications.without_faults():
+            self.wait(1)
+
     def step(self, action, *arguments):
         """Do something, and wait until the manual allows the next step."""
         self.note(action.__name__, *arguments)
-        for node in self.cluster.nodes if self.is_virtual else ():
-            node.machine.sync_time = self.sync_time
         action(*arguments)
         self.cluster.start()
         for node in self.cluster.nodes:
@@ -97,42 +108,51 @@ class Life:
         time.sleep(self.random.uniform(0, most))
 
     def client(self, keyspace):
-        return self.cluster.client(keyspace="" if keyspace == "default" else keyspace)
+        return self.cluster.client(keyspace="" if keyspace == "default" else keyspace, **self.client_options)
 
     def new_applications(self):
-        self.applications = Applications(self.client, self.keyspaces, self.random.random())
+        self.applications = Applications(
+            self.client,
+            self.keyspaces,
+            self.buckets,
+            self.random.random(),
+            has_weak_reads="cluster_keys" not in self.client_options,
+            slowdown=self.slowdown,
+        )
         return self.applications
 
-    # Founding.
+    # Machines.
 
-    def found_three(self):
-        self.add_founders(self.flags)
-        self.start_in_any_order()
+    def add_node(self, *flags):
+        """A new machine, with its own distance to each other one and to the clients."""
+        others = [OWN_ADDRESS, *(each.address for each in self.cluster.nodes)]
+        delays = [self.random.uniform(MIN_LINK_DELAY, self.max_link_delay) for _ in others]
+        node = self.cluster.add(self.engine_flag, *flags)
+        if self.is_virtual:
+            node.machine.sync_time = self.sync_time
+            for other, delay in zip(others, delays, strict=True):
+                self.link(node.address, other).delay = delay
+                self.link(other, node.address).delay = delay
+        return node
 
-    def grow_from_one(self):
-        self.cluster.found(1, *self.flags)
-        for _ in range(2):
-            node = self.cluster.add(*self.flags, "--initial-cluster-state=existing")
-            node.flags.append(self.initial_cluster())
-            self.cluster.start(node)
+    def link(self, sender, receiver):
+        return self.cluster.platform.world.network.links[sender, receiver]
 
-    def add_founders(self, flags):
-        for node in [self.cluster.add(*flags) for _ in range(3)]:
-            node.flags.append(self.initial_cluster())
+    def add_founders(self, count, flags):
+        self.members = [self.add_node(*flags) for _ in range(count)]
+        for member in self.members:
+            member.flags.append(self.initial_cluster())
 
     def initial_cluster(self):
-        return "--initial-cluster=" + ",".join(f"{each}={each.peer_url}" for each in self.cluster.nodes)
+        return "--initial-cluster=" + ",".join(f"{each}={each.peer_url}" for each in self.members)
 
-    def start_in_any_order(self, *flags):
-        for node in self.random.sample(self.cluster.nodes, 3):
+    def new_token(self):
+        return f"--initial-cluster-token={self.random.getrandbits(32):x}"
+
+    def start_in_any_order(self, *flags_of_members):
+        for node in self.random.sample(self.cluster.nodes, len(self.cluster.nodes)):
             self.wait(1)
-            node.start(*flags)
-
-    def create_data(self):
-        for name, ttl in BUCKET_TTLS.items():
-            self.cluster.run("bucket", "create", name, "--type=counter", *([f"--ttl={ttl}s"] if ttl < math.inf else []))
-        for name in self.keyspaces[1:]:
-            self.cluster.run("keyspace", "create", name, "--sharded", "--groups=2", "--split", key_of(50).decode())
+            node.start(*(flags_of_members if node in self.members else ()))
 
     # Faults that lose no acknowledged write.
 
@@ -167,11 +187,6 @@ class Life:
     def stop(self, node):
         assert node.stop() == 0, node.output()[-2000:]
 
-    def lose_disk(self, node):
-        node.lose_disk()
-        self.wait(3)
-        self.perhaps_interrupt_start(node)
-
     def perhaps_interrupt_start(self, node):
         if self.random.random() < 0.3:
             node.start()
@@ -190,6 +205,18 @@ class Life:
         self.wait(10)
         self.cluster.heal()
 
+    def lose_replies(self, _):
+        """The nodes execute the clients' requests, but no answer arrives. Real clients have no proxy for this."""
+        if not self.is_virtual:
+            return
+        links = [self.link(node.address, OWN_ADDRESS) for node in self.cluster.nodes]
+        for link in links:
+            link.is_cut = True
+        self.applications.wake()
+        time.sleep(REPLY_LOSS_TIME)
+        for link in links:
+            link.is_cut = False
+
     @contextmanager
     def prompt_watches(self):
         began = time.monotonic()
@@ -197,89 +224,16 @@ class Life:
         if not self.is_virtual:  # A busy machine can delay anything.
             return
         for name, model in self.applications.keyspaces.items():
-            for write in [each for each in model.writes.values() if each.began >= began]:
+            for write in [each for each in model.writes.values() if each.began >= began and each.revision]:
                 delay = self.applications.watched_at.get(write.value, time.monotonic()) - write.acknowledged
                 assert delay < MAX_WATCH_DELAY, f"the watch of {name} lags by {delay:.1f} s"
 
     # The loss of all disks.
 
-    def await_backup(self):
-        """Wait for a regular backup that begins after this moment."""
-        self.saved_until, now = time.monotonic(), time.time()
-
-        def is_saved():
-            time.sleep(1)
-            return Catalog(str(self.backups)).choose().began.timestamp() > now
-
-        until(is_saved, 2 * self.interval + 60)  # Then `doctor` would report it.
-
     def survive_disaster(self):
         for node in self.cluster.nodes:
             node.lose_disk()
-        # Only a location names the backups of another cluster.
-        own = [] if self.has_moved else [self.restore_by_itself, self.restore_newest]
-        restore = self.random.choice([*own, self.restore_elsewhere])
-        with ExitStack() as stack:
-            seen = {name: stack.enter_context(self.forgotten_client(name)) for name in self.keyspaces}
-            self.step(restore)
-        self.step(self.check_restore)
-        for name, counts in seen.items():
-            whole = len(self.applications.keyspaces[name].initial)
-            assert counts <= {whole}, f"during the restore, a client saw {counts} of the {whole} keys of {name}"
-
-    def restore_by_itself(self):
-        self.start_in_any_order("--auto-restore")
-        if self.random.random() < 0.5:
-            self.await_restore()
-            node = self.random.choice(self.cluster.nodes)
-            node.kill()
-            node.start("--auto-restore")
-
-    def restore_newest(self):
-        self.start_in_any_order()
-        self.cluster.run("backup", "restore", "--newest")
-
-    def restore_elsewhere(self):
-        """A script starts new machines and the restore at the same time."""
-        self.has_moved = True
-        self.cluster.nodes.clear()
-        self.add_founders([*self.flags, f"--initial-cluster-token=other-{self.random.getrandbits(32)}"])
-        words, output = (
-            ["backup", "restore", self.backups],
-            self.cluster.directory / f"restore-{self.cluster.nodes[0]}.log",
-        )
-        command = self.cluster.spawn(words, output)
-        self.wait(2)
-        self.start_in_any_order()
-        if self.random.random() < 0.3:
-            self.await_restore()
-            command.kill()
-            command = self.cluster.spawn(words, output)
-        assert command.wait(TIMEOUT) == 0 or "has the whole backup already" in output.read_text(), output.read_text()
-
-    def await_restore(self):
-        """Wait for some moment after the beginning of a restore."""
-        node = self.cluster.nodes[0]
-        until(lambda: "the restore of a backup" in node.output().rpartition("has started with")[2] or node.is_ready())
-        self.wait(0.2)
-
-    @contextmanager
-    def forgotten_client(self, keyspace):
-        """A client that the operator has not stopped. Yields the numbers of keys that it has seen."""
-        client, counts, stopping = self.client(keyspace), set(), threading.Event()
-
-        def count():
-            while not counts and not stopping.wait(0.02):
-                with suppress(OstrakaError):
-                    counts.add(client.range(prefix=PREFIX, count_only=True, timeout=0.1).count)
-
-        with ThreadPoolExecutor(1) as thread:
-            counting = thread.submit(count)
-            try:
-                yield counts
-            finally:
-                stopping.set()
-        counting.result()
+        self.restore()
 
     def check_restore(self):
         old, new = self.applications, self.new_applications()

@@ -1,12 +1,13 @@
-"""The plain model: a dict for a keyspace, and a list of additions for a counter in a bucket."""
+"""The plain model: a dict for a keyspace, a list of additions for a counter in a bucket, and a token for a lock."""
 
 import math
 import time
+from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 
 CLOCK_MARGIN = 1.0  # Seconds by which an expiry may be early or late.
 
@@ -30,15 +31,32 @@ class Attempt:
             pass
 
 
+class Condition(NamedTuple):
+    """A comparison of a field of a key's `Pair` with an operand."""
+
+    key: bytes
+    field: str
+    compare: Callable
+    operand: bytes | int
+
+    def holds(self, state):
+        pair = state.get(self.key)
+        if pair is None:  # As in etcd: its numbers are 0, and each comparison of its value fails.
+            return self.field != "value" and self.compare(0, self.operand)
+        return self.compare(getattr(pair, self.field), self.operand)
+
+
 @dataclass
 class Write(Attempt):
-    """It gives keys a value that no other write has, and deletes other keys."""
+    """If its condition holds, it gives keys a value that no other write has, and deletes other keys."""
 
     value: bytes
     keys: list[bytes]
     deleted: list[bytes]
     after: int  # The highest revision that any client had seen before it began.
-    revision: int = 0  # From its reply.
+    revision: int = 0  # From its reply, if it has succeeded.
+    condition: Condition | None = None
+    failed_at: int = 0  # The revision of its reply, if its condition has failed.
 
 
 class Pair(NamedTuple):
@@ -95,8 +113,10 @@ class Keyspace:
         state, revisions = dict(self.initial), {}
         for at, write in self.executed().items():
             assert not write.is_refused, f"{write} was refused, but has revision {at}"
+            assert not write.failed_at, f"{write} has reported a failed condition, but has revision {at}"
             assert revisions.setdefault(write.value, at) == at, f"{write} was executed twice"
             assert at > write.after, f"{write} has the old revision {at}"
+            assert not write.condition or write.condition.holds(state), f"{write} has ignored its condition at {at}"
             changes = {key: None for key in write.deleted if state.get(key)}
             for key in write.keys:
                 old = state.get(key) or Pair(b"", at, 0, 0)
@@ -105,6 +125,9 @@ class Keyspace:
             state.update(changes)
         for write in self.writes.values():
             assert write.revision in (0, revisions.get(write.value)), f"{write} was acknowledged, and is lost"
+            if write.failed_at:
+                assert write.failed_at >= write.after, f"{write} has compared an old state"
+                assert not write.condition.holds(self.state_at(write.failed_at)), f"{write} has a true condition"
         for at, prefix, pairs in self.lists:
             expected = {key: pair for key, pair in self.state_at(at).items() if key.startswith(prefix)}
             assert pairs == expected, f"in the list of {prefix} at revision {at}, {difference(pairs, expected)}"
@@ -144,3 +167,40 @@ class Counter:
                 count += 1
                 now = min(now, each.began)
         return count
+
+
+class Lock:
+    """A lock has one owner at a time, and each has a higher token. A former owner knows that it has lost the lock."""
+
+    def __init__(self):
+        self.token = 0  # The highest one so far.
+
+    def acquired(self, lock):
+        assert lock.token != self.token, f"two owners have the token {lock.token}"
+        self.token = max(self.token, lock.token)
+        self.check_owner(lock)
+
+    def check_owner(self, lock):
+        newest = self.token
+        assert lock.token == newest or lock.lost.is_set(), f"the tokens {lock.token} and {newest} both hold the lock"
+
+
+class Availability:
+    """Outside of faults, a call with the default timeout succeeds."""
+
+    def __init__(self):
+        self.is_required = False
+        self.open_calls = []  # The names of those that must succeed.
+
+    @contextmanager
+    def call(self, name, timeout=None):
+        if timeout is not None or not self.is_required:
+            yield
+            return
+        self.open_calls.append(name)
+        try:
+            yield
+        except OstrakaError as error:
+            raise AssertionError(f"{name} has failed outside of faults: {error!r}") from error
+        finally:
+            self.open_calls.remove(name)

@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from .replacements import redirected, replace, replaces, this_thread
 from .scheduler import SECOND
 
@@ -105,6 +107,12 @@ def urandom(world, size):
 @replaces(random.Random, "seed")
 def seed(world, generator, a=None, version=2):
     seed.real(generator, urandom(world, 8) if a is None else a, version)
+
+
+@replaces(Ed25519PrivateKey, "generate")
+def generate_key(world):
+    """OpenSSL has its own source of random numbers. With PBFT, the keys decide the ids of the members."""
+    return Ed25519PrivateKey.from_private_bytes(urandom(world, 32))
 
 
 @replaces(time, "process_time", "thread_time")

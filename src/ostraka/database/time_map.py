@@ -6,17 +6,28 @@ The map therefore gets coarser with age, and needs no deletions. A row has the m
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import msgspec
 
 from ostraka.database.commands import TimeFound, encode
-from ostraka.model.ids import SECOND, ClusterTime, NodeId
+from ostraka.model.ids import SECOND, ClusterTime, Duration, NodeId
 from ostraka.model.machine import Query, Table
 
 RESOLUTIONS: Final = ((1, 600), (10, 720), (60, 1440), (600, 1008), (86_400, 400), (30 * 86_400, 120))
 """The seconds of a slot, and the number of slots."""
+
+MAX_TIME_BEHIND: Final[Duration] = 3600 * SECOND
+"""Cluster time after which a clock that was set back counts as right. The former one may have been years ahead."""
+
+MAX_MARK_DELAY: Final[Duration] = 2 * SECOND
+"""The time between a mark's two clock readings that is no sign of a wrong clock."""
+
+DRIFT_DIVISOR: Final = 1000
+"""The rates of two right clocks differ by at most one part in this number."""
 
 
 class TimeMark(NamedTuple):
@@ -48,8 +59,40 @@ def marks(table: Table, prefix: bytes) -> list[TimeMark]:
 
 
 def find(known: Sequence[TimeMark], time: int) -> TimeFound:
-    """The last mark that is not after this time."""
-    for mark in reversed(known):
+    """The last mark that is not after this time, except those of wrong clocks."""
+    trusted = _in_order_of_time(known)
+    for mark in reversed(trusted):
         if mark.time <= time:
             return TimeFound(mark.revision, mark.time)
-    return TimeFound(0, known[0].time if known else 0)
+    return TimeFound(0, trusted[0].time if trusted else 0)
+
+
+def _in_order_of_time(known: Sequence[TimeMark]) -> list[TimeMark]:
+    """The marks, without the contradictions of wrong clocks.
+
+    If a mark is too early for those before it, its clock is behind, or theirs was ahead. In doubt it counts as behind.
+    Otherwise a time would select a later state, which may have the mistake that the user wants to undo.
+    """
+    trusted = list(known[:1])
+    behind_since: ClusterTime | None = None
+    for mark in known[1:]:
+        last = trusted[-1]
+        elapsed = mark.stamp - last.stamp  # Cluster time may lack a pause, but it never jumps ahead.
+        earliest = last.time + elapsed - elapsed // DRIFT_DIVISOR
+        if mark.time < max(last.time, earliest - MAX_MARK_DELAY):
+            behind_since = mark.stamp if behind_since is None else behind_since
+            kept = bisect_right(trusted, mark.time, key=attrgetter("time"))
+            is_corrected = kept > 0 and _has_same_clock(trusted[kept - 1], mark, earliest - mark.time)
+            if not is_corrected and mark.stamp - behind_since < MAX_TIME_BEHIND:
+                if mark.time > last.time:
+                    trusted.append(mark._replace(time=earliest))
+                continue
+            del trusted[kept:]
+        trusted.append(mark)
+        behind_since = None
+    return trusted
+
+
+def _has_same_clock(first: TimeMark, second: TimeMark, jump: Duration) -> bool:
+    """True if cluster time confirms the time between these marks, much more exactly than the size of a jump."""
+    return abs((second.time - first.time) - (second.stamp - first.stamp)) < jump // 10

@@ -3,15 +3,28 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from ostraka.errors import ConfigurationError
 
 CONFIG_DIR: Final = "${config-dir}"  # In a configuration file, this stands for the directory of the file.
 NEEDS_BOTO3: Final = "s3:// needs Ostraka's extra `s3`: install it with `pip install boto3`"
+S3_ENCRYPTION: Final = "OSTRAKA_S3_ENCRYPTION"  # An environment variable, like the other settings of S3.
 
 # One slash is enough, since `Path` merges two. One letter is not, since it is a drive of Windows.
 _URL: Final = re.compile(r"""[\s"']*([a-z][a-z0-9+.-]+:(?=[/\\])|s3:)""", re.IGNORECASE)
+
+
+def s3_encryption(environment: Mapping[str, str]) -> dict[str, str]:
+    """The parameters with which uploads ask S3 to encrypt them. Raises ConfigurationError."""
+    text = environment.get(S3_ENCRYPTION, "")
+    if not text:
+        return {}
+    found = re.fullmatch(r"AES256|(aws:kms|aws:kms:dsse)(?:,([!-~]+))?", text)
+    if found is None:
+        raise ConfigurationError(f"${S3_ENCRYPTION}: give AES256, aws:kms, or aws:kms,KEY with the id of a KMS key")
+    return {"ServerSideEncryption": found[1] or text} | ({"SSEKMSKeyId": found[2]} if found[2] else {})
 
 
 def is_url(given: str) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import logging
 import os
 import re
 import threading
@@ -17,7 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 from ostraka.backup.scratch import scratch_directory
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
-from ostraka.model.paths import NEEDS_BOTO3, s3_place
+from ostraka.model.paths import NEEDS_BOTO3, S3_ENCRYPTION, s3_encryption, s3_place
 
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
@@ -39,6 +40,10 @@ _ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has
     r"\(InvalidAccessKeyId\)": "correct $AWS_ACCESS_KEY_ID, or set $AWS_ENDPOINT_URL to the store that knows it",
     r"\(SignatureDoesNotMatch\)": "correct $AWS_SECRET_ACCESS_KEY",
     r"\((Expired|Invalid)Token": "renew the temporary credentials",
+    r"\(AccessDenied\).*(PutObject|MultipartUpload)": (
+        "let the policies of the user and the bucket allow this operation; "
+        f"if they demand encryption, set ${S3_ENCRYPTION}"
+    ),
     r"\((AccessDenied|403)\)": "let the policies of the user and the bucket allow this operation",
     r"\(RequestTimeTooSkewed\)": "set this machine's clock",
     r"\((PermanentRedirect|AuthorizationHeaderMalformed)\)": "set $AWS_DEFAULT_REGION to the bucket's region",
@@ -201,6 +206,13 @@ class _PieceReader(io.RawIOBase):
         return size
 
 
+def _hide_debug_messages() -> None:
+    """Keep botocore out of a debug log, unless a program asks for it by name. Its messages have the credentials."""
+    logger = logging.getLogger("botocore")
+    if logger.level == logging.NOTSET and logger.isEnabledFor(logging.DEBUG):
+        logger.setLevel(logging.INFO)
+
+
 class S3Prefix:
     """A `Location` in an S3-compatible store. boto3 finds its address and credentials, as for the program `aws`."""
 
@@ -222,11 +234,16 @@ class S3Prefix:
             HTTPError,
             ValueError,
         )
+        encryption = s3_encryption(os.environ)
+        _hide_debug_messages()
         with self._as_os_errors():
             session = botocore.session.get_session()
             # Dates stay texts, as in the program `aws`. Parsing them takes most of a listing's time.
             session.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=lambda text: text)
             self._store: Final = boto3.Session(botocore_session=session).client("s3")
+        for upload in ("PutObject", "CreateMultipartUpload"):
+            event = f"before-parameter-build.s3.{upload}"
+            self._store.meta.events.register(event, lambda params, **_: params.update(encryption))
 
     @contextmanager
     def _as_os_errors(self) -> Iterator[None]:

@@ -14,7 +14,7 @@ from ostraka.cli.serve.flags import IGNORED, KINDS, Kind
 from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import SECOND, Duration
-from ostraka.model.paths import require_local
+from ostraka.model.paths import S3_ENCRYPTION, require_local
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
 DEFAULT_PREFIX = "OSTRAKA_DEFAULT_"  # The prefix of the variables with the defaults of an image.
@@ -105,7 +105,8 @@ def _from_environment(
     settings: dict[str, Setting] = {}
     for prefix in prefixes:
         for variable in sorted(environment):
-            if not variable.startswith(prefix) or variable.startswith(TEST_VARIABLES) or variable in CLIENT_VARIABLES:
+            is_for_others = variable.startswith(TEST_VARIABLES) or variable in (*CLIENT_VARIABLES, S3_ENCRYPTION)
+            if not variable.startswith(prefix) or is_for_others:
                 continue
             name = variable.removeprefix(prefix).lower().replace("_", "-")
             if name in KINDS:

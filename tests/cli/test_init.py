@@ -7,6 +7,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
+from ostraka.cli.init import kubernetes
 from ostraka.cli.init.certificates import Authority, generation_of, read_certificate
 from ostraka.cli.init.folders import Address, Issuer, write_folder
 from ostraka.cli.init.settings_file import SettingsFile
@@ -67,6 +68,26 @@ def test_renewed_and_old_certificates_trust_each_other():
     new[0].verify_directly_issued_by(old[1])
     old[0].verify_directly_issued_by(new[1])
     assert (new[0].not_valid_after_utc - old[0].not_valid_after_utc).days == 170
+
+
+def test_a_renewal_names_the_nodes_that_it_lacks_and_needs_only_their_certificates(capsys):
+    shutil.copytree("cluster/admin", "kept/admin")
+    assert main(["init", "--renew", "--dir", "kept"]) == 1
+    assert "no node's certificate was renewed" in capsys.readouterr().err
+    for missing, node in zip((2, 1, 0), ("n1", "n2", "n3"), strict=True):
+        shutil.copytree(f"cluster/{node}", f"kept/{node}", ignore=shutil.ignore_patterns("*.key", "*.yaml"))
+        assert main(["init", "--renew", "--dir", "kept", "--days", "900"]) == 0
+        assert capsys.readouterr().err.count("was not renewed") == missing
+    old, new = (read_certificate(Path(each, "n3/peer.crt")) for each in ("cluster", "kept"))
+    assert new.public_key() == old.public_key() and new.not_valid_after_utc > old.not_valid_after_utc
+
+
+def test_a_renewal_without_the_files_of_the_pods_writes_no_values(capsys):
+    assert main(["init", "--kubernetes", "data/db", "--dir", "pods"]) == 0
+    shutil.copytree("pods/admin", "kept/admin")
+    Path("kept", kubernetes.PODS).mkdir()
+    assert main(["init", "--renew", "--dir", "kept"]) == 2 and "helm get values" in capsys.readouterr().err
+    assert not Path("kept", kubernetes.VALUES_FILE).exists()
 
 
 def test_a_certificate_of_another_cluster_is_not_renewed():

@@ -119,6 +119,12 @@ def read_certificate(path: Path) -> x509.Certificate:
     return first.fields
 
 
+def hosts_of(certificate: x509.Certificate) -> list[str]:
+    """The names and addresses for which a certificate is valid."""
+    found = [each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
+    return [str(name.value) for names in found for name in names]
+
+
 def generation_of(certificate: x509.Certificate) -> int:
     found = certificate.subject.get_attributes_for_oid(NameOID.GENERATION_QUALIFIER)
     return int(found[-1].value) if found and str(found[-1].value).isdecimal() else 0

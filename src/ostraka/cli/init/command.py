@@ -7,13 +7,14 @@ import os
 import re
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.cli.init import kubernetes, moving, users
-from ostraka.cli.init.certificates import AUTHORITY_DAYS
+from ostraka.cli.init.certificates import AUTHORITY_DAYS, hosts_of, read_certificate
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import (
     ADMIN,
@@ -41,7 +42,7 @@ from ostraka.cli.request import (
 from ostraka.cli.serve.command import configure
 from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client
-from ostraka.errors import ConfigurationError, OstrakaError
+from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, s3_place
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import members_file
@@ -291,9 +292,26 @@ def _renew(options: argparse.Namespace, issuer: Issuer) -> None:
     for path, content in renewed.items():
         write_file(path, content)
     print(f"Renewed for {options.days} days: {', '.join(sorted({path.parent.name for path in renewed}))}.")
+    _check_nodes(options.dir, [path for path in renewed if path.stem == "server"])
     print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
     if any(path.stem == "join" for path in renewed):
         print(f"With its join.crt and join.key, a data node without data can join within {JOIN_DAYS} days.")
+
+
+def _check_nodes(directory: Path, renewed: Sequence[Path]) -> None:
+    """Report the members whose certificates were not renewed. Raises NotExecuted if no node's was."""
+    advice = f"copy the *.crt files of each node from its machine to {directory / 'NODE'}, and repeat the command"
+    if not renewed:
+        raise NotExecuted(f"no node's certificate was renewed, since {directory} has none: {advice}")
+    if kubernetes.is_used(directory):  # All pods share their certificates.
+        return
+    unused = [hosts_of(read_certificate(path)) for path in renewed]
+    with suppress(ConfigurationError, OSError):  # The renewal itself does not need this file.
+        for url in SettingsFile(directory / ADMIN / CLIENT_FILE).items("endpoints"):
+            if fitting := [hosts for hosts in unused if endpoint(url)[0] in hosts]:
+                unused.remove(fitting[0])
+            else:
+                print(f"warning: the member at {url} was not renewed: unless it has left, {advice}", file=sys.stderr)
 
 
 def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:

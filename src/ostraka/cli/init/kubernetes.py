@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import yaml
 
 from ostraka.cli.init.certificates import Files
-from ostraka.cli.init.folders import ADMIN, Issuer, write_file, write_folder
+from ostraka.cli.init.folders import ADMIN, NODE_FILE, Issuer, write_file, write_folder
 from ostraka.cli.init.settings_file import read_value
 from ostraka.cli.printing import shell_word
 from ostraka.errors import ConfigurationError
@@ -77,7 +77,12 @@ def release_of(directory: Path) -> Release:
 
 
 def update_values(directory: Path, release: Release) -> None:
-    """Carry renewals, revocations and root's present key into the values. Raises OSError."""
+    """Carry renewals, revocations and root's present key into the values. Raises ConfigurationError, OSError."""
+    if not (directory / PODS / NODE_FILE).exists():  # The new values would take the pods' own files from them.
+        raise ConfigurationError(
+            f"the pods got no new files, since {directory / PODS} lacks theirs: write each of `init.files` in the "
+            "output of `helm get values` to this folder, and repeat the command"
+        )
     for name in _ROOT_FILES:
         write_file(directory / PODS / name, (directory / ADMIN / name).read_bytes())
     path = directory / VALUES_FILE

@@ -31,9 +31,9 @@ from ostraka.backup import bucket_file
 from ostraka.backup.chains.merging import with_saved_settings
 from ostraka.backup.etcd_file.bbolt import BboltFile
 from ostraka.backup.etcd_file.contents import lease_ttls
-from ostraka.backup.etcd_file.own_buckets import restored_objects
+from ostraka.backup.etcd_file.own_buckets import restored_fences, restored_objects
 from ostraka.backup.restoring.revisions import next_revision
-from ostraka.backup.whole.manifest import Part
+from ostraka.backup.whole.manifest import FENCES_SETTING, Part
 from ostraka.backup.whole.series import after_restore
 from ostraka.client import Client
 from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
@@ -43,6 +43,7 @@ from ostraka.database.access.users import Role, User, is_stored_key
 from ostraka.database.features import Feature
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
+from ostraka.database.mirror.steps import STILL_FENCED
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_FIRST_GROUPS, MAX_GROUPS
@@ -225,6 +226,18 @@ class Restore:
         file = BboltFile(path)
         self._send(actions.LoadObjects(list(restored_objects(file))))
         yield from load_keys(self._client, self._target, file, lease_ttls(file))
+        self._raise_fences(part, self._target, restored_fences(file))
+
+    def _raise_fences(self, part: Part, target: Target, fences: list[int]) -> None:
+        """Keep a keyspace stopped whose data has moved. Otherwise forgotten programs would write to it again."""
+        if not fences:
+            return
+        if not Feature.MIRROR_FENCES.is_in(self._target.status.command_version):
+            self._reporter.warn(f"the {part.title} loses its fence, since this cluster is not upgraded")
+            return
+        for fence in fences:
+            wait_for(self._client, target.set_fence(fence, True))
+        self._reporter.warn(f"the {part.title} {STILL_FENCED}")
 
     def _load_keyspace(self, part: Part, path: Path) -> Iterator[int]:
         file, revision = BboltFile(path), self._contents.revisions[part.title]
@@ -235,15 +248,18 @@ class Restore:
         )
         request.mirror = Feature.SHARDED_MIRRORS.is_in(self._target.status.command_version)
         self._call(f"{KEYSPACES}/Create", request)
-        settings = self._backup._manifest.settings_of(part.name)
+        settings = dict(self._backup._manifest.settings_of(part.name))
+        fences = settings.pop(FENCES_SETTING, [])
         for warning in wait_for(self._client, self._target.copy_settings(part.name, settings)):
             self._reporter.warn(warning)
         if request.mirror:
             self._closed.append(ClosedKeyspace(self._client, part.name))
             load = partial(self._closed[-1].load, self._source, file, part.leases.items(), revision)
             yield from load_with_moves(self._client, load)
+            self._raise_fences(part, self._closed[-1].target, fences)
             return
         self._reporter.warn(f"the keys of the {part.title} get new revisions, since this cluster is not upgraded")
+        self._raise_fences(part, self._target, fences)
         with another_client(self._client, keyspace=part.name) as client:
             calls_of(client).metadata = (*calls_of(client).metadata, (COPIER, "1"))
             yield from put_keys(client, part.name, file, part.leases, revision, self._reporter)

@@ -31,6 +31,7 @@ from ostraka.backup.etcd_file.contents import lease_ttls, revision_of
 from ostraka.backup.etcd_file.own_buckets import OBJECTS
 from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import (
+    FENCES_SETTING,
     FORMAT,
     MANIFEST,
     PART_FILE,
@@ -258,7 +259,11 @@ class ClusterSave:
         if described.keyspace.id != part.id:
             raise Refused("it was deleted and created again meanwhile")
         part.groups, part.replicas = described.keyspace.data_groups, described.keyspace.replicas
-        if settings := settings_of(described.keyspace):
+        settings = settings_of(described.keyspace)
+        with suppress(Refused):  # A cluster that is not upgraded has no fences.
+            if fences := _mirror_status(self._client, part.name).fences:
+                settings[FENCES_SETTING] = list(fences)
+        if settings:
             self._settings[part.name] = settings
         return _splits(described.ranges)
 
@@ -302,8 +307,12 @@ class ClusterSave:
 
 def _is_loading(client: Client, keyspace: str) -> bool:
     with suppress(OstrakaError):
-        return bool(wait_for(client, Side(calls_of(client)).in_keyspace(keyspace).read_status()).phase == Phase.LOADING)
+        return bool(_mirror_status(client, keyspace).phase == Phase.LOADING)
     return False
+
+
+def _mirror_status(client: Client, keyspace: str) -> Any:
+    return wait_for(client, Side(calls_of(client)).in_keyspace(keyspace).read_status())
 
 
 def _write_certified(client: Client, calls: QuorumCalls, part: Part, path: Path) -> int:

@@ -1,4 +1,4 @@
-"""The state for which etcd's format has no place. It is in two more buckets of the file, which etcd ignores."""
+"""The state for which etcd's format has no place. It is in further buckets of the file, which etcd ignores."""
 
 from __future__ import annotations
 
@@ -11,15 +11,19 @@ from ostraka.backup.etcd_file.bbolt import BboltFile, Row
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import Role
 from ostraka.database.call_journal import JOURNAL, OBJECT_ROWS
+from ostraka.database.mirror.steps import stored_fences
 from ostraka.errors import Corruption
 from ostraka.model.machine import TableView
 
+FENCES: Final = b"ostrakaFences"  # The ids of the default keyspace's fences, as keys of 8 bytes.
 OBJECTS: Final = b"ostrakaObjects"  # The rows of replicated objects, by their keys in a Raft member.
 ROLES: Final = b"ostrakaRoles"  # Each `Role` with permissions for sharded keyspaces, in msgpack, by its name.
 
 
 def own_buckets(table: TableView, users: AuthState) -> Iterator[tuple[bytes, Iterable[Row]]]:
-    """The two buckets with their rows. An empty one is omitted."""
+    """The buckets with their rows. An empty one is omitted."""
+    if fences := stored_fences(table):
+        yield FENCES, [(each.to_bytes(8, "big"), b"") for each in fences]
     if any(_object_rows(table)):
         yield OBJECTS, _object_rows(table)
     if roles := [(each.name.encode(), msgspec.msgpack.encode(each)) for each in users.roles() if each.in_keyspaces]:
@@ -30,6 +34,10 @@ def _object_rows(table: TableView) -> Iterator[Row]:
     yield from table.scan(*OBJECT_ROWS)
     for key, row in table.scan(b"w\0", b"x"):  # With PBFT, the rows are here: see `embed.replica.objects`.
         yield b"\0" + key, row
+
+
+def restored_fences(file: BboltFile) -> list[int]:
+    return [int.from_bytes(key, "big") for key, _ in file.rows(FENCES)]
 
 
 def restored_objects(file: BboltFile) -> Iterator[Row]:

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.backup.etcd_file.bbolt import BboltFile, Row
-from ostraka.backup.etcd_file.own_buckets import restored_objects
+from ostraka.backup.etcd_file.own_buckets import restored_fences, restored_objects
 from ostraka.backup.etcd_file.users import restore_users
 from ostraka.backup.restoring.restored_keys import RestoredKeys
 from ostraka.backup.restoring.revisions import first_bump
@@ -26,6 +26,7 @@ from ostraka.database import compaction, lease
 from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
+from ostraka.database.mirror.steps import FENCES_KEY
 from ostraka.database.state import FIRST_REVISION_KEY, RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
@@ -48,6 +49,7 @@ class Restored(msgspec.Struct):
     keys: int = 0
     leases: int = 0
     users: int = 0
+    is_fenced: bool = False  # True if `ostraka mirror switch` had stopped the keyspace's writes. They stay stopped.
 
 
 def fill(
@@ -82,6 +84,9 @@ def fill(
     for key, row in restored_objects(file):
         table.put(key, row)
         commit()
+    if fences := restored_fences(file):
+        table.put(FENCES_KEY, _encode(fences))
+        restored.is_fenced = True
     restored.users = len(access[b"authUsers"])
     restored.old_revision = max(keys.revision, state.compact_revision)
     state.revision = restored.old_revision

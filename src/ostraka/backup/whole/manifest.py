@@ -22,6 +22,7 @@ FORMAT: Final = 1
 SECOND_FORMAT: Final = 2  # Only for regular and incomplete backups, so that earlier releases read all others.
 NEWEST_FORMAT: Final = 3  # Only for the backups of a series.
 MANIFEST: Final = "manifest.json"
+FENCES_SETTING: Final = "fences"  # Among a keyspace's `SavedSettings`. Earlier releases warn that they lose it.
 PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.new)?(\.[0-9a-f]{12}\.part)?")
 """The names of the other files, also while they are written. The digits are random, and differ for each save."""
 

@@ -33,7 +33,7 @@ from ostraka.database.mirror.actions import CLOSED, OPEN, Action, MirrorState, P
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change, TableView
 
-_FENCES: Final = b"pf"
+FENCES_KEY: Final = b"pf"
 _PARTS: Final = b"pp"
 _PARTS_END: Final = b"pq"
 
@@ -44,6 +44,9 @@ def _refusal(reason: str, code: Code = Code.FAILED_PRECONDITION) -> Failure:
 
 READ_ONLY: Final = _refusal("this cluster is a mirror: write to its source, or run `ostraka mirror switch`")
 KEYSPACE_READ_ONLY: Final = _refusal("this keyspace is a mirror: use its source, or run `ostraka mirror switch`")
+STILL_FENCED: Final = (
+    "refuses writes, as it did since `ostraka mirror switch`: use its mirror, or run `ostraka mirror unfence`"
+)
 FENCED: Final = _refusal("`ostraka mirror switch` has stopped this keyspace's writes: use the mirror that replaces it")
 FINISHED: Final = _refusal(
     "`ostraka mirror finish` has ended this keyspace's reads and watches: use the mirror that replaces it"
@@ -95,6 +98,11 @@ def stored_state(table: TableView) -> MirrorState:
     return MirrorState() if row is None else msgspec.msgpack.decode(row, type=MirrorState)
 
 
+def stored_fences(table: TableView) -> list[int]:
+    row = table.get(FENCES_KEY)
+    return [] if row is None else msgspec.msgpack.decode(row, type=list[int])
+
+
 class MirrorSteps(ABC):
     """The epochs, phases and fences of a keyspace. Each kind of keyspace adds the actions that change its data."""
 
@@ -102,8 +110,7 @@ class MirrorSteps(ABC):
         self._table: Final = table
         self._leases: Final = leases
         self.state: Final = stored_state(table.table)
-        row = table.get(_FENCES)
-        self.fences: Final[list[int]] = [] if row is None else msgspec.msgpack.decode(row)
+        self.fences: Final = stored_fences(table.table)
 
     @property
     @abstractmethod
@@ -139,7 +146,7 @@ class MirrorSteps(ABC):
         first = None if step.number else decoded(step.action)
         if isinstance(first, actions.Fence) and self._has_fences():
             self.fences[:] = sorted({*self.fences, first.id} if first.raised else {*self.fences} - {first.id})
-            self._table.put(_FENCES, encode(self.fences))
+            self._table.put(FENCES_KEY, encode(self.fences))
             return Executed()
         done = self._next_step(step, now, alarm) if step.number else self._first_step(first, step.copier, now)
         if isinstance(done, Executed):

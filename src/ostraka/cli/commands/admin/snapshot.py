@@ -30,6 +30,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.backup import save_backup
 from ostraka.consensus.engines import ENGINES
+from ostraka.database.mirror.steps import STILL_FENCED
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.backup.restore import restore_backup
 
@@ -149,6 +150,8 @@ def restore(arguments: Sequence[str]) -> int:
         f"{config.data_dir}: {restored.keys} keys, {restored.leases} leases and {restored.users} users restored; "
         + new_revision(restored.old_revision, options.bump_revision)
     )
+    if restored.is_fenced:
+        print(f"warning: the default keyspace {STILL_FENCED}", file=sys.stderr)
     return DONE
 
 

@@ -141,7 +141,7 @@ async def test_a_backup_is_the_last_resort_and_does_not_replace_the_directory(tm
         [member] = await restored(machines, 1)
         await member.kill()
         mark_damaged(member.directory / "table", "a bad block")
-        with pytest.raises(AssertionError, match="restore a backup with `ostraka snapshot restore`"):
+        with pytest.raises(AssertionError, match="restore a backup instead"):
             await ostraka("recover", member.directory)
         with pytest.raises(AssertionError, match="give a new directory"):
             await member.restore(tmp_path / "backup.db")

@@ -6,6 +6,8 @@ old member is detected, and so is a disk copied from another member.
 
 from __future__ import annotations
 
+import shlex
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import google_crc32c
@@ -28,6 +30,15 @@ RESTORE_ADVICE: Final = (
     f"restore this file, which never changes, from any copy of this data directory; without one, {REJOIN_ADVICE}"
 )
 _NEW: Final = "identity.new"
+
+
+def salvage_advice(directory: Path) -> str:
+    """The next step for a single member whose table is damaged."""
+    old, new = (shlex.quote(f"{directory.absolute()}{suffix}") for suffix in ("", "-recovered"))
+    return (
+        f"before you restore anything from a backup, run `ostraka recover {old} --data-dir {new}`, which saves what is "
+        "readable"
+    )
 
 
 class Identity(NamedTuple):

@@ -45,7 +45,8 @@ class ReadOnlyStore(RocksReader):
                 break
             except Exception as error:
                 if attempt == OPENING_ATTEMPTS:
-                    raise StorageError(f"the table in {path} can't be opened: {error}") from error
+                    reason = str(error).replace(str(links or path), str(path))
+                    raise StorageError(f"the table in {path} can't be opened: {reason}") from error
         super().__init__(path, families)
         self._reading: Final = ExitStack()
         self._reading.enter_context(reading(path))

@@ -21,7 +21,7 @@ from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import Data, decoded, merged
 from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.merkle import root_of, rows_of
-from ostraka.buckets.state.store import ROW, Store, key_in
+from ostraka.buckets.state.store import ROW, TOMBSTONE, Store, key_in, span
 from ostraka.buckets.values import is_deleted, value
 from ostraka.database.commands import KnownBuckets
 from ostraka.model.buckets import Bucket
@@ -40,6 +40,7 @@ class SurvivingBuckets:
         """Raises StorageError."""
         assert known.ring is not None, "the first bucket creates the ring"
         self._placement: Final = Placement(known.ring)
+        self._losses: Final = [each.losses_of(BUCKETS) for each in survivors]
         self._data: Final[dict[NodeId, Data]] = {}
         self._set_aside: Final[dict[NodeId, Data]] = {}
         for each in survivors:
@@ -54,12 +55,22 @@ class SurvivingBuckets:
                 if records := _rows_in(each.set_aside):
                     self._set_aside[each.identity.member] = Data(each.store.table(_PREFIX), records)
         members = {each.member for each in (*known.ring.members, *known.ring.before)} - {*known.ring.lost}
-        undamaged = {each.identity.member for each in survivors if not each.log_damage} & self._data.keys()
+        undamaged = {each.identity.member for each in survivors if each.has_whole_log} & self._data.keys()
         self.missing: Final = len(members - undamaged)  # The number of members whose data is not complete.
 
     def may_lack_writes(self, bucket: Bucket) -> bool:
         """True if the missing members may have had writes that no survivor has."""
         return self.missing >= bucket.fewest_copies
+
+    def is_partial(self, bucket: Bucket) -> bool:
+        """True if a damaged table has lost rows that may be this bucket's. Rows are in no order of their keys."""
+        first, last = span(bucket.number, 0, 0)
+        # The rows after those of the keys belong to all buckets.
+        return any(losses.settings for losses in self._losses) or any(
+            not end or end > TOMBSTONE or (start < last and first < end)
+            for losses in self._losses
+            for start, end in losses.keys
+        )
 
     def backup(self, bucket: Bucket) -> Iterator[bytes]:
         """A backup of a bucket, in pieces, for `ostraka bucket restore`. Raises Corruption."""

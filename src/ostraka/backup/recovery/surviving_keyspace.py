@@ -14,12 +14,15 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from functools import partial
 from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
 
 from ostraka.backup.etcd_file.bbolt import with_digest
+from ostraka.backup.etcd_file.contents import without_history
+from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
 from ostraka.backup.recovery.survivors import Recovered
 from ostraka.backup.saving.export_keyspace import KeyspaceState
@@ -47,6 +50,7 @@ from ostraka.sharding.commands import (
     Resolve,
     Snapshot,
     Timestamp,
+    decode_command,
     encode,
 )
 from ostraka.sharding.groups.holdings import READABLE
@@ -64,6 +68,7 @@ class SurvivingKeyspace:
         self._keyspace: Final = keyspace
         self.lost_groups: Final[list[GroupId]] = []  # The groups of which no survivor has a replica.
         self.has_all_commits = True
+        self.losses: Final = Losses()  # Those of all groups whose tables are salvaged.
         self.name: Final = keyspace.name
         self._ledger: Final = keyspace.ledger
         self._tables: Final[dict[GroupId, Table]] = {}
@@ -100,18 +105,25 @@ class SurvivingKeyspace:
         `is_newest`: with all versions of a torn keyspace, also those of incomplete transactions.
         """
         revision = self._newest if is_newest else self.revision
-        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges).with_history)
+        state = KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges)
+        if self.losses.history:
+            return with_digest(partial(without_history, state.buckets, revision))
+        return with_digest(state.with_history)
 
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.sources_of(group), self._recovered.placements.groups.get(group)
-        found = [each.state_of(group) for each in survivors]
-        readable = [(applied, table) for table, applied in found if table is not None]
-        known, table = max(readable, key=lambda each: each[0].index if each[0] else 0)
+        source = self._recovered.best_source_of(group)
+        table, known = source.state_of(group)
+        assert table is not None, "the source has a table"
         applied = known or genesis(Members(placement.founders if placement else self._keyspace.voters))
         replicas = [(each, each.replica_of(group, placement)) for each in survivors]
         runs = [run for each, replica in replicas for run in each.runs_of(log_id(group, replica.since))]
         log = CONTINUE[survivors[0].engine](applied, runs)
         self.has_gaps = self.has_gaps or bool(log.lost)
+        losses = source.losses_of(group)
+        losses.doubt_writes(log.entries, decode_command)
+        self.losses.keys += losses.keys
+        self.losses.history |= losses.history
         # A node that has given its replica away can't tell what the group has committed since.
         intact = {
             replica.id

@@ -1,12 +1,11 @@
 """Computes the most advanced state from the data directories that survive the loss of a majority.
 
 The directories are not changed. The log entries after the last flush are applied in memory to the most advanced table.
+If no table is whole, the readable parts take their place: see `salvage`.
 """
 
 from __future__ import annotations
 
-import errno
-import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -19,6 +18,15 @@ import msgspec
 
 from ostraka.backup.recovery.divergence import changes, continues, require_no_fork, require_one_lineage
 from ostraka.backup.recovery.lost_files import find_birth, find_identity
+from ostraka.backup.recovery.salvage.losses import Losses
+from ostraka.backup.recovery.salvage.store import Salvaged, salvage
+from ostraka.backup.recovery.salvage.versions import (
+    GROUPS,
+    SurvivingLog,
+    group_prefixes,
+    has_unlisted_files,
+    log_positions,
+)
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restoring.new_directory import require_finished
 from ostraka.backup.restoring.restore import PartialCommits, raise_revision
@@ -33,6 +41,7 @@ from ostraka.database.commands import (
     KnownMembers,
     ListMembers,
     ReadStatus,
+    decode_command,
 )
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
@@ -59,12 +68,12 @@ from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
 from ostraka.storage.log.segment import Record
 from ostraka.storage.log.wal import read_set_aside, read_undamaged_records
 from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_writing
-from ostraka.storage.table.damage import marked_damage
+from ostraka.storage.salvage.manifest import read_versions
+from ostraka.storage.table.damage import is_damage_of_files, marked_damage, require_no_fault_of_the_process
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _ROWS_OF_THE_OLD_CLUSTER: Final = tuple(b"m n zb zd zi zk zn zo zp zq zr zs zt zv".split())  # See `database.machine`.
-_ERRORS_OF_THE_PROCESS: Final = errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM
 
 
 class Survivor(msgspec.Struct):
@@ -82,6 +91,7 @@ class Survivor(msgspec.Struct):
     table: Table | None = None
     table_damage: str = ""
     applied: SnapshotMeta | None = None  # None: the table is empty or damaged.
+    salvaged: Salvaged | None = None  # If set, `store` has the readable part of a damaged table.
 
     @property
     def engine(self) -> str:
@@ -92,6 +102,15 @@ class Survivor(msgspec.Struct):
     def is_data_node(self) -> bool:
         """True if its default group is only a copy of the catalog."""
         return self.birth.machine != 0
+
+    @property
+    def has_whole_log(self) -> bool:
+        """False if the log is damaged, or may have been copied before the member's last writes."""
+        return not (self.log_damage or (self.salvaged is not None and self.salvaged.may_lack_writes))
+
+    def losses_of(self, group: GroupId) -> Losses:
+        """The losses of a group's salvaged table."""
+        return Losses() if self.salvaged is None else self.salvaged.losses.get(group, self.salvaged.other_losses)
 
     def replica_of(self, group: GroupId, placement: Placement | None) -> PlacedReplica:
         """The newest replica of a keyspace's group that this node may have. Its table and the catalog may both lag."""
@@ -173,25 +192,65 @@ def _open_table(survivor: Survivor) -> None:
     if survivor.table_damage:
         return
     try:
-        store = open_without_writing(path)
-        descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
-        table = MvccTable(store, descriptor.prefix(DEFAULT_GROUP))
-        applied = table.get(APPLIED)
+        _use_store(survivor, open_without_writing(path))
     except StorageError as error:
-        if any(os.strerror(code) in str(error) for code in _ERRORS_OF_THE_PROCESS):
-            raise StorageError(
-                f"{error}. This is no sign of damage: run the command as a user who may read all files, with enough "
-                "memory, and a high limit of open files (ulimit -n)"
-            ) from error
+        require_no_fault_of_the_process(error)
         survivor.table_damage = str(error)
-    else:
-        survivor.store = store
-        survivor.table, survivor.applied = table, None if applied is None else decode_meta(applied)
+
+
+def _use_store(survivor: Survivor, store: ReadOnlyStore) -> None:
+    descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
+    table = MvccTable(store, descriptor.prefix(DEFAULT_GROUP))
+    applied = table.get(APPLIED)
+    survivor.store = store
+    survivor.table, survivor.applied = table, None if applied is None else decode_meta(applied)
+
+
+def _salvage_unless_whole(survivors: Sequence[Survivor]) -> None:
+    """Salvage the tables of these survivors if all are damaged. Raises StorageError, OSError."""
+    damage = []
+    for each in survivors:
+        damage.append(each.table_damage or _hidden_damage(each))
+        if not damage[-1]:
+            return
+    for each, reason in zip(survivors, damage, strict=True):
+        path = each.path / TABLE_DIRECTORY
+        marked = marked_damage(path)
+        each.table_damage = reason
+        each.salvaged = salvage(path, _log_of(each), is_distrusted=bool(marked) and not is_damage_of_files(marked))
+        _use_store(each, each.salvaged.store)
+
+
+def _hidden_damage(survivor: Survivor) -> str:
+    """The damage of a table that could be opened; "" if there is none. All its rows are read."""
+    assert survivor.store is not None, "it is open"
+    path, rows = survivor.path / TABLE_DIRECTORY, survivor.store.table(GROUPS)
+    try:
+        for _ in rows.scan(b"", None):
+            pass
+        positions = log_positions(survivor.store.table, group_prefixes(rows))
+    except StorageError as error:
+        require_no_fault_of_the_process(error)
+        return str(error)
+    if _log_of(survivor).has_gap_after({DEFAULT_GROUP: 0} | positions) and has_unlisted_files(
+        path, read_versions(path)
+    ):
+        return f"the MANIFEST in {path} has lost its end"
+    return ""
+
+
+def _log_of(survivor: Survivor) -> SurvivingLog:
+    return SurvivingLog(survivor.records, bool(survivor.log_damage), survivor.birth.index)
 
 
 def _most_advanced_table(survivors: Sequence[Survivor]) -> tuple[Survivor, Table]:
-    """The undamaged table with the highest log position. To find damage, all its rows are read."""
-    for each in sorted(survivors, key=lambda each: each.applied.index if each.applied else 0, reverse=True):
+    """The least damaged table with the highest log position. To find damage, all its rows are read."""
+
+    def rank(each: Survivor) -> tuple[tuple[bool, ...], Index]:
+        return each.losses_of(DEFAULT_GROUP).rank, each.applied.index if each.applied else 0
+
+    _salvage_unless_whole(survivors)
+    for each in sorted(survivors, key=rank, reverse=True):
         if each.table is not None:
             try:
                 for _ in each.table.scan(b"", None):
@@ -207,7 +266,7 @@ def _readable_catalogs(survivors: Sequence[Survivor]) -> dict[Path, Table]:
     found = {}
     for each in survivors:
         with suppress(StorageError):
-            if each.table is not None and catalog.rows(each.table):
+            if each.table is not None and not each.losses_of(DEFAULT_GROUP).settings and catalog.rows(each.table):
                 found[each.path] = each.table
     return found
 
@@ -237,9 +296,13 @@ class Recovered:
         catalogs = _readable_catalogs(self.survivors)
         require_one_lineage(catalogs)
         self.state: Final = self.base.applied or genesis(Members(voters))
-        runs = [run for each in members for run in each.runs]
+        self.losses: Final = self.base.losses_of(DEFAULT_GROUP)
+        runs = [] if self.losses.position else [run for each in members for run in each.runs]
         self.log: Final[Continuation] = CONTINUE[birth.consensus.partition(":")[0]](self.state, runs)
-        if self.base.applied is None and self.log.lost[:1] and self.log.lost[0][0] == 1:
+        self.losses.doubt_writes(self.log.entries, decode_command)
+        if self.base.salvaged is not None and self.log.lost:
+            self.losses.doubt_all_keys()
+        if self.base.applied is None and self.base.salvaged is None and self.log.lost[:1] and self.log.lost[0][0] == 1:
             raise Corruption(
                 f"{self.base.path} has an empty table, and no log begins with the first entry: restore a backup with "
                 "`ostraka snapshot restore`"
@@ -257,7 +320,7 @@ class Recovered:
             require_one_lineage(catalogs)
         newer = [each for each in catalogs.values() if not continues(self.table, each)]
         self.catalog: Final = max(newer, key=changes, default=self.table)  # A data node may know more than the members.
-        self.has_all_commits: Final = is_quorum and not newer
+        self.has_all_commits: Final = is_quorum and not newer and not self.losses.is_partial
         self.keyspaces: Final = keyspaces.known(self.catalog)
         self.placements: Final = known_placements(self.catalog)
         self.buckets: Final = buckets.known(self.catalog)
@@ -268,7 +331,7 @@ class Recovered:
         found = {}
         for each in self.sources_of(group):
             with suppress(StorageError):
-                if (table := each.state_of(group)[0]) is not None:
+                if (table := each.state_of(group)[0]) is not None and not each.losses_of(group).settings:
                     found[each.path] = table
         return found
 
@@ -280,11 +343,27 @@ class Recovered:
         holders = [each for each in self.survivors if each.identity.member in placed.nodes and each.table is not None]
         return holders or self.survivors
 
+    def best_source_of(self, group: GroupId) -> Survivor:
+        """The survivor with the least damaged and most advanced table of a keyspace's group."""
+
+        def rank(each: Survivor) -> tuple[tuple[bool, ...], Index]:
+            applied = each.state_of(group)[1]
+            return each.losses_of(group).rank, applied.index if applied else 0
+
+        return max([each for each in self.sources_of(group) if each.table is not None], key=rank)
+
+    def unlisted_groups(self) -> list[GroupId]:
+        """The salvaged groups whose keyspaces may be missing in the damaged list of keyspaces."""
+        if self.base.salvaged is None or not self.losses.settings:
+            return []
+        listed = {DEFAULT_GROUP, BUCKETS, *[group for each in self.keyspaces for group in each.groups]}
+        return sorted(self.base.salvaged.losses.keys() - listed)
+
     def is_intact(self, survivor: Survivor) -> bool:
         """True if this survivor still has all entries that it has acknowledged."""
         disks = {each.member.id: each.disk for each in self.known.registrations}
         own = survivor.identity
-        if survivor.log_damage or (survivor.table_damage and self.log.lost):
+        if not survivor.has_whole_log or (survivor.table_damage and self.log.lost):
             return False
         return disks.get(own.member, own.disk) == own.disk
 

@@ -84,7 +84,7 @@ class KeyspaceState:
     def buckets(self) -> Buckets:
         groups = sorted(set(self._owners))
         history = History(lambda: merge(*map(self._changes, groups)), self._timestamp, self._compacted)
-        return _buckets(self._compacted, history, self._ttls)
+        return keyspace_buckets(self._compacted, history, self._ttls)
 
     def file_without_history(self, write: Write = with_digest) -> Iterator[bytes]:
         return of_present_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp, write)
@@ -148,7 +148,7 @@ class ReceivedHistory:
 
     def buckets(self) -> Buckets:
         changes = self._file.execute("SELECT * FROM changes ORDER BY name")
-        return _buckets(self._compacted, paced(up_to(self._timestamp, self._compacted, changes)), self._ttls)
+        return keyspace_buckets(self._compacted, paced(up_to(self._timestamp, self._compacted, changes)), self._ttls)
 
     def file_without_history(self, write: Write = with_digest) -> Iterator[bytes]:
         return write(partial(without_history, self.buckets, self._timestamp))
@@ -164,7 +164,7 @@ class ReceivedHistory:
         return without_obsolete(self.buckets, self._compacted) if self._compacted else self.buckets()
 
 
-def _buckets(compacted: Timestamp, changes: Iterable[Row], ttls: dict[int, int]) -> Buckets:
+def keyspace_buckets(compacted: Timestamp, changes: Iterable[Row], ttls: dict[int, int]) -> Buckets:
     """`ttls`: those of the leases a moment after the backup's timestamp."""
     meta = [(b"consistent_index", (1).to_bytes(8, "big"))]
     if compacted:  # etcd completes an unfinished compaction when it starts.

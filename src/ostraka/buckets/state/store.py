@@ -37,7 +37,7 @@ from ostraka.buckets.placement import position_of
 from ostraka.buckets.records import AnyRecord, Rows
 from ostraka.buckets.state.formats import Numbers
 from ostraka.model.ids import Count, SaveToken
-from ostraka.model.machine import Table
+from ostraka.model.machine import Table, TableView
 
 ROW: Final = b"c"
 TOMBSTONE: Final = b"d"
@@ -73,6 +73,12 @@ def span(bucket: Count, bits: int, prefix: int) -> tuple[bytes, bytes]:
     start = ROW + bucket.to_bytes(4, "big")
     first, end = prefix << (64 - bits), (prefix + 1) << (64 - bits)
     return start + first.to_bytes(8, "big"), start + (end.to_bytes(8, "big") if end < 1 << 64 else b"\xff" * 9)
+
+
+def last_record(table: TableView) -> Count:
+    """The number of the last record whose rows are in this table."""
+    found = table.get(_NUMBERS)
+    return 0 if found is None else _decode_numbers(found).record
 
 
 class Store:

@@ -45,7 +45,7 @@ from ostraka.server.process.sync_watchdog import SyncWatchdog
 from ostraka.server.tasks import disk_space
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk, ThreadDisk
-from ostraka.storage.identity import REJOIN_ADVICE, Identity
+from ostraka.storage.identity import REJOIN_ADVICE, Identity, salvage_advice
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
 from ostraka.storage.log.wal import SEGMENT_SIZE, has_all_records, require_known_format
@@ -141,11 +141,12 @@ class ServerPlatform(Platform):
         """Open the table of the node with this identity. Raises OstrakaError."""
         require_known_format(self.disk)  # Check all formats before the table is opened, since that writes.
         members = HardStates(self.disk).members or Configuration(tuple(bootstrap.initial_addresses(birth)))
-        self._store = self._open_table(birth, self._config.is_data_node or has_quorum_without(members, identity.member))
+        can_refill = self._config.is_data_node or has_quorum_without(members, identity.member)
+        self._store = self._open_table(birth, can_refill, is_alone=len(members.everyone()) == 1)
         self._closers.append(self._store.close)
         return self._store
 
-    def _open_table(self, birth: Birth, can_refill: bool) -> RocksStore:
+    def _open_table(self, birth: Birth, can_refill: bool, is_alone: bool) -> RocksStore:
         """Open the table. A damaged one is set aside for a new one if the log or the other members can fill it."""
         files = reserved_files(self.open_files) * 4 // 5
         make = partial(
@@ -162,9 +163,11 @@ class ServerPlatform(Platform):
             return make()
         except Corruption as damage:
             if not can_refill and (birth.index or not has_all_records(self.disk)):
+                reason = f"there is no quorum without this member, as far as it knows: {REJOIN_ADVICE}"
+                if is_alone:
+                    reason = f"this is the only member: {salvage_advice(self._config.data_dir)}"
                 raise Corruption(
-                    f"{damage}; it can't be rebuilt, because the log does not have all entries, and there is no quorum "
-                    f"without this member, as far as it knows: {REJOIN_ADVICE}"
+                    f"{damage}; it can't be rebuilt, because the log does not have all entries, and {reason}"
                 ) from damage
             kept = (
                 f"{damage}: the damaged table is kept as {set_aside(self._table)}, and a new one is filled from the "

@@ -26,6 +26,8 @@ _MARK: Final = "DAMAGED"
 _UNREADABLE: Final = frozenset(getattr(errno, name, errno.EIO) for name in ("EIO", "EBADMSG", "EUCLEAN"))
 """The codes for a bad sector, and for blocks whose checksums the file system itself finds wrong."""
 
+_ERRORS_OF_THE_PROCESS: Final = errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC
+
 _UNKNOWN_FORMAT: Final = re.compile(r"unsupported format_version: (\d{1,2}) in (\S+)")
 _HIGHEST_FORMAT: Final = 15  # RocksDB counts its formats one by one, so a number above this is damage.
 
@@ -59,6 +61,20 @@ def opening_error(path: Path, error: Exception) -> Exception:
     failure = storage_error(path, error)
     require_undamaged(path)
     return failure
+
+
+def require_no_fault_of_the_process(error: Exception) -> None:
+    """Raise StorageError if a command could not read a store for a lack of rights or resources."""
+    if any(os.strerror(code) in str(error) for code in _ERRORS_OF_THE_PROCESS):
+        raise StorageError(
+            f"{error}. This is no sign of damage: run the command as a user who may read all files, with enough "
+            "memory, room in TMPDIR, and a high limit of open files (ulimit -n)"
+        ) from error
+
+
+def is_damage_of_files(damage: str) -> bool:
+    """True if this `marked_damage` names a file. Otherwise rows are wrong although their checksums are right."""
+    return re.search(r"\.sst|MANIFEST|CURRENT", damage) is not None
 
 
 def require_undamaged(path: Path) -> None:

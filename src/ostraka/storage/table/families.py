@@ -33,9 +33,9 @@ PREFIX_BYTES: Final = 13
 
 _GROUP: Final = ord("g")  # The first byte of this prefix.
 _HISTORY_START: Final = b"h"  # The first byte after the prefix: see `database.mvcc`.
-_COMMON: Final = "default"
-_HISTORY_FAMILY: Final = "history"
-_INDEX_LOG_FAMILY: Final = "index log"
+COMMON_FAMILY: Final = "default"
+HISTORY_FAMILY: Final = "history"
+INDEX_LOG_FAMILY: Final = "index log"
 _EMPTY_FAMILY: Final = "empty"
 
 
@@ -50,8 +50,8 @@ class Families:
         `access`: RocksDB's mode for reading a database while another process may be writing to it.
         """
         let_forks_exit()
-        names = rocksdict.Rdict.list_cf(str(path)) if (path / "CURRENT").exists() else [_COMMON]
-        self._options: Final = defaultdict(lambda: history, {_COMMON: common, _INDEX_LOG_FAMILY: index_log})
+        names = rocksdict.Rdict.list_cf(str(path)) if (path / "CURRENT").exists() else [COMMON_FAMILY]
+        self._options: Final = defaultdict(lambda: history, {COMMON_FAMILY: common, INDEX_LOG_FAMILY: index_log})
         options = {name: self._options[name] for name in names}
         mode = access or rocksdict.AccessType.read_write()
         self.common: Final[Any] = rocksdict.Rdict(str(path), common, column_families=options, access_type=mode)
@@ -64,9 +64,9 @@ class Families:
         self._is_open = True
         if access is not None and rocksdict.Rdict.list_cf(str(path)) != names:
             raise StorageError(f"the table in {path} changed its format while it was being opened: open it again")
-        if _HISTORY_FAMILY in names:
+        if HISTORY_FAMILY in names:
             self._use_history()
-        if _INDEX_LOG_FAMILY in names:
+        if INDEX_LOG_FAMILY in names:
             self._use_index_log()
 
     def __del__(self) -> None:
@@ -87,7 +87,7 @@ class Families:
         if not self._flushes_common.acquire(blocking=False):
             return False
         try:
-            for name in (_EMPTY_FAMILY, _HISTORY_FAMILY):
+            for name in (_EMPTY_FAMILY, HISTORY_FAMILY):
                 self._create(name)
             self._use_history()
         finally:
@@ -97,7 +97,7 @@ class Families:
     def begin_index_log(self) -> None:
         """Store all later rows of the indexes' logs in their own family. Raises RocksDB's errors."""
         assert self.history is not None, "before `begin_history`, a flush writes only the common family"
-        self._create(_INDEX_LOG_FAMILY)
+        self._create(INDEX_LOG_FAMILY)
         self._use_index_log()
 
     def _create(self, name: str) -> None:
@@ -194,11 +194,11 @@ class Families:
 
     def _use_history(self) -> None:
         self._empty = self.common.get_column_family(_EMPTY_FAMILY)
-        self._own_history = _OwnFamily(self.common, _HISTORY_FAMILY, _HISTORY_START)
+        self._own_history = _OwnFamily(self.common, HISTORY_FAMILY, _HISTORY_START)
         self.history = self._own_history.family
 
     def _use_index_log(self) -> None:
-        self._own_index_log = _OwnFamily(self.common, _INDEX_LOG_FAMILY, INDEX_LOG)
+        self._own_index_log = _OwnFamily(self.common, INDEX_LOG_FAMILY, INDEX_LOG)
         self.index_log = self._own_index_log.family
 
 

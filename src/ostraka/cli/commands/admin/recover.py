@@ -9,8 +9,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from ostraka.backup.bucket_file import SUFFIX
 from ostraka.backup.recovery.confirmed_state import continue_all, latest_confirmed, needed_confirmations
+from ostraka.backup.recovery.salvage.loose_keys import newest_versions
+from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
 from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
@@ -24,9 +28,11 @@ from ostraka.database.cluster import nodes
 from ostraka.database.commands import Keyspace, NodeState
 from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
+from ostraka.model.ids import GroupId
 from ostraka.model.placement import KeyspaceSettings
 from ostraka.server.backup.restore import continue_cluster
 from ostraka.server.process.config import ServerConfig, parse_cluster
+from ostraka.sharding.commands import ALL_KEYS
 from ostraka.text import printable
 
 DESCRIPTION: Final = """\
@@ -35,6 +41,9 @@ gets the most advanced state. The directories are not changed. The nodes must be
 
 Without --data-dir, only report the recoverable state, and the possible losses. With it, create the data directory of
 the first member of a new cluster. Start that member, and add the others with `ostraka member add`.
+
+If no table is whole, as after damage to a single member, the command saves what is readable. It names the keys that are
+missing or in doubt, and creates a directory with such keys only with --partial.
 
 For a PBFT cluster, --save writes a backup instead, with the state that f + 1 directories confirm.
 """
@@ -60,23 +69,31 @@ def recover(arguments: Sequence[str]) -> int:
                 file=sys.stderr,
             )
             return NOT_DONE
+        is_partial = recovered.losses.is_partial
         if options.save_keyspaces is not None:
-            options.save_keyspaces.mkdir(parents=True, exist_ok=True)
-            are_whole = _save_keyspaces(recovered, options.save_keyspaces)
-            _save_buckets(recovered, options.save_keyspaces)
-            if not are_whole and not options.without_keyspaces:
+            saved = _save_all(recovered, options.save_keyspaces)
+            is_partial |= saved.is_partial
+            if saved.lacks_groups and not options.without_keyspaces:
                 print(
                     "\nostraka recover: no cluster was created, since groups of sharded keyspaces are missing: add the "
                     "directories of their nodes, or --without-keyspaces to continue without them",
                     file=sys.stderr,
                 )
                 return NOT_DONE
+        if is_partial and not options.partial:
+            print(
+                "\nostraka recover: no cluster was created, since data is missing or in doubt, as listed above: "
+                "restore a backup instead, or add --partial to accept that",
+                file=sys.stderr,
+            )
+            return NOT_DONE
         if options.data_dir is None:
             print("\nNo cluster was created. To create the first member of a new one, add --data-dir NEW_DIRECTORY.")
             return DONE
         config = _config(options, next(each for each in survivors if not each.is_data_node), recovered)
         may_lack = not recovered.has_all_commits
         mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
+        mark_compacted |= recovered.losses.history  # Reads of earlier revisions would give wrong answers.
         bump = options.bump_revision
         if bump is None and not (may_lack or mark_compacted):
             bump = 0
@@ -148,30 +165,60 @@ def _save_without_members(recovered: Recovered, options: argparse.Namespace) -> 
             "sharded keyspaces and buckets, with --save-keyspaces and without --data-dir"
         )
     print("These are data nodes, so only sharded keyspaces and buckets are saved.")
-    options.save_keyspaces.mkdir(parents=True, exist_ok=True)
-    are_whole = _save_keyspaces(recovered, options.save_keyspaces)
-    _save_buckets(recovered, options.save_keyspaces)
-    return DONE if are_whole else NOT_DONE
+    saved = _save_all(recovered, options.save_keyspaces)
+    return NOT_DONE if saved.lacks_groups or (saved.is_partial and not options.partial) else DONE
 
 
-def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
-    """Write a backup of each sharded keyspace, and print how to restore it. Raises StorageError, OSError.
+class _Saved(msgspec.Struct):
+    """The flaws of the saved keyspaces and buckets."""
 
-    Returns False if the survivors have no replica of some group.
-    """
-    are_whole, names = True, {node.id: node.name for node in nodes.known(recovered.catalog)}
+    lacks_groups: bool = False  # The survivors have no replica of some group.
+    is_partial: bool = False  # The damage of a table has left keys missing or in doubt.
+
+
+def _save_all(recovered: Recovered, directory: Path) -> _Saved:
+    """Write a backup of each sharded keyspace and bucket, and print how to restore it. Raises StorageError, OSError."""
+    directory.mkdir(parents=True, exist_ok=True)
+    saved = _Saved()
+    _save_keyspaces(recovered, directory, saved)
+    for group in recovered.unlisted_groups():
+        path = _save_loose_keys(recovered, [group], directory / f"group-{group}.partial.db", saved)
+        print(f"  Its keyspace is unknown. Create one, and run: ostraka keyspace restore NAME {shell_word(path)}")
+    _save_buckets(recovered, directory, saved)
+    return saved
+
+
+def _save_loose_keys(recovered: Recovered, groups: Sequence[GroupId], path: Path, saved: _Saved) -> Path:
+    tables = [recovered.best_source_of(group).state_of(group)[0] for group in groups]
+    _write(path, newest_versions([each for each in tables if each is not None]))
+    saved.is_partial = True
+    print(f"\n{path}: the readable keys of the groups {', '.join(map(str, groups))}, without the writes in the log")
+    print("\n".join(_doubts(Losses([*ALL_KEYS]), "  ")))
+    return path
+
+
+def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> None:
+    names = {node.id: node.name for node in nodes.known(recovered.catalog)}
     for each in recovered.keyspaces:
+        if any(recovered.best_source_of(group).losses_of(group).settings for group in each.groups):
+            path = _save_loose_keys(recovered, each.groups, directory / f"{each.name}.partial.db", saved)
+            _print_restore_commands(recovered, each, path)
+            continue
         keyspace = SurvivingKeyspace(recovered, each)
+        saved.lacks_groups |= bool(keyspace.lost_groups)
+        saved.is_partial |= keyspace.losses.is_partial
         for group in sorted(keyspace.lost_groups):
-            are_whole, placement = False, recovered.placements.groups.get(group)
+            placement = recovered.placements.groups.get(group)
             owners = ", ".join(names.get(node) or f"{node:x}" for node in placement.nodes) if placement else "others"
             print(f"\nTHE KEYS OF GROUP {group} OF {each.name} ARE MISSING: its replicas were on {printable(owners)}.")
         if {*each.groups} <= {*keyspace.lost_groups}:
             print(f"\nThe keyspace {each.name} is not saved, since none of its groups is left.")
             continue
-        path = directory / f"{each.name}{'.partial' if keyspace.lost_groups else ''}.db"
+        path = directory / f"{each.name}{'.partial' if keyspace.lost_groups or keyspace.losses.is_partial else ''}.db"
         _write(path, keyspace.backup())
         print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}")
+        for line in _doubts(keyspace.losses, "  "):
+            print(line)
         if each.ledger in keyspace.lost_groups:
             print("  ITS LEDGER IS LOST: transactions may be incomplete or missing, and all leases count as expired.")
         elif keyspace.has_gaps:
@@ -183,11 +230,14 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
             _write(newest, keyspace.backup(is_newest=True))
             print("  ITS GROUPS ARE FROM DIFFERENT MOMENTS, so later transactions are left out.")
             print(f"  {newest} has all that is left of them, and may have parts of transactions.")
-        first, *others = _restore_commands(each, recovered.placements.keyspaces.get(each.number), path)
-        print(f"  In the new cluster: {first}")
-        for command in others:
-            print(f"                      {command}")
-    return are_whole
+        _print_restore_commands(recovered, each, path)
+
+
+def _print_restore_commands(recovered: Recovered, keyspace: Keyspace, path: Path) -> None:
+    first, *others = _restore_commands(keyspace, recovered.placements.keyspaces.get(keyspace.number), path)
+    print(f"  In the new cluster: {first}")
+    for command in others:
+        print(f"                      {command}")
 
 
 def _restore_commands(keyspace: Keyspace, settings: KeyspaceSettings | None, path: Path) -> Iterator[str]:
@@ -202,15 +252,17 @@ def _restore_commands(keyspace: Keyspace, settings: KeyspaceSettings | None, pat
         yield f"ostraka keyspace update {name} --leader-zones {shell_word(','.join(settings.leader_zones))}"
 
 
-def _save_buckets(recovered: Recovered, directory: Path) -> None:
-    """Write a backup of each bucket, and print how to restore it. Raises StorageError, OSError."""
+def _save_buckets(recovered: Recovered, directory: Path, saved: _Saved) -> None:
     if not recovered.buckets.buckets:
         return
     found = SurvivingBuckets(recovered.survivors, recovered.buckets)
     for each in recovered.buckets.buckets:
-        path = directory / f"{each.name}{SUFFIX}"
+        path = directory / f"{each.name}{'.partial' if found.is_partial(each) else ''}{SUFFIX}"
         _write(path, found.backup(each))
         print(f"\n{path}: the bucket {each.name}, merged from these members")
+        if found.is_partial(each):
+            saved.is_partial = True
+            print("\n".join(_doubts(Losses([*ALL_KEYS]), "  ")))
         if found.may_lack_writes(each):
             print(
                 f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {found.missing} members is missing or damaged, and "
@@ -268,6 +320,9 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="write a backup of each sharded keyspace and bucket to this directory, for the new cluster",
     )
+    parser.add_argument(
+        "--partial", action="store_true", help="accept that damage has left the listed keys missing or in doubt"
+    )
     parser.add_argument("--save", type=path_argument, metavar="FILE", help="only for PBFT: the backup to write")
     parser.add_argument("--unconfirmed", action="store_true", help="only for PBFT: trust the only DIRECTORY")
     return parser
@@ -290,6 +345,30 @@ def _config(options: argparse.Namespace, first: Survivor, recovered: Recovered) 
         "phase2-quorum": options.phase2_quorum,
     }
     return configure([f"--{flag}={text}" for flag, text in given.items() if text is not None], {})[0]
+
+
+def _doubts(losses: Losses, indent: str = "") -> Iterator[str]:
+    """The lines about the losses of a damaged table."""
+    if losses.keys:
+        yield f"{indent}THESE KEYS MAY BE MISSING, OUTDATED, OR BACK AFTER THEIR DELETION:"
+        yield from (f"{indent}  {_range_text(*each)}" for each in losses.ranges())
+    if losses.settings:
+        yield f"{indent}USERS, ROLES, LEASES, REPLICATED OBJECTS AND THE LIST OF KEYSPACES AND BUCKETS ARE IN DOUBT."
+        yield f"{indent}  Check `ostraka auth status` before you let clients in: it may need no login any more."
+    if losses.history:
+        yield f"{indent}The history is damaged, so only the last version of each key is kept."
+
+
+def _range_text(start: bytes, end: bytes) -> str:
+    if end == start + b"\0":
+        return _key_text(start)
+    if not end:
+        return f"from {_key_text(start)} on" if start else "all keys"
+    return f"from {_key_text(start)} to before {_key_text(end)}"
+
+
+def _key_text(key: bytes) -> str:
+    return repr(key).removeprefix("b")
 
 
 def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
@@ -315,18 +394,28 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
         yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: {advice}"
     if missing := recovered.missing_members():
         yield printable(f"Missing members: {', '.join(missing.values())}")
+    yield from _doubts(recovered.losses)
+    if recovered.has_all_commits and recovered.base.salvaged is not None:
+        yield "Despite the damage, no acknowledged write of the default keyspace is missing."
+        return
     if recovered.has_all_commits:
         yield "No acknowledged write is missing: these members are a majority."
         if missing:
             yield "You need no new cluster: start them as before. Then remove each missing member, and add it again."
         return
     yield "\nACKNOWLEDGED WRITES MAY BE MISSING, and so may leases, sessions and users:"
+    if recovered.losses.is_partial:
+        yield "- The damage of the table has cost what is listed above."
     for first, last in recovered.log.lost:
         yield f"- Entries {first} to {last} are lost. The entries after them were executed without them."
     if recovered.catalog is not recovered.table:
         yield "- Data nodes know later changes than these members. Their list of keyspaces and buckets is used."
     if any(each.log_damage for each in recovered.survivors):
         yield "- Damaged parts of a log may have had entries that no other log has."
+    if recovered.losses.position:
+        yield "- The table has lost its log position, so the writes after its last flush are left out."
+    if any(each.salvaged and each.salvaged.may_lack_writes for each in recovered.survivors):
+        yield "- Files of a table are missing. If it was copied while its member ran, so are writes during the copy."
     if missing:
         yield (
             f"- The missing members could acknowledge writes after entry {recovered.last} without these survivors. "

@@ -1,0 +1,183 @@
+"""Rebuilds the keys of one group from the readable rows of a damaged store.
+
+A key is stored twice, in different files: as its last change in the history, and as its present row. So:
+
+- If the history is whole, it gives all keys.
+- Otherwise the present rows tell which keys exist, and which change is the last. Only those keys are lost whose value
+  was in the history alone (`database.rows`), or whose present row is in a hole, too.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, TypeVar
+
+import msgspec
+
+from ostraka.backup.recovery.salvage.losses import Losses
+from ostraka.database import lease, mvcc
+from ostraka.database.commands import Deletion
+from ostraka.database.deletions.steps import MIN_ROWS
+from ostraka.database.deletions.view import hidden_by
+from ostraka.database.digest import scan_in_slices
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows.indexed import INDEX_SETTINGS
+from ostraka.sharding.commands import KeyRange
+from ostraka.storage.index.key_index import INDEX_LOG, KeyIndex, decode_settings
+from ostraka.storage.salvage.readable_rows import ReadableRows
+from ostraka.storage.table.backing import MARK_BYTES, Pair, successor, without_prefix
+from ostraka.storage.table.families import COMMON_FAMILY, HISTORY_FAMILY, INDEX_LOG_FAMILY
+from ostraka.storage.table.table import Table
+
+Item = TypeVar("Item")
+
+KEY_ROWS: Final = ((INDEX_SETTINGS, successor(INDEX_LOG)), (b"c", b"f"), (b"h", b"i"), (b"k", b"l"))
+"""The ranges of rows that `RebuiltKeys` writes, or leaves out."""
+
+_FIRST_CHANGE: Final = b"h" + mvcc.encode_change_id(2, 0)
+_AFTER_HISTORY: Final = b"i"
+
+
+class RebuiltKeys:
+    """Writes the keys and their history to a new table. All methods raise StorageError, OSError."""
+
+    def __init__(self, rows: ReadableRows, prefix: bytes, table: Table, scratch: Table, losses: Losses) -> None:
+        """`prefix`: that of the group's rows. `scratch`: an empty table."""
+        self._rows: Final = rows
+        self._prefix: Final = prefix
+        self._table: Final = table
+        self._existing: Final = scratch  # The keys that have a readable present row.
+        self._losses: Final = losses
+        self._present_holes = self._holes(COMMON_FAMILY, b"c", b"d")
+        # The history is whole from this row on.
+        self._whole_from = max([stop for _, stop in self._history_holes()], default=b"")
+
+    def write(self, is_guess: bool) -> None:
+        """`is_guess`: there may be unknown holes anywhere."""
+        if is_guess:
+            self._present_holes = [(b"c", b"d")]
+            self._whole_from = _AFTER_HISTORY
+        for key, row in self._committing(self._stored(b"h", b"i")):
+            self._table.put(key, row)
+        for _ in self._committing(mvcc.rebuild_indexes(self._table)):
+            pass
+        if self._whole_from:
+            self._losses.keys += [KeyRange(start[1:], stop[1:]) for start, stop in self._present_holes]
+            self._add_present_rows()
+            self._remove_deleted_keys()
+
+    def finish_deletions(self) -> None:
+        """Remove the hidden keys of the default group's large deletions (`database.deletions`), without events."""
+        if self._holes(COMMON_FAMILY, b"y", b"z"):
+            self._doubt_unfinished_deletions()
+        # An uncovered row of a finished deletion does no harm: it hides only keys that were deleted.
+        if deletions := [msgspec.msgpack.decode(row, type=Deletion) for _, row in self._stored(b"y", b"z")]:
+            self._whole_from = _AFTER_HISTORY
+            for name, _ in self._table.scan(b"y", b"z"):
+                self._table.delete(name)
+            for key, row in self._present():
+                if hidden_by(deletions, key, row):
+                    self._remove(key, row)
+
+    def remove_broken_history(self) -> None:
+        """Before the last hole, keep only the present versions. A backup would take another one for a key's last."""
+        if not self._whole_from:
+            return
+        self._losses.history = True
+        for rows in self._committing(scan_in_slices(self._table, b"h", self._whole_from)):
+            for name, row in rows:
+                key = mvcc.key_of(row)
+                if self._table.get(b"c" + key) != row:
+                    self._table.delete(name)
+                if self._table.get(b"d" + key) == row:
+                    self._table.delete(b"d" + key)
+
+    def _history_holes(self) -> list[tuple[bytes, bytes]]:
+        holes = self._holes(HISTORY_FAMILY, b"h", b"i")
+        # The oldest changes may be from the time before the history had its own family.
+        own = [each for each in self._rows.version if each.family == HISTORY_FAMILY]
+        first = next(self._stored(b"h", b"i", HISTORY_FAMILY), (_AFTER_HISTORY,))[0]
+        if first == _FIRST_CHANGE:
+            return holes
+        has_old_rows = any(self._stored(b"h", first, COMMON_FAMILY))
+        for hole in self._rows.holes_in(COMMON_FAMILY, self._prefix + b"h", self._prefix + first):
+            if has_old_rows or not any(0 < each.newest < hole.file.oldest for each in own):
+                holes.append(hole.within(self._prefix, b"h", first))
+        return holes
+
+    def _add_present_rows(self) -> None:
+        """Take each present row that is newer than the readable history of its key."""
+        index = self._index()
+        for name, row in self._committing(self._stored(b"c", b"d")):
+            key = name[1:]
+            self._existing.put(key, b"")
+            is_reference = row.startswith(self._prefix + b"h", MARK_BYTES)
+            stored = row[MARK_BYTES + len(self._prefix) :] if is_reference else mvcc.history_key(row)
+            present, deletion = self._table.get(name), self._table.get(b"d" + key)
+            last = present or deletion
+            found = b"" if last is None else mvcc.history_key(last)
+            if stored > found and not is_reference and not mvcc.is_stub(row):
+                sub = int.from_bytes(stored[-4:], "big")
+                mvcc.append_after(self._table, present, deletion, mvcc.decode_pair(row), sub)
+                found = stored
+            summary = None if index is None else index.get(key)
+            if found < max(stored, b"" if summary is None else mvcc.history_key(summary)):
+                self._losses.doubt_key(key)
+
+    def _index(self) -> KeyIndex | None:
+        """The index, which knows the present rows that are outdated. If that knowledge is lost, any may be."""
+        settings = self._rows.read(self._prefix + INDEX_SETTINGS)
+        log = INDEX_LOG, successor(INDEX_LOG)
+        is_lost = self._holes(INDEX_LOG_FAMILY, *log) or (settings is None and any(self._stored(*log)))
+        if is_lost or self._rows.read(self._prefix + FIRST_ORIGINAL):
+            self._losses.doubt_all_keys()
+        elif settings is not None:
+            records = without_prefix(len(INDEX_LOG), self._stored(*log))
+            return KeyIndex(*decode_settings(settings), ((int.from_bytes(number), row) for number, row in records))
+        return None
+
+    def _remove_deleted_keys(self) -> None:
+        """Remove the keys without a present row: their deletions were in a hole of the history."""
+        for key, row in self._present():
+            is_in_hole = any(start <= b"c" + key < stop for start, stop in self._present_holes)
+            if not is_in_hole and self._existing.get(key) is None:
+                self._remove(key, row)
+
+    def _doubt_unfinished_deletions(self) -> None:
+        """The lost row of a large deletion would bring its hidden keys back. They follow those that it has removed."""
+        removed: Counter[int] = Counter()
+        first: dict[int, bytes] = {}
+        for _, row in self._table.scan(b"h", b"i"):
+            if not mvcc.version_of(row):
+                revision, key = mvcc.revision_of(row), mvcc.key_of(row)
+                removed[revision] += mvcc.row_cost(self._table.get(b"h" + mvcc.linked_change(row)) or b"")
+                first.setdefault(revision, key)
+        self._losses.keys += [KeyRange(first[revision], b"") for revision in first if removed[revision] >= MIN_ROWS]
+
+    def _remove(self, key: bytes, row: bytes) -> None:
+        self._table.delete(b"c" + key)
+        lease.move_key(self._table, key, mvcc.decode_pair(row).lease, 0)
+
+    def _present(self) -> Iterator[Pair]:
+        """The keys in the new table, with their rows."""
+        for rows in self._committing(scan_in_slices(self._table, b"c", b"d")):
+            yield from without_prefix(1, iter(rows))
+
+    def _stored(self, start: bytes, stop: bytes, family: str = "") -> Iterator[Pair]:
+        return self._rows.table(self._prefix, family).scan(start, stop)
+
+    def _holes(self, family: str, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
+        """The parts of the holes between two of the group's rows."""
+        holes = self._rows.holes_in(family, self._prefix + start, self._prefix + stop)
+        return [each.within(self._prefix, start, stop) for each in holes]
+
+    def _committing(self, items: Iterator[Item]) -> Iterator[Item]:
+        """These items. Between them, the writes so far leave the memory."""
+        for item in items:
+            yield item
+            for table in (self._table, self._existing):
+                if table.is_full():
+                    table.commit()
+        self._table.commit()
+        self._existing.commit()

@@ -1,0 +1,33 @@
+"""A backup of the keys in salvaged groups whose other rows are in doubt, so that no state machine can run on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from heapq import merge
+
+from ostraka.backup.etcd_file.bbolt import Buckets, with_digest
+from ostraka.backup.etcd_file.contents import without_history
+from ostraka.backup.etcd_file.history import History
+from ostraka.backup.recovery.salvage.store import LOST_LEASE_TTL
+from ostraka.backup.saving.export_keyspace import keyspace_buckets
+from ostraka.database import mvcc
+from ostraka.model.machine import TableView
+
+
+def newest_versions(tables: Sequence[TableView]) -> Iterator[bytes]:
+    """The backup in pieces. It has the newest version of each key in any of these tables. Raises StorageError."""
+    revision = 1
+    ttls = {}
+    for table in tables:
+        for _, row in table.scan(b"h", b"i"):
+            pair = mvcc.decode_pair(row)
+            revision = max(revision, pair.mod_revision)
+            if pair.lease:
+                ttls[pair.lease] = LOST_LEASE_TTL
+
+    def buckets() -> Buckets:
+        history = History(lambda: merge(*[each.scan(b"h", b"i") for each in tables]), revision, 0)
+        return keyspace_buckets(0, history, ttls)
+
+    return with_digest(partial(without_history, buckets, revision))

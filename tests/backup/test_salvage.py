@@ -1,0 +1,188 @@
+"""`ostraka recover` saves what is readable of a single member. Each key is then right, or lies in a named range."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+from contextlib import closing
+from functools import cache
+from random import Random
+
+import pytest
+
+import ostraka
+from ostraka.cli.__main__ import main
+from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, DeleteRange, Put
+from ostraka.database.deletions import steps
+from ostraka.database.rows.table import MvccTable
+from ostraka.errors import Corruption
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.node.snapshots.state_location import APPLIED, Descriptor
+from ostraka.storage.salvage.manifest import read_versions
+from ostraka.storage.table.damage import mark_damaged
+from ostraka.storage.table.rocks_store import RocksStore
+from tests.backup.damaged_members import DOUBTS, KEYS, directories, recovered, wrong_keys
+from tests.backup.data_directories import write
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase
+from tests.seeds import IS_SOAK
+
+pytestmark = pytest.mark.slow
+
+PARTS = "default", "shop", "hits"
+
+
+@pytest.fixture(scope="module")
+def members(tmp_path_factory):
+    @cache
+    def member(kind):
+        root = tmp_path_factory.mktemp(kind)
+        return root, *directories(root, kind)
+
+    return member
+
+
+@pytest.fixture
+def member(members):
+    return members("plain")
+
+
+def files_of(directory, family):
+    """The files of a family, the oldest first."""
+    files = [each for each in read_versions(directory / "table")[-1] if each.family == family]
+    return [directory / "table" / each.name for each in sorted(files, key=lambda each: each.newest)]
+
+
+def flip(path, offset):
+    content = bytearray(path.read_bytes())
+    content[offset] ^= 1
+    path.write_bytes(content)
+
+
+def damage(table, dice):
+    """Damage a random file. Large ones are more likely."""
+    files = sorted([*table.glob("*.sst"), *table.glob("MANIFEST-*"), *table.glob("CURRENT")])
+    files = [each for each in files if each.stat().st_size]
+    if not files:
+        return "nothing is left"
+    (path,) = dice.choices(files, [each.stat().st_size + 30_000 for each in files])
+    content = path.read_bytes()
+    offset = dice.randrange(len(content))
+    kind = dice.choice(["flip", "flip", "zeros", "zeros", "cut", "remove"])
+    if kind == "flip":
+        flip(path, offset)
+    elif kind == "zeros":
+        path.write_bytes((content[:offset] + bytes(6000) + content[offset + 6000 :])[: len(content)])
+    elif kind == "cut":
+        path.write_bytes(content[:offset])
+    else:
+        path.unlink()
+    return f"{kind} {path.name} at {offset} of {len(content)}"
+
+
+def contents_of(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("seed", range(600 if IS_SOAK else 15))
+def test_each_key_is_right_or_in_a_named_range(members, seed, tmp_path, capsys):
+    root, expected, _ = members(("plain", "indexed", "upgraded")[seed % 3])
+    dice = Random(seed)
+    source = dice.choice(["crashed"] * 6 + ["copied", "merged"])
+    old = shutil.copytree(root / source, tmp_path / "old")
+    faults = [source, *[damage(old / "table", dice) for _ in range(dice.choice([1, 1, 2, 3, 6]))]]
+    before = contents_of(old)
+    result = recovered(old, tmp_path, capsys)
+    for part in PARTS:
+        assert wrong_keys(result, expected, part) <= result.doubted[part], f"{part}, {faults}\n{result.report}"
+    assert contents_of(old) == before
+
+
+def test_a_copy_of_a_running_member_has_all_earlier_writes(member, tmp_path, capsys):
+    root, expected, _ = member
+    result = recovered(root / "copied", tmp_path, capsys)
+    assert result.content == expected and DOUBTS not in result.report
+    assert "ACKNOWLEDGED WRITES MAY BE MISSING" in result.report and "writes during the copy" in result.report
+
+
+def test_after_a_merge_during_the_copy_the_history_gives_the_keys(member, tmp_path, capsys):
+    root, expected, flushed = member
+    result = recovered(root / "merged", tmp_path, capsys)
+    assert wrong_keys(result, flushed, "default") == wrong_keys(result, flushed, "shop") == set()
+    assert result.doubted["default"] >= expected.default.keys()
+    assert "USERS, ROLES, LEASES" in result.report and "after its last flush are left out" in result.report
+
+
+@pytest.mark.parametrize("family", ["default", "history"])
+def test_a_bad_block_costs_at_most_a_few_keys(member, family, tmp_path, capsys):
+    root, expected, _ = member
+    old = shutil.copytree(root / "crashed", tmp_path / "old")
+    path = files_of(old, family)[0]  # The log can't replace the oldest file.
+    flip(path, path.stat().st_size // 4)
+    result = recovered(old, tmp_path, capsys)
+    assert "checksum mismatch" in result.report
+    assert len(result.doubted["default"]) <= (0 if family == "default" else 20)
+    assert wrong_keys(result, expected, "default") <= result.doubted["default"]
+    assert ("The history is damaged" in result.report) == (family == "history")
+
+
+def test_a_partial_result_needs_consent(member, tmp_path, capsys):
+    old = shutil.copytree(member[0] / "crashed", tmp_path / "old")
+    files_of(old, "history")[0].unlink()
+    for flags in ([], ["--without-keyspaces", f"--data-dir={tmp_path / 'new'}"]):
+        assert main(["recover", str(old), *flags]) == 1
+        shown = capsys.readouterr()
+        assert DOUBTS in shown.out and "add --partial" in shown.err
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("fault", ["MANIFEST lost", "MANIFEST shortened", "wrong rows"])
+def test_all_keys_are_saved_but_in_doubt_if_nothing_proves_them(member, fault, tmp_path, capsys):
+    root, expected, _ = member
+    old = shutil.copytree(root / "crashed", tmp_path / "old")
+    (manifest,) = old.glob("table/MANIFEST-*")
+    if fault == "MANIFEST lost":
+        manifest.unlink()
+    elif fault == "MANIFEST shortened":  # RocksDB takes this for an empty table.
+        manifest.write_bytes(manifest.read_bytes()[:100])
+    else:
+        mark_damaged(old / "table", "its hash differs")
+    result = recovered(old, tmp_path, capsys)
+    assert (result.content.default, result.content.hits) == (expected.default, expected.hits)
+    assert result.doubted["default"] >= expected.default.keys()
+
+
+def test_the_error_of_connect_has_a_command_that_works(member, tmp_path, capsys):
+    root, expected, _ = member
+    old = shutil.copytree(root / "copied", tmp_path / "my data")
+    with pytest.raises(Corruption) as raised, ostraka.connect(old) as client:
+        client.get("leased")
+    command = shlex.split(re.search("`ostraka (recover .*?)`", str(raised.value))[1])
+    assert main([*command, "--without-keyspaces"]) == 0
+    with ostraka.connect(command[-1]) as client:
+        assert {each.key: each.value for each in client.range(b"\0", b"\0").kvs} == expected.default
+        assert client.get("leased").lease == 7
+
+
+def test_the_hidden_keys_of_a_large_deletion_never_return_unnamed(tmp_path, monkeypatch, capsys):
+    old = tmp_path / "old"
+    write(old, LocalDatabase(DictTable()))
+    with closing(RocksStore(old / "table", lambda callback: None)) as store:
+        store.use_newest_format()
+        database = LocalDatabase(MvccTable(store, Descriptor().prefix(DEFAULT_GROUP)))
+        puts = [Put(key, b"") for key in KEYS]
+        monkeypatch.setattr(steps, "ROWS_PER_ENTRY", 0)
+        for commands in ([ClusterVersion(COMMAND_VERSION), *puts], [DeleteRange(KEYS[0], KEYS[200])], []):
+            for command in commands:
+                database.do(command)
+            database.table.put(APPLIED, database.table.get(APPLIED))
+            database.table.commit()
+            store._flush_db()
+    damaged = shutil.copytree(old, tmp_path / "damaged")
+    (old / "table" / "CURRENT").unlink()
+    result = recovered(old, tmp_path / "first", capsys)
+    assert sorted(result.content.default) == KEYS[200:] and not result.doubted["default"]
+    files_of(damaged, "default")[-2].unlink()
+    result = recovered(damaged, tmp_path / "second", capsys)
+    assert set(KEYS[steps.MIN_ROWS : 200]) <= result.content.default.keys() & result.doubted["default"]

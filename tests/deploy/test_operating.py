@@ -55,6 +55,7 @@ ELSEWHERE = (
     r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
     r"cluster: backup (restore --newest|start-empty)$",  # tests/clusters/test_empty_nodes.py
     r"cluster: (init --add-member|member|move-leader|node drain|mv|recover)",  # tests/advice/procedures.toml
+    r"recovery: recover default.ostraka ",  # tests/backup/test_salvage.py
     r"cluster: curl",  # test_cluster_guide.py
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py
     r"install: ",  # They need systemd or Docker. test_cluster_guide.py compares them with the files in deploy.

@@ -177,6 +177,7 @@ class Life(ABC):
     def pause_for(self, node, seconds):
         with self.prompt_watches():
             node.pause()
+            self.applications.wake()  # Only an early write shows a watch that stays at this node.
             time.sleep(seconds)
             node.resume()
 

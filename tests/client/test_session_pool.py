@@ -9,7 +9,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client.kv import TXN
 from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool, WriteSessions
-from ostraka.client.write_queue import MAX_RUNNING_WRITES
+from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
 from ostraka.errors import OutcomeUnknown, Unavailable
 from tests.virtual.coroutines import run_virtually
 
@@ -100,6 +100,19 @@ def test_a_burst_may_take_longer_than_the_timeout_and_needs_few_sessions():
     assert calls.registered <= MAX_RUNNING_WRITES // REQUEST_WINDOW + 2
 
 
+def test_waiting_writes_do_not_overtake_those_whose_session_is_being_registered(monkeypatch):
+    class SlowRegistration(SlowCalls):
+        async def unary(self, path, *arguments, **options):
+            if path == REGISTER and self.registered:
+                await asyncio.sleep(1)
+            return await super().unary(path, *arguments, **options)
+
+    monkeypatch.setattr("ostraka.client.write_queue.MAX_RUNNING_WRITES", 2 * REQUEST_WINDOW)
+    calls = SlowRegistration(rate=1000)
+    run_burst(calls, 4 * REQUEST_WINDOW)
+    assert calls.sent == list(range(4 * REQUEST_WINDOW))
+
+
 def test_no_write_takes_longer_than_two_timeouts(ten_at_a_time):
     calls = SlowCalls(rate=10)
     results, seconds = run_burst(calls, 300)
@@ -119,14 +132,64 @@ def test_waiting_writes_are_not_sent_if_the_member_is_silent_for_a_timeout(execu
 
 def test_a_write_with_its_own_timeout_keeps_to_it_behind_a_burst(ten_at_a_time):
     async def run():
-        pool = SessionPool(SlowCalls(rate=10))
+        pool = SessionPool(calls)
         burst = asyncio.gather(*(pool.write("put", n, None) for n in range(30)))
         await asyncio.sleep(0)
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(Unavailable, match="not sent: earlier writes"):
             await asyncio.wait_for(pool.write("put", "hasty", 0.2), 0.25)
         await burst
 
+    calls = SlowCalls(rate=10)
     run_virtually(run())
+    assert calls.sent == list(range(30))
+
+
+def test_writes_with_and_without_their_own_timeout_are_sent_in_order(ten_at_a_time):
+    async def run():
+        pool = SessionPool(calls)
+        await asyncio.gather(*(pool.write("put", n, None if n % 3 else 60) for n in range(90)))
+
+    calls = SlowCalls(rate=10)
+    run_virtually(run())
+    assert calls.sent == list(range(90))
+
+
+@pytest.mark.parametrize(("executed", "seconds"), [(0, 5), (20, 7), (200, 10)])
+def test_a_write_keeps_its_limit_behind_writes_with_longer_timeouts(executed, seconds, ten_at_a_time):
+    async def run():
+        pool = SessionPool(calls)
+        began = asyncio.get_running_loop().time()
+        burst = asyncio.gather(*(pool.write("put", n, 60) for n in range(200)), return_exceptions=True)
+        await asyncio.sleep(0)
+        with pytest.raises(Unavailable):
+            await pool.write("put", "default", None)
+        assert asyncio.get_running_loop().time() - began == pytest.approx(seconds, abs=0.1)
+        await burst
+
+    calls = SlowCalls(rate=10, limit=executed)
+    run_virtually(run())
+    assert "default" not in calls.sent
+
+
+def test_a_new_write_does_not_overtake_one_that_has_just_got_its_turn(monkeypatch):
+    async def take_turn(name):
+        await queue.acquire(None)
+        order.append(name)
+
+    async def run():
+        for _ in range(2):
+            await queue.acquire(None)
+        waiting = asyncio.ensure_future(take_turn("waiting"))
+        await asyncio.sleep(0)
+        for _ in range(2):
+            queue.release(succeeded=True)
+        await take_turn("new")
+        await waiting
+
+    monkeypatch.setattr("ostraka.client.write_queue.MAX_RUNNING_WRITES", 2)
+    queue, order = WriteQueue(5.0), []
+    run_virtually(run())
+    assert order == ["waiting", "new"]
 
 
 @pytest.mark.parametrize("has_its_turn", [False, True])

@@ -220,9 +220,9 @@ class AsyncSession(AsyncKV):
             session = await self._ensure_session(session, deadline)
 
 
-def _not_sent(calls: Calls) -> Unavailable:
+def _not_sent(calls: Calls, reason: str = "no member has answered in time") -> Unavailable:
     advice = describe_process(calls.endpoints.each[0].name) or "; see `ostraka status`"
-    return Unavailable(f"the write was not sent: no member has answered in time{advice}")
+    return Unavailable(f"the write was not sent: {reason}{advice}")
 
 
 def _written_keys(request: Any) -> Iterator[bytes]:
@@ -274,7 +274,6 @@ class InlineSession:
 class _PooledSession:
     session: AsyncSession
     pending: int = 0  # The number of its writes that have not ended.
-    used: int = 0  # The number of its writes since none was pending.
 
 
 class SessionPool:
@@ -292,35 +291,42 @@ class SessionPool:
     async def write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         await to_loop()
         forks.reset_if_forked()
-        if timeout is not None:  # A write in the queue could exceed it.
-            return await self._write_now(path, request, timeout)
         queue = self._queue
-        seconds = await queue.acquire()
+        try:
+            seconds = await queue.acquire(None if timeout is None else self._calls.seconds_for(timeout))
+        except TimeoutError:
+            raise _not_sent(self._calls, "earlier writes of this client have not ended in time") from None
+        pooled = self._with_room()
+        pooled.pending += 1
         succeeded = False
         try:
-            if seconds <= 0:
-                raise _not_sent(self._calls)
-            reply = await self._write_now(path, request, seconds)
+            if pooled.session._session is None:
+                seconds = await self._register(pooled.session, seconds)
+            reply = await pooled.session._write_here(path, request, seconds)
             succeeded = True
             return reply
         finally:
+            pooled.pending -= 1
             queue.release(succeeded)
 
-    async def _write_now(self, path: str, request: Any, timeout: Seconds) -> Any:
-        pooled = self._with_room()
-        pooled.used += 1
-        pooled.pending += 1
+    async def _register(self, session: AsyncSession, seconds: float) -> float:
+        """Register a session within the seconds of a write, and return those that are left. Raises NotExecuted."""
+        deadline = loop_time() + seconds
+        queue = self._queue
+        queue.pause()  # Waiting writes would overtake this one in the other sessions.
         try:
-            return await pooled.session._write_here(path, request, timeout)
+            await session._ensure_session(None, deadline)
         finally:
-            pooled.pending -= 1
-            if not pooled.pending:
-                pooled.used = 0
+            queue.resume()
+        return max(deadline - loop_time(), FIRST_RETRY_PAUSE)
 
     def _with_room(self) -> _PooledSession:
+        # Each free place is reused at once, so a burst registers sessions only at its start.
         for each in self._sessions:
-            if each.used < REQUEST_WINDOW:
-                return each
+            if each.pending < REQUEST_WINDOW:
+                registered = each.session._session
+                if registered is None or registered.has_room:
+                    return each
         self._sessions.append(_PooledSession(AsyncSession(self._calls)))
         return self._sessions[-1]
 

@@ -221,3 +221,10 @@ def test_a_password_in_the_endpoints_variable_is_never_printed(address, monkeypa
     printed = capsys.readouterr().err
     assert "OSTRAKA_ENDPOINTS is ***@host:2379" in printed
     assert "secret" not in printed + command_parser("get", "").format_help()
+
+
+def test_a_command_leaves_out_an_endpoint_with_a_password(monkeypatch, caplog):
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "http://app:secret@host:2379,other:2379")
+    parser = command_parser("get", "")
+    assert parser.parse_args([]).endpoints == ["other:2379"]
+    assert "is ignored" in caplog.text and "secret" not in caplog.text + parser.format_help()

@@ -7,9 +7,11 @@ for those that are avoided as slow or failing: see `races`. A client without cal
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import re
 from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
+from functools import cache
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -32,6 +34,12 @@ FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the next attempt to connect. D
 MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds between two attempts to connect.
 UNIX: Final = "unix://"
 _PATH: Final = re.compile(r"(unixs?://|\./|\.\./|~/|/(?!/))((?!://).)*", re.DOTALL)  # With no URL after it.
+_LOGIN_ERROR: Final = (
+    "an endpoint can't contain a user or a password: give host:port or unix://path, and the login in OSTRAKA_USER and "
+    "OSTRAKA_PASSWORD, or in the options user and password"
+)
+
+log = logging.getLogger("ostraka.client")
 
 Check = Callable[["Channel"], Coroutine[Any, Any, bool]]
 """Tests a connection, and returns True if it is good."""
@@ -76,7 +84,8 @@ def parse_endpoint(endpoint: str) -> Address:
     scheme, separator, rest = endpoint.rpartition("://")
     if scheme in ("unix", "unixs") and rest:
         return Address(UNIX + rest, 0, scheme == "unixs")
-    _refuse_login(endpoint)
+    if has_login(endpoint):
+        raise ValueError(_LOGIN_ERROR)
     if any(each.isspace() for each in endpoint):
         raise ValueError(f"{endpoint!r} is not an endpoint: omit the spaces, and put commas between endpoints")
     host, colon, port = rest.rstrip("/").rpartition(":")
@@ -87,21 +96,41 @@ def parse_endpoint(endpoint: str) -> Address:
     return Address(host.strip("[]"), int(port), scheme == "https" if separator else None)
 
 
-def split_endpoints(text: str) -> list[str]:
-    """The parts of a text with commas. Raises ValueError if it has a login."""
-    parts = [part.strip() for part in text.split(",") if part.strip()]
-    for part in parts:  # A password may contain a comma, so this precedes each error that quotes a part.
-        _refuse_login(part)
-    return parts
+def split_endpoints(given: str | Iterable[str]) -> list[str]:
+    """The parts of a text with commas, or of a list.
+
+    Those with a login or with spaces can't work, and are left out with a warning. Raises ValueError if none is left.
+    """
+    parts = [part.strip() for part in given.split(",") if part.strip()] if isinstance(given, str) else list(given)
+    kept = []
+    problem = ""
+    for place, part in enumerate(parts):
+        try:
+            parse_endpoint(part)
+        except ValueError as error:
+            if any(map(has_login, parts[place:])):  # This part may be the start of a password with commas.
+                problem = _LOGIN_ERROR
+                continue
+            if len(part.split()) > 1 and not _PATH.fullmatch(part):
+                problem = problem or str(error)
+                continue
+        kept.append(part)
+    if problem:
+        if not kept or any(part.startswith(DIRECTORY_PREFIXES) for part in parts):
+            raise ValueError(problem)
+        _warn_of_ignored(problem, tuple(kept))
+    return kept
 
 
-def _refuse_login(endpoint: str) -> None:
-    """Raise ValueError for `user:password@host`, without quoting it. A path may contain `@`."""
-    if "@" in endpoint and not _PATH.fullmatch(endpoint):
-        raise ValueError(
-            "an endpoint can't contain a user or a password: give host:port, and the login in OSTRAKA_USER and "
-            "OSTRAKA_PASSWORD, or in the options user and password"
-        )
+def has_login(endpoint: str) -> bool:
+    """True for `user:password@host`, which no message may quote. A path may contain `@`."""
+    return "@" in endpoint and not _PATH.fullmatch(endpoint.strip())
+
+
+@cache
+def _warn_of_ignored(problem: str, kept: tuple[str, ...]) -> None:
+    """Warn once for each list, although it is parsed repeatedly."""
+    log.warning("a part of the endpoints is ignored, which leaves %d: %s", len(kept), problem)
 
 
 class Endpoint:
@@ -303,11 +332,9 @@ class Endpoints:
 
     def __init__(self, given: Iterable[str], tls: Tls | None = None) -> None:
         """`tls`: if it is given, endpoints without a scheme use TLS. Raises ValueError for invalid endpoints."""
-        if isinstance(given, str):
-            given = split_endpoints(given)
         self._tls = tls
         self._default_tls: Final = tls is not None
-        self._given: Final = [self._complete(parse_endpoint(text)) for text in given]
+        self._given: Final = [self._complete(parse_endpoint(text)) for text in split_endpoints(given)]
         if not self._given:
             raise ValueError("a client needs at least one endpoint, such as 127.0.0.1:2379")
         self.each: list[Endpoint] = [self._create(address) for address in dict.fromkeys(self._given)]

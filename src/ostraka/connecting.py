@@ -1,6 +1,6 @@
 """`connect`: a client for an address, which names a directory or a cluster.
 
-All imports are late: pytest loads this module in each run, and the client of a cluster needs no code of the server.
+Most imports are late: pytest loads this module in each run, and the client of a cluster needs no code of the server.
 
 Design: docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
 """
@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn, TypedDict, Unpack
+from typing import TYPE_CHECKING, NoReturn, TypedDict, Unpack
+
+from ostraka.address_notes import TEST_VARIABLE as TEST_VARIABLE
+from ostraka.address_notes import note_address
 
 if TYPE_CHECKING:
     import ssl
@@ -23,10 +25,6 @@ DatabaseAddress = str | os.PathLike[str] | Sequence[str] | None
 
 directory_for_tests: Callable[[], Path] | None = None
 """Set by the pytest plugin. Its result replaces the environment's address, certificates and login."""
-TEST_VARIABLE: Final = "PYTEST_OSTRAKA_DIRECTORY"
-"""The same directory, for child processes. Empty: the tests have asked for the environment's database."""
-NOTES_SUFFIX: Final = ".addresses"
-"""The file of `note_address` has the path of that directory, and this suffix."""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -125,22 +123,6 @@ def _test_directory() -> Path | None:
     if inherited is None and "PYTEST_VERSION" in os.environ:  # pytest sets it before it imports any plugin.
         refuse_without_plugin()
     return Path(inherited) if inherited else None
-
-
-def note_address(address: Path | list[str]) -> Path | list[str]:
-    """Under pytest, tell the plugin that this test uses this address. A file also works for child processes."""
-    if directory := os.environ.get(TEST_VARIABLE):
-        import json
-
-        test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]  # The last word is the test's phase.
-        line = json.dumps([test, str(address) if isinstance(address, Path) else address]) + "\n"
-        with suppress(OSError):  # A test must not fail for the sake of a warning.
-            notes = os.open(directory + NOTES_SUFFIX, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-            try:
-                os.write(notes, line.encode())
-            finally:
-                os.close(notes)
-    return address
 
 
 def refuse_without_plugin() -> NoReturn:

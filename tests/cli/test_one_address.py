@@ -1,6 +1,7 @@
 """A shell's address is one database: for `ostraka serve`, beside a client's file, and in another folder."""
 
 import os
+import shlex
 from pathlib import Path
 
 import pytest
@@ -26,11 +27,20 @@ def served(flags="", **variables):
 
 
 def test_a_server_takes_the_exported_directory():
-    assert served() == ("shop", "")
+    assert served()[0] == "shop"
     create("shop")
-    assert served() == served("--data-dir shop") == ("shop", "")
+    assert served()[0] == "shop"
     create("named", name="a")
-    assert served("--name a", OSTRAKA_ENDPOINTS="./named") == ("named", "")
+    assert served("--name a", OSTRAKA_ENDPOINTS="./named")[0] == "named"
+
+
+def test_a_server_names_the_flag_that_keeps_the_exported_directory():
+    create("my shop")
+    _, warning = served(OSTRAKA_ENDPOINTS="./my shop")
+    flag = shlex.split(warning.split("`")[1])
+    for address in ("./my shop", "127.0.0.1:2379", ""):
+        config, warnings = configure(flag, {"OSTRAKA_ENDPOINTS": address})
+        assert (config.data_dir, warnings) == (Path("my shop").absolute(), [])
 
 
 @pytest.mark.parametrize("address", ["", "127.0.0.1:2379", "unix://./shop", "shop", "./a,./b", "./default.ostraka"])

@@ -22,4 +22,4 @@ DIRECTORY, CLUSTER = re.findall(r'OSTRAKA_ENDPOINTS="?([^\s"]+)', README.replace
 def member_command(name):
     """The README's command for one of the three machines."""
     [command] = re.findall(r"ostraka serve --name .*", README.replace("\\\n", ""))
-    return command.replace("$NAME", name).replace("$IP", MACHINES[name])
+    return command.replace("$NAME", name).replace("$IP", MACHINES[name]).replace("$DIR", f"{name}.ostraka")

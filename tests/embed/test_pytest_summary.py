@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+import ostraka
+from ostraka.address_notes import NOTES_SUFFIX, TEST_VARIABLE, note_address
 from ostraka.cli.serve.command import configure
-from ostraka.connecting import NOTES_SUFFIX, TEST_VARIABLE, note_address
 from ostraka.testing.exported import ExportedDatabases
 
 SLIPS = """
@@ -153,4 +154,13 @@ def test_a_server_of_the_exported_directory_is_found(directory, is_found, tmp_pa
     exported = ExportedDatabases(tmp_path / f"temporary{NOTES_SUFFIX}", tmp_path)
     exported.read_environment()
     configure(["--data-dir", directory] if directory else [], {"OSTRAKA_ENDPOINTS": "./real"})
+    assert bool(exported.uses()) == is_found
+
+
+@pytest.mark.parametrize(("directory", "is_found"), [("real", True), ("other", False)])
+def test_a_node_in_the_exported_directory_is_found(directory, is_found, tmp_path, monkeypatch):
+    monkeypatch.setenv(TEST_VARIABLE, str(tmp_path / "temporary"))
+    exported = ExportedDatabases(tmp_path / f"temporary{NOTES_SUFFIX}", tmp_path)
+    exported.read_environment()
+    ostraka.blocking.Node(data_dir=tmp_path / directory).start().close()
     assert bool(exported.uses()) == is_found

@@ -1,5 +1,6 @@
 """The README's way from a directory to three machines, word for word, in virtual time."""
 
+import re
 import time
 
 import pytest
@@ -38,3 +39,17 @@ def test_the_bookings_outlast_their_first_machine(order, history, tmp_path, monk
             servers["default"].kill()
             assert db.get("seat").value == b"ann"
             db.put("other seat", "bob")
+
+
+@pytest.mark.parametrize(("flags", "warnings"), [([], 1), (["--data-dir", "own"], 0)])
+def test_a_server_warns_when_it_creates_its_default_directory(flags, warnings, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    logs = [tmp_path / "first.log", tmp_path / "second.log"]
+    with World() as world:
+        for log in logs:
+            process = world.new_process(world.machine(MACHINES["default"]))
+            process.start([*OSTRAKA, "serve", *flags], {}, log)
+            time.sleep(5)
+            process.kill()
+    line = rf"WARN.* a new, empty database in {re.escape(str(tmp_path / 'default.ostraka'))}\b"
+    assert [len(re.findall(line, log.read_text())) for log in logs] == [warnings, 0]

@@ -1,5 +1,6 @@
-"""The README's blocks in their order, in one shell, with real processes. Then the first machine loses its disk.
+"""The README's blocks in their order, in one shell, with real processes.
 
+Then the first member restarts, and later loses its disk.
 Each machine has its own loopback address, so a member that records `localhost` can't be reached.
 """
 
@@ -63,24 +64,30 @@ def script(network, directory):
         soon service docs -o /dev/null
         sell 1
 
-        start() {{ NAME=$1 IP=192.0.2.$2; (mkdir -p $3; cd $3; exec {member}) 2> $1.log & }}
-        start default 1 .; first=$!
-        start b 2 machine-b
-        start c 3 machine-c
+        data=$OSTRAKA_ENDPOINTS
+        start() {{ NAME=$1 IP=192.0.2.$2 DIR=$3; (exec {member}) 2> $1.log & }}
+        start default 1 $data; first=$!
+        start b 2 $PWD/machine-b
+        start c 3 $PWD/machine-c
         soon is_ready b; soon is_ready c; soon all_vote
         sell 2
 
-        data=$OSTRAKA_ENDPOINTS
         kill $uvicorn; wait $uvicorn || true
         {restart} &
         soon service docs -o /dev/null
         sell 3
 
+        kill $first; wait $first
+        mv default.log grown.log
+        start default 1 $data; first=$!
+        soon is_ready default
+        grep "data in $data$" default.log
+
         kill -9 $first; wait $first || true
         rm -r "$data" default.log
         soon ostraka put another key
         sell 4
-        start default 1 .
+        start default 1 $data
         soon is_ready default; soon all_vote
         soon ostraka export bookings/@row/ --endpoints 192.0.2.1:2379 > rows.jsonl
         service 'bookings?guest=ann' > bookings.json

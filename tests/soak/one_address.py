@@ -162,7 +162,9 @@ def to_a_cluster(story, service):
         "--listen-peer-urls http://localhost:2380 --initial-advertise-peer-urls http://localhost:2380"
     )
     with story.visitors():
-        server = story.start(f"ostraka serve --keep-history 24h {ports}", "server", "ready to serve")
+        server = story.start(
+            f"ostraka serve --keep-history 24h --data-dir {DIRECTORY} {ports}", "server", "ready to serve"
+        )
     story.check("a separate server")
 
     with story.visitors():

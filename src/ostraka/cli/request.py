@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from ostraka.address_notes import note_address
 from ostraka.cli.connection import (
     KEY_OPTIONS,
     SECRET_OPTIONS,
@@ -28,12 +29,11 @@ from ostraka.cli.serve.settings import duration_argument, quotes_error, seconds_
 from ostraka.client import Client
 from ostraka.client.address import parse_address
 from ostraka.client.connections.channel import Metadata
-from ostraka.client.connections.endpoints import split_endpoints
+from ostraka.client.connections.endpoints import has_login
 from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
-from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
@@ -361,8 +361,6 @@ def database_address(text: str) -> Path | list[str]:
 
 def _without_login(address: str) -> str:
     """An address for messages. All that may be a password is left out."""
-    try:
-        split_endpoints(address)
-    except ValueError:
+    if any(map(has_login, address.split(","))):
         return f"***@{address.rpartition('@')[2]}"
     return address

@@ -17,6 +17,7 @@ from typing import Any, Final, Generic, Self, TypeVar, cast, overload
 
 import msgspec
 
+from ostraka.address_notes import note_address
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.durations import Seconds, in_seconds
@@ -305,6 +306,7 @@ class Node:
         in_background = _waits_for_founders(self._config)
         self._is_shared = self._is_shared or in_background
         self._process = os.getpid()
+        note_address(self.data_dir)
         with contextlib.suppress(OSError):  # `Server` finds and explains what is wrong.
             self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._client = AsyncClient([self._socket], timeout=self._client_timeout)

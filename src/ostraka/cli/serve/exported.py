@@ -1,7 +1,8 @@
 """`ostraka serve` in a shell whose `OSTRAKA_ENDPOINTS` names a directory.
 
 The programs and commands of that shell use the directory, so a server elsewhere would be a second database. It serves
-the directory, unless its settings or its data say that it is another member. Then it warns.
+the directory, unless its settings or its data say that it is another member. It warns in both cases, since the
+next start may have another export.
 
 Design:   docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
 Evidence: tests/cli/test_one_address.py.
@@ -10,13 +11,14 @@ Evidence: tests/cli/test_one_address.py.
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from ostraka.address_notes import note_address
 from ostraka.cli.serve.settings import Setting
-from ostraka.connecting import note_address
 from ostraka.errors import StorageError
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport.urls import DIRECTORY_PREFIXES
@@ -25,7 +27,7 @@ from ostraka.transport.urls import DIRECTORY_PREFIXES
 def with_exported_directory(
     config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str], warnings: list[str]
 ) -> ServerConfig:
-    """The configuration with the exported directory, if the server should use it. Otherwise it adds a warning."""
+    """The configuration with the exported directory, if the server should use it. It may add a warning."""
     exported = _exported_directory(environment.get("OSTRAKA_ENDPOINTS", ""))
     if exported is None:
         return config
@@ -38,6 +40,10 @@ def with_exported_directory(
         objection = f"one of them can't be read: {error}"
     if not objection:
         note_address(exported)
+        warnings.append(
+            f"this server uses the directory in OSTRAKA_ENDPOINTS: add `--data-dir {shlex.quote(str(exported))}`, or a "
+            "restart without that export will use another database"
+        )
         return replace(config, data_dir=exported)
     warnings.append(
         f"OSTRAKA_ENDPOINTS names {exported}, but this server uses {config.data_dir.absolute()}, since {objection}. "

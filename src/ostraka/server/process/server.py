@@ -128,9 +128,10 @@ class Server:
         )
         platform.vitals.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
         is_embedded = make_application is not None
-        if joined is None and bootstrap.is_new(config):
-            log.info("creating a new database in %s", config.data_dir.absolute())
-            warn_beside_default(config, is_embedded)
+        if bootstrap.is_new(config):
+            _log_creation(config)
+            if joined is None:
+                warn_beside_default(config, is_embedded)
         identity, birth = bootstrap.load_or_create_identity(config, platform.disk, platform.secrets, joined, keys)
         if joined is not None:
             platform.record_newcomer()
@@ -325,3 +326,10 @@ def full_disk_advice(reason: str, data_dir: Path) -> str:
     if os.strerror(errno.ENOSPC) not in reason:
         return ""
     return f"; the disk of {data_dir} is full: make room there, nothing is lost"
+
+
+def _log_creation(config: ServerConfig) -> None:
+    """The default directory gets a warning: the server may have had another folder or export at its last start."""
+    is_default = config.data_dir == Path(f"{config.name}.ostraka")
+    level = logging.WARNING if is_default else logging.INFO
+    log.log(level, "creating a new, empty database in %s", config.data_dir.absolute())

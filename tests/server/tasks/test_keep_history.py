@@ -14,7 +14,6 @@ from ostraka.files import directory_size
 from ostraka.server.monitoring.checks import largest_snapshot, snapshot_room
 from ostraka.server.process.config import DAY, Retention
 from ostraka.transport.keys import make_keys
-from tests.seeds import with_long_searches
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import World
 
@@ -262,42 +261,52 @@ def kinds_of_findings(cluster):
     return [each["kind"] for each in json.loads(cluster.run("doctor", "-o", "json", code=None))["findings"]]
 
 
-def write_history(cluster, size, keys, *flags):
-    """Write 24 MiB on disks of 128 MiB, whose margins are small. Returns the revisions."""
+def write_history(cluster, size, keys, *flags, megabytes=24):
+    """Write on disks of 128 MiB, whose margins are small. Returns the revisions."""
     for number in range(size):
         cluster.platform.world.machine(cluster.platform.place(number + 1)[0]).disk_bytes = 128 * MIB
     cluster.found(size, *flags)
     client, dice = cluster.client(), Random(0)
-    revisions = [client.put(f"{number % keys}", dice.randbytes(MIB // 2)).revision for number in range(48)]
+    revisions = [client.put(f"{number % keys}", dice.randbytes(MIB // 2)).revision for number in range(2 * megabytes)]
     cluster.run("defrag")
     time.sleep(6)
     return revisions
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("free", with_long_searches([0, 20 * MIB], 20 * MIB))
-def test_history_stays_if_another_program_fills_a_disk_for_a_moment(cluster, free):
-    first, *_ = write_history(cluster, 3, 4, "--keep-history=24h")
+def test_history_stays_on_a_full_disk_if_it_is_less_than_the_missing_room(cluster):
+    first, *_ = write_history(cluster, 3, 24, "--keep-history=24h")
     follower = next(each for each in cluster.nodes if each is not cluster.leader())
-    follower.machine.free_bytes = free
+    follower.machine.free_bytes = 0
     time.sleep(20)
     follower.machine.free_bytes = 100 * MIB
     time.sleep(2)
-    assert has(cluster.client(), first)
-
-
-@pytest.mark.cluster
-def test_history_stays_on_a_full_disk_if_it_is_less_than_the_missing_room(cluster, monkeypatch):
-    monkeypatch.setattr("ostraka.server.tasks.early_compaction.OTHER_FILES_DELAY", 0)
-    first, *_ = write_history(cluster, 1, 40, "--keep-history=24h")
-    cluster.nodes[0].machine.free_bytes = 0
-    time.sleep(15)
     assert has(cluster.client(), first) and "short_history" not in kinds_of_findings(cluster)
 
 
 @pytest.mark.cluster
-def test_a_full_disk_costs_only_the_oldest_history_and_doctor_says_so_while_it_is_missed(cluster, monkeypatch):
-    monkeypatch.setattr("ostraka.server.tasks.early_compaction.OTHER_FILES_DELAY", 0)
+def test_history_goes_before_puts_are_refused_while_another_program_takes_the_disk(cluster):
+    write_history(cluster, 1, 4, "--keep-history=24h")
+    client, [member] = cluster.client(), cluster.nodes
+    size = directory_size(member.data / "table")
+    for left in range(50, 2, -2):  # MiB, if no history goes. The margin is 12 MiB.
+        member.machine.free_bytes = left * MIB + size - directory_size(member.data / "table")
+        time.sleep(1)
+        client.put("key", "value")
+
+
+@pytest.mark.cluster
+def test_a_small_history_stays_while_another_program_fills_the_disk_in_steps(cluster):
+    first, *_ = write_history(cluster, 1, 1, "--keep-history=24h", megabytes=8)
+    for left in range(30, -1, -3):
+        cluster.nodes[0].machine.free_bytes = left * MIB
+        time.sleep(0.5)
+    time.sleep(7)
+    assert has(cluster.client(), first)
+
+
+@pytest.mark.cluster
+def test_a_full_disk_costs_only_the_oldest_history_and_doctor_says_so_while_it_is_missed(cluster):
     revisions = write_history(cluster, 1, 4, "--keep-history=60s")
     client, [member] = cluster.client(), cluster.nodes
     member.machine.free_bytes = 11 * MIB  # It stays so, as if the other program took all that is freed.

@@ -1,7 +1,7 @@
 """Early compaction: a node compacts recent history, too, before that history fills its space.
 
 History goes early only if that frees the room that is missing, and only its oldest part. One node's compaction removes
-it for the whole cluster, so the node measures first. New keys and other programs' files leave nothing to free.
+it for the whole cluster, so the node measures first. It makes no guess whether other programs' files will stay.
 
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
@@ -42,8 +42,6 @@ MIN_GAIN: Final = 0.25  # The part by which a compaction must enlarge the room t
 WANTED_GAIN: Final = 2  # The most by which it enlarges that room, as a multiple of it.
 REWRITE_GAIN: Final = 0.1  # The part of the data that it frees if it can, since all files are rewritten for it.
 MEASURE_FACTOR: Final = 10  # A full node pauses this many times as long as its last futile measurement took.
-OTHER_FILES_SHARE: Final = 0.25  # If the disk's capacity falls by this part, another program has taken it.
-OTHER_FILES_DELAY: Duration = 60 * SECOND  # The time that such files get to go away, before history goes for them.
 
 
 class _Shortage(NamedTuple):
@@ -71,8 +69,6 @@ class EarlyCompaction:
         self._task: Final = Task(member.host, self._compact)
         self._is_full = False
         self._last_drop: _Shortage | None = None  # The state before the last compaction since the node became full.
-        self._disk_capacity = 0  # Its highest value since other files last took a large part of it.
-        self._other_files: tuple[Instant, int] | None = None  # The time of that, and the size of the data then.
         self._lowest = member.capacity_in_use()  # The lowest size since the last compaction.
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
@@ -138,26 +134,6 @@ class EarlyCompaction:
             self._has_two_states_until = now + INSTALL_TIME
         return self._has_two_states_until is not None and now < self._has_two_states_until
 
-    def _note_other_files(self, now: Instant) -> None:
-        member = self._member
-        size = member.state_size()
-        capacity = size + member.disk_headroom
-        if capacity < (1 - OTHER_FILES_SHARE) * self._disk_capacity:
-            self._disk_capacity = capacity
-            self._other_files = now, size
-            if not member.quota:  # The earlier writes have not used the room that is gone now.
-                self._lowest = size
-        self._disk_capacity = max(self._disk_capacity, capacity)
-
-    def _waits_for_other_files(self, now: Instant) -> bool:
-        """True shortly after another program has taken much of the disk, unless writers are filling the rest."""
-        if self._other_files is None:
-            return False
-        member = self._member
-        since, size = self._other_files
-        is_filling = not self._is_full and member.state_size() - size > KEEP_FROM * member.disk_headroom
-        return now - since < OTHER_FILES_DELAY and not is_filling
-
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
         member = self._member
@@ -166,14 +142,12 @@ class EarlyCompaction:
         self._is_full = is_full
         if not is_full:
             self._last_drop = None
-        self._note_other_files(now)
-        waits = self._waits_for_other_files(now)
-        is_small = not member.quota and used < self._disk.min_free  # Slower writers would gain no room.
+        is_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
         has_two_states = not member.quota and self._has_two_states(now)
         self._is_tight = used > capacity // 2 and not (is_full or is_small or has_two_states)
         self._follow_compactions(used, capacity, now)
         if self._keeps_snapshot_room() and not self._has_two_states(now) and self._is_allowed():
-            self._snapshot_room.check(may_compact=not (is_full or waits))
+            self._snapshot_room.check(may_compact=not is_full)
         rooms = capacity - used if self._is_tight else None, None if is_full else self._snapshot_room.room_for_writes()
         self._room = min([each for each in rooms if each is not None], default=None)
         self._slow_writers()
@@ -181,8 +155,9 @@ class EarlyCompaction:
             self._lowest = used
         self._lowest = min(self._lowest, used)
         filled = (used - self._lowest) / max(capacity - self._lowest, 1)
-        is_due = now - self._kept_since >= FULL_RETENTION and not waits if is_full else filled > COMPACT_AT
-        if not (is_full or filled > KEEP_FROM) or not self._is_allowed():
+        is_due = now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT
+        is_filling = filled > KEEP_FROM and not is_small
+        if not (is_full or is_filling) or not self._is_allowed():
             self._kept = {}
         elif not self._kept:
             self._kept = {each: history.revision for each in member.served.all() if (history := each.history())}
@@ -201,7 +176,7 @@ class EarlyCompaction:
             yield from self._enlarge_room(kept, since)
 
     def _enlarge_room(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
-        """Compact while writers fill the room, unless they mostly add keys."""
+        """Compact before the node is full, unless that would gain little room."""
         member = self._member
         history = yield from measure_history(member, kept)
         freeable = history.size if member.quota else history.size_in_files()

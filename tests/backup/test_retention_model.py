@@ -17,6 +17,7 @@ from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
 from ostraka.backup.whole.links import Chains
 from ostraka.backup.whole.locations import Directory
+from ostraka.backup.whole.schedule import BackupRecord, read_record
 from ostraka.backup.whole.series_time import DAY, HOUR
 from ostraka.cli.serve.command import configure
 from ostraka.database.commands import DeleteRange, LeaseGrant, LeaseRevoke, Put
@@ -147,6 +148,49 @@ def test_an_emptied_location_is_reported_until_the_period_is_covered_again(saver
     assert saver.record.shortfall == "the backups reach back only 6 days of 7 days"
     run(saver, 2, 24 * 60)
     assert not saver.record.shortfall
+
+
+@pytest.mark.parametrize("jump", [0, -400, 400])
+def test_an_emptied_location_is_reported_by_a_member_that_never_saw_its_backups(saver, jump):
+    run(saver, 2, 24 * 60)
+    saver.time += timedelta(days=jump)
+    shutil.rmtree(saver.place)
+    run(saver, 1, 24 * 60)
+    run(saver, 1, 24 * 60, member="b")
+    assert saver.record.shortfall == "the backups reach back only 24 hours of 7 days"
+    run(saver, 7, 24 * 60, member="b")
+    assert not saver.record.shortfall
+
+
+def test_backups_that_are_put_back_end_the_finding(saver):
+    run(saver, 2, 24 * 60)
+    aside = saver.place.rename(saver.place.with_name("aside"))
+    run(saver, 1, 60)
+    assert saver.record.shortfall
+    shutil.copytree(aside, saver.place, dirs_exist_ok=True)
+    run(saver, 1, 60)
+    assert not saver.record.shortfall
+
+
+@pytest.mark.parametrize(
+    "spelling", ["{}/backups/", "{}//backups/.", "backups", "{}/backups/../backups", "link", "new"]
+)
+def test_an_emptied_location_is_reported_under_each_spelling_but_a_new_one_is_not(saver, monkeypatch, spelling):
+    run(saver, 2, 24 * 60)
+    shutil.rmtree(saver.place)
+    saver.place.mkdir()
+    monkeypatch.chdir(saver.place.parent)
+    os.symlink(saver.place, "link")
+    saver.location = spelling.format(saver.place.parent)
+    run(saver, 1, 60)
+    assert bool(saver.record.shortfall) == (spelling != "new")
+
+
+@pytest.mark.parametrize(("location", "is_same"), [("S3://b/p/", True), ("s3://b//p", True), ("s3://b/q", False)])
+def test_a_member_keeps_its_record_under_each_spelling_of_a_url(tmp_path, location, is_same):
+    BackupRecord("s3://b/p", shortfall="thinned").write(tmp_path / "record")
+    record = read_record(tmp_path / "record", location)
+    assert record.location == location and bool(record.shortfall) == is_same
 
 
 @pytest.mark.parametrize(("period", "text"), [(0, "only 5 of 6 backups"), (WEEK, "thinned from 6 to 5")])

@@ -90,7 +90,9 @@ class _Report(Reporter):
 def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Report | None = None) -> str:
     """Save a regular backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
-    record = read_record(path, job.location)
+    real_path = os.path.realpath(location.path) if isinstance(location, Directory) else ""
+    record = read_record(path, job.location, real_path)
+    record.real_path = real_path
     report = report or _Report()
     disk = path.name.encode()
     cache = cache or SaverCache()
@@ -104,8 +106,9 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
         record.write(path)
     name = _reserve_name(location, found, job, msgspec.json.encode(series) if job.series else disk)
     retention = Retention(location, series, name, found, Rule(job.keep, job.period))
-    upkeep = next_upkeep(list(retention.own().values()), int(job.time), job.period)
-    record.seen = retention.coverage(record.seen).seen()  # Before this save deletes any backup for space.
+    coverage = retention.coverage(record.seen)  # Before this save deletes any backup for space.
+    record.seen = coverage.seen()
+    upkeep = coverage.with_losses(next_upkeep(list(retention.own().values()), int(job.time), job.period))
     writer = _chain_writer(location, name, job, upkeep, found, stamps, cache)
     try:
         if any(each.endswith(UNFINISHED) for each in found.names):

@@ -11,8 +11,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import pairwise
 
+from msgspec.structs import replace
+
 from ostraka.backup.keeping.rules import Point, Rule, kept
-from ostraka.backup.whole.manifest import Manifest
+from ostraka.backup.whole.manifest import Manifest, Upkeep
 from ostraka.backup.whole.schedule import SeenBackups
 from ostraka.backup.whole.series_time import DAY, HOUR, times_of
 
@@ -45,6 +47,14 @@ class Coverage:
         """The backups to remember: the present ones, and the lost ones that the rule would still keep."""
         times = {each.name: each.time for each in self._with(self._lost)}
         return SeenBackups(self._series, self._rule.keep, self._rule.period, times)
+
+    def with_losses(self, upkeep: Upkeep) -> Upkeep:
+        """Record in the next manifest how far the lost backups reached back, so that any later saver knows it."""
+        if not (self._lost and upkeep.period):
+            return upkeep
+        # They are older than this backup, even if the clock has gone back.
+        oldest = min([upkeep.time - 1, *[each.time for each in self._lost]])
+        return replace(upkeep, owed_since=min(upkeep.owed_since, oldest))
 
     def shortfall(self) -> str:
         """A text for users if the backups cover less than they once did, and than the settings ask for."""

@@ -10,6 +10,7 @@ import msgspec
 from ostraka.backup.whole.manifest import Manifest
 from ostraka.database.commands import Series
 from ostraka.files import WholeFile
+from ostraka.model.paths import is_url, s3_place
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
 JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
@@ -92,6 +93,7 @@ class BackupRecord(msgspec.Struct):
     undeleted: str = ""  # The error that has kept it from deleting old backups.
     shortfall: str = ""  # See `Coverage.shortfall`.
     seen: SeenBackups | None = None
+    real_path: str = ""  # The location without symbolic links, if it is a directory.
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:
@@ -99,10 +101,20 @@ class BackupRecord(msgspec.Struct):
             new.finish()
 
 
-def read_record(path: Path, location: str) -> BackupRecord:
-    """Read a member's record. If it is damaged, the member forgets its backups, which then stay."""
+def read_record(path: Path, location: str, real_path: str = "") -> BackupRecord:
+    """Read a member's record. If it is damaged, the member forgets its backups, which then stay.
+
+    Only the process of a save gives `real_path`. The member must not wait for a mount that hangs.
+    """
     try:
         record = msgspec.json.decode(path.read_bytes(), type=BackupRecord)
     except (OSError, ValueError):
         return BackupRecord(location)
-    return record if record.location == location else BackupRecord(location, record.own, series=record.series)
+    if _normalized(record.location) == _normalized(location) or (real_path and record.real_path == real_path):
+        record.location = location
+        return record
+    return BackupRecord(location, record.own, series=record.series)
+
+
+def _normalized(location: str) -> tuple[str, str] | Path | None:
+    return s3_place(location, "--backup-dir") if is_url(location) else Path(location).absolute()

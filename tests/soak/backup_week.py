@@ -69,5 +69,7 @@ def test_a_week_in_s3(tmp_path, monkeypatch):
                 assert int(client.get("counter").value) == saver.series.number - 1
         assert len(calls) < 170
         run(2, 1)
-        assert not Catalog(URL).broken and not saver.record.shortfall and len(store.names()) < 200
+        assert not Catalog(URL).broken and not saver.record.shortfall
+        # The rules keep about 7 days, 38 hours and 60 minutes of this run, each with a manifest and a link.
+        assert len(store.names()) < 220
         assert b"precious" in {each.key for each in newest_pairs(file_of(Catalog(URL).choose(before=friday)))}

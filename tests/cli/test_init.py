@@ -82,6 +82,13 @@ def test_a_renewal_names_the_nodes_that_it_lacks_and_needs_only_their_certificat
     assert new.public_key() == old.public_key() and new.not_valid_after_utc > old.not_valid_after_utc
 
 
+@pytest.mark.parametrize("name", ["peer.crt", "server.crt", "peer-ca.crt"])
+def test_a_renewal_names_the_certificate_that_a_node_lacks(name, capsys):
+    Path("cluster/n2", name).unlink()
+    assert main(["init", "--renew"]) == 0
+    assert f"cluster/n2/{name} is missing, so it was not renewed" in capsys.readouterr().err
+
+
 def test_a_renewal_without_the_files_of_the_pods_writes_no_values(capsys):
     assert main(["init", "--kubernetes", "data/db", "--dir", "pods"]) == 0
     shutil.copytree("pods/admin", "kept/admin")

@@ -6,7 +6,7 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -292,10 +292,20 @@ def _renew(options: argparse.Namespace, issuer: Issuer) -> None:
     for path, content in renewed.items():
         write_file(path, content)
     print(f"Renewed for {options.days} days: {', '.join(sorted({path.parent.name for path in renewed}))}.")
+    _warn_of_incomplete_folders(renewed)
     _check_nodes(options.dir, [path for path in renewed if path.stem == "server"])
     print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
     if any(path.stem == "join" for path in renewed):
         print(f"With its join.crt and join.key, a data node without data can join within {JOIN_DAYS} days.")
+
+
+def _warn_of_incomplete_folders(renewed: Collection[Path]) -> None:
+    """Name each certificate that a node's folder lacks."""
+    for folder in sorted({path.parent for path in renewed if path.stem in ("server", "peer")}):
+        for path in [folder / f"{stem}.crt" for stem in ("ca", "server", "peer-ca", "peer")]:
+            if path not in renewed:
+                advice = "copy it from the node's machine, and repeat the command"
+                print(f"warning: {path} is missing, so it was not renewed: {advice}", file=sys.stderr)
 
 
 def _check_nodes(directory: Path, renewed: Sequence[Path]) -> None:

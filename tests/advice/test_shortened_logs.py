@@ -40,7 +40,9 @@ async def test_a_single_member_with_a_log_directory_refuses_to_start(tmp_path):
         with pytest.raises(AssertionError, match=SHORTENED) as verified:
             await ostraka("wal", "verify", member.directory)
         assert "never acknowledged" not in str(verified.value)
-        assert SHORTENED in await ostraka("recover", member.directory)
+        with pytest.raises(AssertionError, match="add --partial"):
+            await ostraka("recover", member.directory)
+        assert SHORTENED in await ostraka("recover", member.directory, "--partial")
 
         (member.directory / "log-end").unlink()  # The manual's way to accept the loss.
         assert "length was not checked" in await ostraka("wal", "verify", member.directory)

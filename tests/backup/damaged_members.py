@@ -22,9 +22,12 @@ from ostraka.cli.__main__ import main
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.flushing import Flusher
 from ostraka.server.process import platform
+from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.storage.log.log_end import noted_sequence
 from ostraka.storage.table import rocks, rocks_store
 from tests.backup.data_directories import values
 from tests.database.local_database import LocalDatabase
+from tests.server.machines import until
 
 USE_NEWEST_FORMAT = rocks_store.RocksStore.use_newest_format
 KEYS = [b"key%03d" % number for number in range(300)]
@@ -91,6 +94,12 @@ class Member:
         self.node._server.host.flusher.flush(done.set)
         await done.wait()
 
+    async def note_log_end(self):
+        log = self.node._server.host.log
+        log.note_end()
+        durable = log.wal.durable
+        await until(lambda: noted_sequence(DirectoryFiles(self.node.data_dir), log.wal.identity) >= durable)
+
     async def merge(self):
         """Merge the files as RocksDB does by itself, which leaves those of the history alone."""
         await asyncio.to_thread(self.node._server.host.store._families.common.compact_range, None, None)
@@ -107,6 +116,8 @@ class Member:
 
 def directories(root: Path, kind: str) -> tuple[Content, Content]:
     """Write `crashed`, and two slow copies: `copied` during a flush, and `merged` during a merge, too.
+
+    `after flush 0` to `after flush 5` are earlier copies.
 
     `kind`: "plain", "indexed", or "upgraded": the first writes are from before the history had its own files.
     Returns the content at the crash, when the copies begin, and that of the last flush before.
@@ -126,8 +137,11 @@ def directories(root: Path, kind: str) -> tuple[Content, Content]:
                     await member.client.compact((await member.client.get(b"leased")).mod_revision)
                     await member.merge()
                 await member.flush()
+                await member.note_log_end()
+                member.copy(root / f"after flush {turn}")
             flushed = member.content.copy()
             await member.write(10)
+            await member.note_log_end()
             content, listed = member.content.copy(), [*(node.data_dir / "table").iterdir()]
             member.copy(root / "crashed")
             for name in ("copied", "merged"):  # As rsync does, list all files, and copy those of the table last.

@@ -99,6 +99,82 @@ def test_each_key_is_right_or_in_a_named_range(members, seed, tmp_path, capsys):
     assert contents_of(old) == before
 
 
+def cut(path, dice):
+    path.write_bytes(path.read_bytes()[: dice.randrange(path.stat().st_size)])
+
+
+def use_older_table(old, root, dice):
+    """As in a slow copy in the order of names."""
+    earlier = root / f"after flush {dice.randrange(5)}"
+    shutil.rmtree(old / "table")
+    shutil.copytree(earlier / "table", old / "table")
+    shutil.copy(earlier / "log-end", old)
+
+
+def shorten_manifest(old, root, dice):
+    cut(*old.glob("table/MANIFEST-*"), dice)
+
+
+def lose_last_write(old, root, dice):
+    path = max(old.glob("wal-*"))
+    content = path.read_bytes()
+    path.write_bytes(content[: content.rindex(b"key")])
+
+
+def lose_last_flush_and_log_end(old, root, dice):
+    files_of(old, "default")[-1].unlink()
+    files_of(old, "history")[-1].unlink()
+    cut(max(old.glob("wal-*")), dice)
+    (old / "log-end").unlink()
+
+
+def shorten_manifest_and_lose_log(old, root, dice):
+    shorten_manifest(old, root, dice)
+    for path in old.glob("wal-*"):
+        path.unlink()
+
+
+FAULTS_OF_BOTH = (
+    use_older_table,
+    shorten_manifest,
+    lose_last_write,
+    lose_last_flush_and_log_end,
+    shorten_manifest_and_lose_log,
+)
+
+
+@pytest.mark.parametrize("seed", range(200 if IS_SOAK else 10))
+def test_a_table_and_a_log_that_do_not_join_are_never_taken_for_whole(member, seed, tmp_path, capsys):
+    root, expected, _ = member
+    dice, fault = Random(seed), FAULTS_OF_BOTH[seed % len(FAULTS_OF_BOTH)]
+    old = shutil.copytree(root / "crashed", tmp_path / "old")
+    fault(old, root, dice)
+    if seed % 2:
+        files = set(old.glob("table/*.sst"))
+        try:
+            with ostraka.connect(old) as client:
+                assert {each.key: each.value for each in client.range(b"\0", b"\0").kvs} == expected.default
+        except Corruption as error:
+            assert f"`ostraka recover {old} " in str(error) and "other members" not in str(error)
+            assert files <= set(old.glob("table/*.sst")), "a failed start deletes nothing"
+    result = recovered(old, tmp_path, capsys)
+    for part in PARTS:
+        assert wrong_keys(result, expected, part) <= result.doubted[part], f"{part}, {fault}\n{result.report}"
+    if result.doubted["default"]:
+        assert "No acknowledged write" not in result.report and main(["recover", str(old)]) == 1
+
+
+def test_a_whole_table_that_is_newer_than_its_log_needs_no_consent(member, tmp_path, capsys):
+    """As after an orderly stop. Nothing shows whether the lost log had later writes."""
+    root, _, flushed = member
+    old = shutil.copytree(root / "crashed", tmp_path / "old")
+    for path in old.glob("wal-*"):
+        path.unlink()
+    result = recovered(old, tmp_path, capsys)
+    assert result.content.default == flushed.default and DOUBTS not in result.report
+    assert "may have written any key" in result.report and "1970" not in result.report
+
+
 def test_a_copy_of_a_running_member_has_all_earlier_writes(member, tmp_path, capsys):
     root, expected, _ = member
     result = recovered(root / "copied", tmp_path, capsys)

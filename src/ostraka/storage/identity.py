@@ -34,11 +34,13 @@ _NEW: Final = "identity.new"
 
 def salvage_advice(directory: Path) -> str:
     """The next step for a single member whose table is damaged."""
+    return f"before you restore anything from a backup, run {recover_command(directory)}, which saves what is readable"
+
+
+def recover_command(directory: Path) -> str:
+    """The command that saves the data of a single member, in backticks."""
     old, new = (shlex.quote(f"{directory.absolute()}{suffix}") for suffix in ("", "-recovered"))
-    return (
-        f"before you restore anything from a backup, run `ostraka recover {old} --data-dir {new}`, which saves what is "
-        "readable"
-    )
+    return f"`ostraka recover {old} --data-dir {new}`"
 
 
 class Identity(NamedTuple):

@@ -129,7 +129,9 @@ def test_a_damaged_log_loses_only_what_cannot_be_read(start: Start, tmp_path: Pa
     node.kill()
     path = node.data / SEGMENT
     flip(path, path.read_bytes().index(b"key10"))
-    assert main(["recover", str(node.data), "--data-dir", str(tmp_path / "new")]) == 0
+    command = ["recover", str(node.data), "--data-dir", str(tmp_path / "new")]
+    assert main(command) == 1 and "add --partial" in capsys.readouterr().err
+    assert main([*command, "--partial"]) == 0
     printed = capsys.readouterr().out
     assert f"{SEGMENT}, offset " in printed and "19 keys" in printed and "MAY BE MISSING" in printed, printed
 

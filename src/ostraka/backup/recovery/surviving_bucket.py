@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
-from ostraka.backup.recovery.survivors import Survivor
+from ostraka.backup.recovery.survivors import Survivor, shows_loss
 from ostraka.buckets.contexts import includes
 from ostraka.buckets.expiry import live_cell
 from ostraka.buckets.messages import Row
@@ -41,6 +41,7 @@ class SurvivingBuckets:
         assert known.ring is not None, "the first bucket creates the ring"
         self._placement: Final = Placement(known.ring)
         self._losses: Final = [each.losses_of(BUCKETS) for each in survivors]
+        self._shows_loss: Final = shows_loss(survivors)
         self._data: Final[dict[NodeId, Data]] = {}
         self._set_aside: Final[dict[NodeId, Data]] = {}
         for each in survivors:
@@ -63,7 +64,9 @@ class SurvivingBuckets:
         return self.missing >= bucket.fewest_copies
 
     def is_partial(self, bucket: Bucket) -> bool:
-        """True if a damaged table has lost rows that may be this bucket's. Rows are in no order of their keys."""
+        """True if rows or writes are lost that may be this bucket's. Rows are in no order of their keys."""
+        if self._shows_loss:
+            return True
         first, last = span(bucket.number, 0, 0)
         # The rows after those of the keys belong to all buckets.
         return any(losses.settings for losses in self._losses) or any(

@@ -24,7 +24,7 @@ from ostraka.backup.etcd_file.bbolt import with_digest
 from ostraka.backup.etcd_file.contents import without_history
 from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
-from ostraka.backup.recovery.survivors import Recovered
+from ostraka.backup.recovery.survivors import Recovered, shows_loss
 from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database import mvcc
 from ostraka.database.cluster.keyspaces import first_revision
@@ -123,6 +123,9 @@ class SurvivingKeyspace:
         losses = source.losses_of(group)
         losses.doubt_writes(log.entries, decode_command)
         self.losses.keys += losses.keys
+        holders = [each for each, replica in replicas if placement is None or replica.node in placement.nodes]
+        if log.lacks_writes or shows_loss(holders):
+            self.losses.doubt_all_keys()
         self.losses.history |= losses.history
         # A node that has given its replica away can't tell what the group has committed since.
         intact = {

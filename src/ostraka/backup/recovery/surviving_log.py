@@ -33,6 +33,7 @@ class Continuation(NamedTuple):
     entries: list[Entry]  # Without gaps.
     lost: list[tuple[Index, Index]]  # The first and last index of each gap that was filled.
     members: list[Members]  # All configurations that may have decided these entries, or later ones.
+    lacks_writes: bool  # True if a gap has had an entry. In Multi-Paxos, a slot may also have stayed empty.
 
     @property
     def last(self) -> Index:
@@ -71,18 +72,20 @@ def continue_raft(state: SnapshotMeta, runs: Runs) -> Continuation:
         if before not in entries:  # It is lost: continue with the most advanced log before it.
             before = max((each for each in entries if each.index < at.index and each.epoch <= at.epoch), default=None)
         at = before
-    return _without_gaps(state, chosen, [state.members])
+    return _without_gaps(state, chosen, [state.members], max(chosen, default=0))
 
 
 def continue_multipaxos(state: SnapshotMeta, runs: Runs) -> Continuation:
     """For each slot, the value that was accepted under the highest ballot. (PMMC, `pmax`)"""
     best: dict[Index, multipaxos.PValue] = {}
     members = [state.members]
+    decided = 0
     for run in runs:
         schedule: multipaxos.Schedule = ()
         for record in run:
             if isinstance(record, multipaxos.HardState):
                 schedule = record.schedule
+                decided = max(decided, record.chosen)
             elif isinstance(record, multipaxos.Voted):
                 pvalue, slot = record.pvalue, record.pvalue.value.index
                 if slot > state.index and (slot not in best or pvalue.ballot > best[slot].ballot):
@@ -91,15 +94,20 @@ def continue_multipaxos(state: SnapshotMeta, runs: Runs) -> Continuation:
         members += [
             each for (_, each), end in zip(schedule, [*ends, None], strict=False) if not end or end > state.index
         ]
-    return _without_gaps(state, {slot: pvalue.value for slot, pvalue in best.items()}, members)
+    return _without_gaps(state, {slot: pvalue.value for slot, pvalue in best.items()}, members, decided)
 
 
 CONTINUE: Final = {"raft": continue_raft, "multipaxos": continue_multipaxos}
 """The engines whose logs can be continued, with their rules."""
 
 
-def _without_gaps(state: SnapshotMeta, chosen: Mapping[Index, Entry], members: list[Members]) -> Continuation:
-    """Fill gaps with empty entries. Epochs and time stamps never decrease, as when Multi-Paxos delivers entries."""
+def _without_gaps(
+    state: SnapshotMeta, chosen: Mapping[Index, Entry], members: list[Members], written: Index
+) -> Continuation:
+    """Fill gaps with empty entries. Epochs and time stamps never decrease, as when Multi-Paxos delivers entries.
+
+    `written`: each index up to this one is known to have had an entry.
+    """
     entries: list[Entry] = []
     lost: list[tuple[Index, Index]] = []
     epoch, stamp, expected = state.epoch, state.stamp, state.index + 1
@@ -113,7 +121,7 @@ def _without_gaps(state: SnapshotMeta, chosen: Mapping[Index, Entry], members: l
         entries.append(msgspec.structs.replace(entry, epoch=epoch, stamp=stamp))
         if entry.members is not None:
             members.append(entry.members)
-    return Continuation(entries, lost, members)
+    return Continuation(entries, lost, members, any(first <= written for first, _ in lost))
 
 
 def have_all_commits(protocol: str, members: Iterable[Members], survivors: set[NodeId]) -> bool:

@@ -2,6 +2,9 @@
 
 The directories are not changed. The log entries after the last flush are applied in memory to the most advanced table.
 If no table is whole, the readable parts take their place: see `salvage`.
+
+A lost entry may have written any key. So all keys of a group are in doubt if the directories themselves show such a
+loss: see `shows_loss`. Writes that only absent members had leave no trace. The report warns of those.
 """
 
 from __future__ import annotations
@@ -24,7 +27,6 @@ from ostraka.backup.recovery.salvage.versions import (
     GROUPS,
     SurvivingLog,
     group_prefixes,
-    has_unlisted_files,
     log_positions,
 )
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
@@ -65,10 +67,11 @@ from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
+from ostraka.storage.log.log_end import noted_sequence
 from ostraka.storage.log.segment import Record
 from ostraka.storage.log.wal import read_set_aside, read_undamaged_records
 from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_writing
-from ostraka.storage.salvage.manifest import read_versions
+from ostraka.storage.salvage.manifest import has_unlisted_files
 from ostraka.storage.table.damage import is_damage_of_files, marked_damage, require_no_fault_of_the_process
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
@@ -84,14 +87,17 @@ class Survivor(msgspec.Struct):
     birth: Birth
     runs: list[list[Any]]  # The undamaged records of its log: see `surviving_log`.
     log_damage: list[str]
-    last_write: datetime  # The date of the log's files: the time of the last write, or of a copy.
+    last_write: datetime | None  # The date of the log's files, if any: the time of the last write, or of a copy.
     records: list[list[Record]]  # The runs with the encoded records of all groups.
     set_aside: list[list[Record]]  # The same for a damaged log that the node has replaced.
+    own_log: SurvivingLog  # Without the log that was set aside.
+    has_log_end: bool  # True if the file `log-end` would show that the log was shortened.
     store: ReadOnlyStore | None = None
     table: Table | None = None
     table_damage: str = ""
     applied: SnapshotMeta | None = None  # None: the table is empty or damaged.
     salvaged: Salvaged | None = None  # If set, `store` has the readable part of a damaged table.
+    lost_writes: str = ""  # The result of `find_lost_writes`, after any salvage.
 
     @property
     def engine(self) -> str:
@@ -107,6 +113,22 @@ class Survivor(msgspec.Struct):
     def has_whole_log(self) -> bool:
         """False if the log is damaged, or may have been copied before the member's last writes."""
         return not (self.log_damage or (self.salvaged is not None and self.salvaged.may_lack_writes))
+
+    def find_lost_writes(self) -> str:
+        """The evidence that this directory lacks writes that it once had; "" if there is none."""
+        if self.store is None or self.table is None:
+            return ""
+        if self.salvaged is not None and self.salvaged.needs_log and not self.has_log_end:
+            return "the table has lost its newest files, and without the file log-end, the log may be shortened"
+        try:
+            positions = _positions(self.store)
+        except StorageError:  # The damage is in a group that another survivor gives.
+            return ""
+        if _log_of(self).has_gap_after(positions):
+            return "the table is older than the beginning of the log, as in a slow copy of a running member"
+        if self.own_log.has_damage_after(positions):
+            return "the log has lost writes that are newer than the table"
+        return ""
 
     def losses_of(self, group: GroupId) -> Losses:
         """The losses of a group's salvaged table."""
@@ -140,6 +162,13 @@ class Survivor(msgspec.Struct):
         return max([*marks, self.applied.index if self.applied else 0])
 
 
+def shows_loss(holders: Sequence[Survivor]) -> bool:
+    """True if each of these holders of some data has lost writes. One whole copy may have all that the others lack."""
+    readable = [each for each in holders if each.table is not None]
+    has_other_log = any(each.table is None and not each.log_damage for each in holders)
+    return bool(readable) and not has_other_log and all(each.lost_writes for each in readable)
+
+
 def read_survivor(path: Path) -> Survivor:
     """Read the data directory of a member that is not running, and keep it from starting.
 
@@ -160,6 +189,7 @@ def read_survivor(path: Path) -> Survivor:
         raise ConfigurationError(f"{path} is not a data directory of Ostraka: give the --data-dir of a member")
     records, damage = read_undamaged_records(files, identity)
     birth, lost = find_birth(files, identity.member, path.stem, records)
+    own_log = SurvivingLog(records, bool(damage), birth.index)
     damage += lost
     engine = ENGINES.get(birth.consensus.partition(":")[0])
     if engine is None:
@@ -180,8 +210,11 @@ def read_survivor(path: Path) -> Survivor:
     decode = record_decoder(engine.record)
     own = [] if birth.machine else records  # A data node has no log of the default group.
     runs = [[decode(payload) for group, payload, _ in run if group == DEFAULT_GROUP] for run in own]
-    written = max((file.stat().st_mtime for file in log_directory(path).glob("wal-*")), default=0)
-    survivor = Survivor(path, identity, birth, runs, damage, datetime.fromtimestamp(written, UTC), records, set_aside)
+    dates = [datetime.fromtimestamp(file.stat().st_mtime, UTC) for file in log_directory(path).glob("wal-*")]
+    has_log_end = noted_sequence(files, identity) > 0
+    survivor = Survivor(
+        path, identity, birth, runs, damage, max(dates, default=None), records, set_aside, own_log, has_log_end
+    )
     _open_table(survivor)
     return survivor
 
@@ -228,15 +261,17 @@ def _hidden_damage(survivor: Survivor) -> str:
     try:
         for _ in rows.scan(b"", None):
             pass
-        positions = log_positions(survivor.store.table, group_prefixes(rows))
+        positions = _positions(survivor.store)
     except StorageError as error:
         require_no_fault_of_the_process(error)
         return str(error)
-    if _log_of(survivor).has_gap_after({DEFAULT_GROUP: 0} | positions) and has_unlisted_files(
-        path, read_versions(path)
-    ):
+    if (_log_of(survivor).has_gap_after(positions) or survivor.own_log.has_lost_end) and has_unlisted_files(path):
         return f"the MANIFEST in {path} has lost its end"
     return ""
+
+
+def _positions(store: ReadOnlyStore) -> dict[GroupId, Index]:
+    return {DEFAULT_GROUP: 0} | log_positions(store.table, group_prefixes(store.table(GROUPS)))
 
 
 def _log_of(survivor: Survivor) -> SurvivingLog:
@@ -293,6 +328,8 @@ class Recovered:
         birth = members[0].birth
         voters = next((each.birth.voters for each in members if each.birth.voters), ())
         self.base, self.table = _most_advanced_table(members)
+        for each in self.survivors:
+            each.lost_writes = each.find_lost_writes()
         catalogs = _readable_catalogs(self.survivors)
         require_one_lineage(catalogs)
         self.state: Final = self.base.applied or genesis(Members(voters))
@@ -300,7 +337,7 @@ class Recovered:
         runs = [] if self.losses.position else [run for each in members for run in each.runs]
         self.log: Final[Continuation] = CONTINUE[birth.consensus.partition(":")[0]](self.state, runs)
         self.losses.doubt_writes(self.log.entries, decode_command)
-        if self.base.salvaged is not None and self.log.lost:
+        if self.log.lacks_writes or shows_loss(members):
             self.losses.doubt_all_keys()
         if self.base.applied is None and self.base.salvaged is None and self.log.lost[:1] and self.log.lost[0][0] == 1:
             raise Corruption(

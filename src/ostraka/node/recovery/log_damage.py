@@ -87,6 +87,8 @@ def require_other_quorum(
     if group_id != DEFAULT_GROUP:
         return
     members = copy.members or _members(host) or Members(tuple(host.initial_addresses))
+    if {*members.everyone()} == {own_id}:
+        raise Corruption(f"{damage}; this is the only member: {RECOVER_ADVICE}") from damage
     if not has_quorum_without(members, own_id):
         raise Corruption(
             f"{damage}; the other members are no quorum, so this member can't recover its log from them: "

@@ -7,13 +7,14 @@ import logging
 import random
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
+from ostraka.backup.recovery.salvage.versions import SurvivingLog, log_positions
 from ostraka.backup.restoring.new_directory import require_finished
 from ostraka.errors import (
     ConfigurationError,
@@ -21,6 +22,7 @@ from ostraka.errors import (
     StorageError,
 )
 from ostraka.files import directory_size, sync_directory
+from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Members as Configuration
 from ostraka.node.flush_policy import SEGMENTS_PER_VOLUME, small_volume_policy, staggered_policy
 from ostraka.node.recovery.log_damage import has_quorum_without
@@ -48,7 +50,9 @@ from ostraka.storage.disk import Disk, ThreadDisk
 from ostraka.storage.identity import REJOIN_ADVICE, Identity, salvage_advice
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
-from ostraka.storage.log.wal import SEGMENT_SIZE, has_all_records, require_known_format
+from ostraka.storage.log.wal import SEGMENT_SIZE, has_all_records, read_undamaged_records, require_known_format
+from ostraka.storage.read_only import open_without_writing
+from ostraka.storage.salvage.manifest import has_unlisted_files
 from ostraka.storage.table.damage import mark_damaged, set_aside
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
@@ -79,6 +83,7 @@ class ServerPlatform(Platform):
         self._table: Final = config.data_dir / TABLE_DIRECTORY
         self._table_size = 0
         self._store: RocksStore
+        self.is_alone = False  # True for a cluster's only member. Set by `open_store`.
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), clocks.time_ns, clock.call_last
         self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
         self.watchdog: Final = SyncWatchdog()
@@ -142,11 +147,33 @@ class ServerPlatform(Platform):
         require_known_format(self.disk)  # Check all formats before the table is opened, since that writes.
         members = HardStates(self.disk).members or Configuration(tuple(bootstrap.initial_addresses(birth)))
         can_refill = self._config.is_data_node or has_quorum_without(members, identity.member)
-        self._store = self._open_table(birth, can_refill, is_alone=len(members.everyone()) == 1)
+        self.is_alone = not can_refill and len(members.everyone()) == 1
+        if self.is_alone:
+            self._require_log_for_unlisted_files(identity, birth)
+        self._store = self._open_table(birth, can_refill)
         self._closers.append(self._store.close)
         return self._store
 
-    def _open_table(self, birth: Birth, can_refill: bool, is_alone: bool) -> RocksStore:
+    def _require_log_for_unlisted_files(self, identity: Identity, birth: Birth) -> None:
+        """Raise Corruption unless the log has the writes of the files that the table's MANIFEST does not list.
+
+        RocksDB deletes such files when it opens the table. That is right after a crash during a flush. But if the
+        MANIFEST has lost its end, they may have the only copy.
+        """
+        try:
+            if not has_unlisted_files(self._table):
+                return
+            with closing(open_without_writing(self._table)) as store:
+                positions = {DEFAULT_GROUP: 0} | log_positions(store.table, [DEFAULT_GROUP])
+        except (StorageError, OSError):  # `_open_table` fails, too, and tells the kinds of failure apart.
+            return
+        runs, damage = read_undamaged_records(self.disk, identity)
+        if SurvivingLog(runs, bool(damage), birth.index).has_gap_after(positions):
+            damage.append(f"the MANIFEST in {self._table} has lost its end")
+        if damage:
+            raise Corruption(f"{damage[0]}; this is the only member: {salvage_advice(self._config.data_dir)}")
+
+    def _open_table(self, birth: Birth, can_refill: bool) -> RocksStore:
         """Open the table. A damaged one is set aside for a new one if the log or the other members can fill it."""
         files = reserved_files(self.open_files) * 4 // 5
         make = partial(
@@ -164,7 +191,7 @@ class ServerPlatform(Platform):
         except Corruption as damage:
             if not can_refill and (birth.index or not has_all_records(self.disk)):
                 reason = f"there is no quorum without this member, as far as it knows: {REJOIN_ADVICE}"
-                if is_alone:
+                if self.is_alone:
                     reason = f"this is the only member: {salvage_advice(self._config.data_dir)}"
                 raise Corruption(
                     f"{damage}; it can't be rebuilt, because the log does not have all entries, and {reason}"

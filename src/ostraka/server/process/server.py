@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ostraka.database.machine import MakeApplication
 from ostraka.errors import (
     ConfigurationError,
+    Corruption,
     StorageError,
 )
 from ostraka.model.ids import SECOND, NodeId
@@ -46,6 +47,7 @@ from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.rpc.member import Member
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import LOCK
+from ostraka.storage.identity import RECOVER_ADVICE, recover_command
 from ostraka.storage.table.rocks_library import require_rocksdict
 from ostraka.transport import clocks
 from ostraka.transport.certificates.renewals import Renewals
@@ -144,7 +146,12 @@ class Server:
         network.member_url = "" if config.is_data_node else config.initial_advertise_peer_urls[0]
         self._closers.append(network.close)
 
-        self.node = node = ServerNode(config, identity, birth, clock, platform.disk, store, network, platform)
+        try:
+            self.node = node = ServerNode(config, identity, birth, clock, platform.disk, store, network, platform)
+        except Corruption as damage:
+            if platform.is_alone and RECOVER_ADVICE in str(damage):  # The node does not know its directory.
+                raise Corruption(f"{damage}. Without data nodes, run {recover_command(config.data_dir)}") from damage
+            raise
         self._closers.append(node.close)
         self.host, self.group, self.member = node.host, node.group, node.member
         node.on_ready.append(Growth(node.member, config, birth, is_embedded).on_ready)

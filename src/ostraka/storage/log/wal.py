@@ -603,7 +603,7 @@ def owner_of_log(files: Files) -> Identity | None:
 def read_undamaged_records(files: Files, identity: Identity) -> tuple[list[list[Record]], list[str]]:
     """Read all undamaged records of a log that may be damaged. Raises NewerFormat, WrongIdentity, OSError.
 
-    Returns the runs of consecutive records, and a description of each damage.
+    Returns the runs of consecutive records, and a description of each damage. After a lost end, the last run is empty.
     """
     return _read_runs(files, identity, _segment_names(files), log_end.noted_sequence(files, identity))
 
@@ -621,6 +621,7 @@ def _read_runs(files: Files, identity: Identity, names: list[str], noted: int) -
     runs: list[list[Record]] = [[]]
     damage: list[str] = []
     before: Readable | None = None
+    has_end = True
     if not names:
         damage.append(_MISSING_LOG)
     for name in names:
@@ -628,6 +629,7 @@ def _read_runs(files: Files, identity: Identity, names: list[str], noted: int) -
             found = read_undamaged(name, *read_around_errors(files, name))
         except Corruption as error:
             damage.append(str(error))
+            has_end = name != names[-1]
             continue
         header = found.header
         identity.require(header.identity, name)
@@ -644,6 +646,8 @@ def _read_runs(files: Files, identity: Identity, names: list[str], noted: int) -
         before = found
     if before is not None and before.next <= noted:
         damage.append(_shortened(before, noted))
+    if not has_end or (before is not None and before.next <= noted):
+        runs.append([])
     return runs, damage
 
 

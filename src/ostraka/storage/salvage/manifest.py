@@ -70,18 +70,39 @@ Version = tuple[TableFile, ...]
 
 def read_versions(directory: Path) -> list[Version]:
     """The versions before the first damage of the MANIFEST, the oldest first. Raises OSError."""
-    manifests = sorted(directory.glob("MANIFEST-*"), key=lambda each: (len(each.name), each.name))
-    with suppress(FileNotFoundError):  # CURRENT may be lost, or name a MANIFEST that is newer than the copy.
-        current = (directory / "CURRENT").read_bytes().strip()
-        manifests = [each for each in manifests if each.name.encode() == current] or manifests
     versions: list[Version] = []
     edits = _Edits()
-    for record in _records(manifests[-1].read_bytes() if manifests else b""):
+    for record in _records(_read_manifest(directory)):
         if not edits.apply(_Fields(record)):
             break
         if edits.is_version:
             versions.append(tuple(edits.files.values()))
     return versions
+
+
+def has_unlisted_files(directory: Path) -> bool:
+    """True if a file is newer than the MANIFEST. Then that has lost its end, or a crash has interrupted a flush.
+
+    A start calls this, so it decodes only the last records. Raises OSError.
+    """
+    numbers = [int(each.stem) for each in directory.glob("*.sst") if each.stem.isdecimal()]
+    newest = max(numbers, default=0)
+    is_in_version = False  # The last records may belong to a flush whose end is lost.
+    for record in reversed([*_records(_read_manifest(directory))]):
+        edits = _Edits()
+        edits.apply(_Fields(record))
+        is_in_version |= edits.is_version
+        if is_in_version and any(each.number >= newest for each in edits.files.values()):
+            return False
+    return bool(numbers)
+
+
+def _read_manifest(directory: Path) -> bytes:
+    manifests = sorted(directory.glob("MANIFEST-*"), key=lambda each: (len(each.name), each.name))
+    with suppress(FileNotFoundError):  # CURRENT may be lost, or name a MANIFEST that is newer than the copy.
+        current = (directory / "CURRENT").read_bytes().strip()
+        manifests = [each for each in manifests if each.name.encode() == current] or manifests
+    return manifests[-1].read_bytes() if manifests else b""
 
 
 def write_manifest(directory: Path, files: Sequence[TableFile]) -> None:
@@ -134,7 +155,7 @@ class _Edits:
         if name:
             self._families[family] = name
         for file in added:
-            self.files[file.level, file.number] = file._replace(family=self._families[family])
+            self.files[file.level, file.number] = file._replace(family=self._families.get(family, ""))
         self.is_version = _Tag.NEXT_FILE in numbers and not numbers.get(_Tag.REST_OF_GROUP)
         return True
 

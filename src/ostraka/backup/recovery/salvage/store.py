@@ -48,6 +48,7 @@ class Salvaged(NamedTuple):
     losses: dict[GroupId, Losses]  # For the group `BUCKETS`, `Losses.keys` has ranges of rows.
     other_losses: Losses  # Those of a group without any readable row.
     may_lack_writes: bool  # See `Choice`.
+    needs_log: bool  # See `Choice`.
 
 
 def salvage(directory: Path, log: SurvivingLog, is_distrusted: bool) -> Salvaged:
@@ -70,7 +71,9 @@ def salvage(directory: Path, log: SurvivingLog, is_distrusted: bool) -> Salvaged
         others = Losses()
         if choice.is_guess or choice.rows.holes:
             others.doubt_all_keys()
-        return Salvaged(open_without_writing(scratch / "table"), losses, others, choice.may_lack_writes)
+        return Salvaged(
+            open_without_writing(scratch / "table"), losses, others, choice.may_lack_writes, choice.needs_log
+        )
 
 
 class _GroupCopy:

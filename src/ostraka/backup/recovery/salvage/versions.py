@@ -20,7 +20,7 @@ from ostraka.node.snapshots.state_location import (
     stored_since,
 )
 from ostraka.storage.log.segment import Record
-from ostraka.storage.salvage.manifest import TableFile, Version, read_versions
+from ostraka.storage.salvage.manifest import TableFile, Version, has_unlisted_files, read_versions
 from ostraka.storage.salvage.readable_rows import DamagedFiles, ReadableRows
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.families import COMMON_FAMILY, PREFIX_BYTES
@@ -33,18 +33,27 @@ class SurvivingLog:
     """The extent of a member's write-ahead log."""
 
     def __init__(self, runs: Sequence[Sequence[Record]], is_damaged: bool, first_index: Index) -> None:
-        """`first_index`: see `Birth.index`."""
+        """`runs`: see `read_undamaged_records`. `first_index`: see `Birth.index`."""
         self._is_damaged: Final = is_damaged
         self._first_index: Final = first_index
+        self.has_lost_end: Final = is_damaged and not runs[-1]
         self._first: Final[dict[GroupId, Index]] = {}  # The lowest mark of each replica's records.
+        self._before_damage: Final[dict[GroupId, Index]] = {}  # The highest mark before the last damage.
         for run in runs:
             for log, _, mark in run:
                 if mark:
                     self._first[log] = min(mark, self._first.get(log, mark))
+                if mark and run is not runs[-1]:
+                    self._before_damage[log] = max(mark, self._before_damage.get(log, mark))
 
     def has_gap_after(self, positions: dict[GroupId, Index]) -> bool:
         """True if entries are missing between these `log_positions` and the log."""
         return any(self._first.get(log, 0) > index + 1 for log, index in positions.items())
+
+    def has_damage_after(self, positions: dict[GroupId, Index]) -> bool:
+        """True if durable records are lost that a store with these `log_positions` can't have."""
+        reached = {log: first - 1 for log, first in self._first.items()} | self._before_damage
+        return bool(self._before_damage) and all(positions.get(log, 0) <= mark for log, mark in reached.items())
 
     def continues(self, positions: dict[GroupId, Index]) -> bool:
         """True if the log has all that was written after a store with these `log_positions`."""
@@ -58,6 +67,7 @@ class Choice(NamedTuple):
 
     rows: ReadableRows
     may_lack_writes: bool = False  # The store had later files. Only in a copy of a running member, the log lacks them.
+    needs_log: bool = False  # The store may have had later versions, whose writes only the log has.
     is_guess: bool = False  # No version fits, so any file may be missing or obsolete.
 
 
@@ -65,7 +75,7 @@ def choose_version(directory: Path, scratch: Path, log: SurvivingLog) -> Choice:
     """Raises StorageError, OSError."""
     files, versions = DamagedFiles(directory, scratch), read_versions(directory)
     last = versions[-1] if versions else ()
-    is_complete = bool(versions) and not has_unlisted_files(directory, versions)
+    is_complete = bool(versions) and not has_unlisted_files(directory)
     may_lack_writes = not (is_complete and all(map(files.exists, last)))
 
     def is_whole(version: Version) -> bool:
@@ -84,17 +94,12 @@ def choose_version(directory: Path, scratch: Path, log: SurvivingLog) -> Choice:
             known = [group for group in prefixes if all(rows.is_certain(each + APPLIED) for each in prefixes[group])]
             positions = log_positions(rows.table, known)
             if log.continues(positions) or (version is last and is_complete and not log.has_gap_after(positions)):
-                return Choice(rows, may_lack_writes and version is not last)
+                needs_log = version is not last or not is_complete
+                return Choice(rows, may_lack_writes and version is not last, needs_log)
     # RocksDB's own order needs no MANIFEST, but it leaves out each file with a bad block.
     guesses = [files.without_manifest(), *[(files, each) for each in reversed(versions)]]
     best = max(guesses, key=lambda guess: sum([each.size for each in guess[1] if guess[0].exists(each)]))
     return Choice(ReadableRows(*best), may_lack_writes=True, is_guess=True)
-
-
-def has_unlisted_files(directory: Path, versions: Sequence[Version]) -> bool:
-    """True if a file is newer than the MANIFEST. Then that has lost its end, or a crash has interrupted a flush."""
-    listed = max([file.number for version in versions for file in version], default=0)
-    return any(int(each.stem) > listed for each in directory.glob("*.sst") if each.stem.isdecimal())
 
 
 def group_prefixes(rows: TableView) -> dict[GroupId, list[bytes]]:

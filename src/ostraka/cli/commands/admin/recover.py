@@ -117,7 +117,8 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
     else:
         directory = shell_word(config.data_dir)
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
-        print("Then add the other members with `ostraka init --add-member` or `ostraka member add`.")
+        if len(recovered.log.members[-1].everyone()) > 1:
+            print("Then add the other members with `ostraka init --add-member` or `ostraka member add`.")
     print("Never start the members of the old cluster again.")
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
@@ -374,12 +375,14 @@ def _key_text(key: bytes) -> str:
 def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
     for each in recovered.survivors:
-        time = f"{each.last_write:%Y-%m-%d %H:%M:%S} UTC"
+        date = "" if each.last_write is None else f", in files dated {each.last_write:%Y-%m-%d %H:%M:%S} UTC"
         content = "a data node" if each.is_data_node else f"log up to entry {each.last}"
-        yield f"{each.path}: {printable(each.birth.name)}, {content}, in files dated {time}"
+        yield f"{each.path}: {printable(each.birth.name)}, {content}{date}"
         yield from (f"  damaged: {damage}" for damage in each.log_damage)
         if each.table_damage:
             yield f"  damaged: {each.table_damage}"
+        if each.lost_writes:
+            yield f"  incomplete: {each.lost_writes}"
     counts = recovered.counts()
     yield (
         f"\nRecovered: all entries up to {recovered.last}; revision {recovered.revision}, {counts.keys} keys, "
@@ -405,13 +408,13 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
         return
     yield "\nACKNOWLEDGED WRITES MAY BE MISSING, and so may leases, sessions and users:"
     if recovered.losses.is_partial:
-        yield "- The damage of the table has cost what is listed above."
+        yield "- The damage has cost what is listed above."
     for first, last in recovered.log.lost:
         yield f"- Entries {first} to {last} are lost. The entries after them were executed without them."
     if recovered.catalog is not recovered.table:
         yield "- Data nodes know later changes than these members. Their list of keyspaces and buckets is used."
     if any(each.log_damage for each in recovered.survivors):
-        yield "- Damaged parts of a log may have had entries that no other log has."
+        yield "- Damaged parts of a log may have had entries that no other log has. They may have written any key."
     if recovered.losses.position:
         yield "- The table has lost its log position, so the writes after its last flush are left out."
     if any(each.salvaged and each.salvaged.may_lack_writes for each in recovered.survivors):

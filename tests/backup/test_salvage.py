@@ -143,20 +143,21 @@ FAULTS_OF_BOTH = (
 )
 
 
-@pytest.mark.parametrize("seed", range(200 if IS_SOAK else 10))
+@pytest.mark.parametrize("seed", range(200) if IS_SOAK else [*range(10), 20])
 def test_a_table_and_a_log_that_do_not_join_are_never_taken_for_whole(member, seed, tmp_path, capsys):
     root, expected, _ = member
     dice, fault = Random(seed), FAULTS_OF_BOTH[seed % len(FAULTS_OF_BOTH)]
     old = shutil.copytree(root / "crashed", tmp_path / "old")
     fault(old, root, dice)
     if seed % 2:
-        files = set(old.glob("table/*.sst"))
+        listed = {each.name for version in read_versions(old / "table")[-1:] for each in version}  # They may be merged.
+        files = {path for path in old.glob("table/*.sst") if path.name not in listed}
         try:
             with ostraka.connect(old) as client:
                 assert {each.key: each.value for each in client.range(b"\0", b"\0").kvs} == expected.default
         except Corruption as error:
             assert f"`ostraka recover {old} " in str(error) and "other members" not in str(error)
-            assert files <= set(old.glob("table/*.sst")), "a failed start deletes nothing"
+            assert files <= set(old.glob("table/*.sst")), "a failed start deletes no data"
     result = recovered(old, tmp_path, capsys)
     for part in PARTS:
         assert wrong_keys(result, expected, part) <= result.doubted[part], f"{part}, {fault}\n{result.report}"

@@ -15,12 +15,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator
 from functools import partial
-from itertools import pairwise
+from itertools import groupby, pairwise
+from operator import itemgetter
 from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.etcd_file.bbolt import with_digest
+from ostraka.backup.etcd_file.bbolt import Buckets, with_digest
 from ostraka.backup.etcd_file.contents import without_history
 from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
@@ -57,6 +58,13 @@ from ostraka.sharding.groups.holdings import READABLE
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask
 from ostraka.sharding.tears import Tear, find_tear, is_behind
+
+
+def _without_repeats(state: KeyspaceState) -> Buckets:
+    """The state's buckets with one change of each id. After a gap in the log, two groups may have used the same."""
+    found = dict(state.buckets())
+    found[b"key"] = (next(rows) for _, rows in groupby(found[b"key"], itemgetter(0)))
+    return list(found.items())
 
 
 class SurvivingKeyspace:
@@ -107,7 +115,7 @@ class SurvivingKeyspace:
         revision = self._newest if is_newest else self.revision
         state = KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges)
         if self.losses.history:
-            return with_digest(partial(without_history, state.buckets, revision))
+            return with_digest(partial(without_history, partial(_without_repeats, state), revision))
         return with_digest(state.with_history)
 
     def _continue(self, group: GroupId) -> None:
@@ -126,7 +134,7 @@ class SurvivingKeyspace:
         holders = [each for each, replica in replicas if placement is None or replica.node in placement.nodes]
         if log.lacks_writes or shows_loss(holders):
             self.losses.doubt_all_keys()
-        self.losses.history |= losses.history
+        self.losses.history |= losses.history or log.lacks_writes  # After a gap, revisions may repeat.
         # A node that has given its replica away can't tell what the group has committed since.
         intact = {
             replica.id

@@ -143,7 +143,7 @@ FAULTS_OF_BOTH = (
 )
 
 
-@pytest.mark.parametrize("seed", range(200) if IS_SOAK else [*range(10), 20])
+@pytest.mark.parametrize("seed", range(200) if IS_SOAK else [*range(10), 15, 20])
 def test_a_table_and_a_log_that_do_not_join_are_never_taken_for_whole(member, seed, tmp_path, capsys):
     root, expected, _ = member
     dice, fault = Random(seed), FAULTS_OF_BOTH[seed % len(FAULTS_OF_BOTH)]
@@ -163,6 +163,21 @@ def test_a_table_and_a_log_that_do_not_join_are_never_taken_for_whole(member, se
         assert wrong_keys(result, expected, part) <= result.doubted[part], f"{part}, {fault}\n{result.report}"
     if result.doubted["default"]:
         assert "No acknowledged write" not in result.report and main(["recover", str(old)]) == 1
+
+
+def test_a_failed_start_keeps_the_files_that_a_shortened_manifest_does_not_list(member, tmp_path, capsys):
+    root, expected, _ = member
+    old = shutil.copytree(root / "crashed", tmp_path / "old")
+    shutil.copy(*root.glob("after flush 2/table/MANIFEST-*"), old / "table")
+    with pytest.raises(Corruption, match="has lost its end"), ostraka.connect(old) as client:
+        client.get("leased")
+    assert recovered(old, tmp_path, capsys).content.default == expected.default
+
+
+def test_only_the_note_of_its_end_lets_a_log_replace_lost_files(member, tmp_path, capsys):
+    old = shutil.copytree(member[0] / "copied", tmp_path / "old")
+    (old / "log-end").unlink()
+    assert main(["recover", str(old)]) == 1 and DOUBTS in capsys.readouterr().out
 
 
 def test_a_whole_table_that_is_newer_than_its_log_needs_no_consent(member, tmp_path, capsys):

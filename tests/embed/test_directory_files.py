@@ -5,6 +5,7 @@ import errno
 import gc
 import os
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -61,6 +62,20 @@ def test_a_long_directory_needs_no_tmpdir(monkeypatch, capsys):
         until_direct(lambda: db.get("key"))
         assert main(["get", "key", "--endpoints", f"./{LONG}"]) == 0
     assert capsys.readouterr().out == "key\nvalue\n"
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("has_proc", [True, False])
+def test_another_program_reaches_the_endpoint_of_a_long_directory(temporary, monkeypatch, has_proc):
+    if not has_proc:
+        monkeypatch.setattr("ostraka.transport.unix.DESCRIPTORS", "/missing")
+    connect = "import socket, sys; socket.socket(socket.AF_UNIX).connect(sys.argv[1])"
+    with ostraka.connect(Path(LONG), timeout=WHILE_STARTING) as db:
+        db.put("key", "1")
+        [endpoint] = db.endpoints
+        assert db.endpoints == [endpoint]
+        subprocess.run([sys.executable, "-c", connect, endpoint.removeprefix("unix://")], check=True)
+    assert not os.listdir(temporary)
 
 
 @pytest.mark.parametrize("name", ["db", LONG], ids=["short", "long"])

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from ostraka.cli.paths import path_text
 from ostraka.client import Client
+from ostraka.client.access import calls_of
 from ostraka.client.connections.login import Login
 from ostraka.client.connections.tls import Tls
 from ostraka.client.environment import VARIABLES, option
@@ -124,7 +125,7 @@ def open_client(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> C
     if len(endpoints) == 1 and not options.user_key:  # The command asks one member about itself.
         del arguments["cluster_keys"]
     client = Client(endpoints or options.endpoints, **arguments)
-    if getattr(options, "directory", None) is not None and client.endpoints == options.endpoints:
+    if getattr(options, "directory", None) is not None and calls_of(client).endpoints.names == options.endpoints:
         client._wrapped._expect_restarts()
     return client
 

@@ -27,4 +27,4 @@ def arguments_of(client: Client) -> dict[str, Any]:
 
 def another_client(client: Client, endpoints: Sequence[str] = (), **changes: Any) -> Client:
     """A new client with the same settings and login, except for these."""
-    return Client(endpoints or client.endpoints, **arguments_of(client) | changes)
+    return Client(endpoints or calls_of(client).endpoints.names, **arguments_of(client) | changes)

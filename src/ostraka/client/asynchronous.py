@@ -132,8 +132,11 @@ class AsyncClient(AsyncKV):
 
     @property
     def endpoints(self) -> list[str]:
-        """The present endpoints, as `host:port`, `https://host:port` or `unix://path`."""
-        return [endpoint.name for endpoint in self._calls.endpoints.each]
+        """The present endpoints, as `host:port`, `https://host:port` or `unix://path`.
+
+        A path that is too long for a socket is replaced by a short one, which is valid until the client is closed.
+        """
+        return self._calls.endpoints.names_for_other_programs()
 
     async def __aenter__(self) -> Self:
         return self

@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import weakref
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 from ostraka.transport.resolver import Protocol
@@ -35,6 +36,23 @@ def short_path(path: str | os.PathLike[str], stack: ExitStack) -> str:
     link = os.path.join(stack.enter_context(tempfile.TemporaryDirectory(prefix="ostraka-")), "data")
     os.symlink(directory, link)
     return os.path.join(link, name)
+
+
+class SharedPaths:
+    """Short paths to sockets for other programs of this user, such as etcdctl. They are valid until `close`."""
+
+    def __init__(self) -> None:
+        self._paths: Final[dict[str, str]] = {}
+        self._stack: Final = ExitStack()
+        self.close: Final = weakref.finalize(self, self._stack.close)
+
+    def to(self, path: str) -> str:
+        """A short path to this socket, or the given one if none can be made."""
+        if path not in self._paths:
+            with suppress(OSError):
+                self._paths[path] = short_path(path, self._stack)
+        # The id is added each time, since a fork has the same descriptors under another id.
+        return self._paths.get(path, path).replace(DESCRIPTORS, f"/proc/{os.getpid()}/fd")
 
 
 async def connect_unix(make: Callable[[], Protocol], path: str, **tls: Any) -> tuple[asyncio.Transport, Protocol]:

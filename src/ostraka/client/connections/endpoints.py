@@ -22,7 +22,7 @@ from ostraka.errors import TlsError, Unavailable
 from ostraka.transport import clocks
 from ostraka.transport.resolver import connect_tcp
 from ostraka.transport.staggered import ATTEMPT_DELAY, first_connection
-from ostraka.transport.unix import connect_unix
+from ostraka.transport.unix import SharedPaths, connect_unix
 from ostraka.transport.urls import DIRECTORY_PREFIXES
 
 if TYPE_CHECKING:
@@ -340,6 +340,7 @@ class Endpoints:
         self.each: list[Endpoint] = [self._create(address) for address in dict.fromkeys(self._given)]
         self._next_index = random.randrange(len(self.each))  # So that clients start with different endpoints.
         self._removed: list[Endpoint] = []
+        self._shared_paths: SharedPaths | None = None
         self.closed = False
         self.expects_restart = False  # True if calls wait for a server that is gone, since another worker starts it.
         forks.register(self)
@@ -351,6 +352,20 @@ class Endpoints:
     def sole(self) -> Endpoint | None:
         """The only endpoint, if its address may lead to several servers: see `spares`."""
         return self.each[0] if len(self.each) == 1 and self.each[0].address.port else None
+
+    @property
+    def names(self) -> list[str]:
+        return [each.name for each in self.each]
+
+    def names_for_other_programs(self) -> list[str]:
+        """The names, with a short path for each socket whose own path is too long for a program such as etcdctl."""
+        return [self._shorten(each.address) for each in self.each]
+
+    def _shorten(self, address: Address) -> str:
+        if self.closed or not address.host.startswith(UNIX):
+            return str(address)
+        self._shared_paths = self._shared_paths or SharedPaths()
+        return str(address._replace(host=UNIX + self._shared_paths.to(address.path)))
 
     def _complete(self, address: Address) -> Address:
         return address if address.tls is not None else address._replace(tls=self._default_tls)
@@ -478,4 +493,6 @@ class Endpoints:
     async def close(self) -> None:
         """Close all connections, and make no more."""
         self.closed = True
+        if self._shared_paths is not None:
+            self._shared_paths.close()
         await asyncio.gather(*(each.close() for each in (*self.each, *self._removed)))

@@ -201,4 +201,4 @@ class BlockingDirectoryNode(blocking.Node):
 
     @property
     def endpoints(self) -> list[str]:
-        return self._wrapped.client().endpoints
+        return self._wrapped.client()._calls.endpoints.names

@@ -19,7 +19,6 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import nullcontext
-from pathlib import Path
 from types import ModuleType
 from typing import Any
 
@@ -125,22 +124,6 @@ def pytest_runtest_makereport():
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tables", action="store_true", help="show the statistics that tests have recorded")
-    parser.addoption("--list-source-only", type=Path, help="write the tests that the compiled build skips to this file")
-    parser.addoption("--leave-out", action="append", default=[], type=os.path.abspath, help="as --ignore, but faster")
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """pytest parses all paths of `--ignore` again for each file. With hundreds, that takes each worker ten seconds."""
-    return True if str(collection_path) in config.getoption("leave_out", ()) else None
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """List the tests that need the source, so that CI runs only these a second time."""
-    file = session.config.getoption("list_source_only", None)
-    if file is not None and not hasattr(session.config, "workerinput"):
-        skipped = session.config.pluginmanager.get_plugin("terminalreporter").stats.get("skipped", ())
-        tests = {report.nodeid.partition("[")[0] for report in skipped if "compiled" in report.longrepr[2]}
-        file.write_text("".join(f"{test}\n" for test in sorted(tests)))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

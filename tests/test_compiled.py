@@ -1,6 +1,6 @@
 """The compiled build behaves exactly like the source. (docs/decisions/0013)
 
-`make test-compiled` runs these and all other tests in the virtual environment of the compiled build.
+`make test-compiled` runs these and the server's tests in the virtual environment of the compiled build.
 """
 
 from __future__ import annotations

@@ -11,6 +11,10 @@ permissions:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test, check, test-cluster, test-slow, test-compiled, test-lowest]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
@@ -25,4 +29,4 @@ jobs:
         with:
           fetch-depth: 0  # The tests read earlier releases from the history.
           persist-credentials: false
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.target }}

@@ -1,4 +1,4 @@
-# Builds the files of a release as artifacts of the run. It publishes nothing: see CONTRIBUTING.md.
+# Builds the files of a release as artifacts of the run. It publishes nothing: see RELEASING.md.
 name: Release
 
 on:

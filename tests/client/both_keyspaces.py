@@ -9,7 +9,7 @@ from ostraka.client import Client
 from ostraka.client.collections import asynchronous, indexes, rewrite
 from tests.conftest import CONSENSUS
 
-pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+ON_OSTRAKA = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
 
 
 @pytest.fixture(params=["default", "rows"])

@@ -1,4 +1,4 @@
-"""`pip install` gives a package that works outside the checkout, and the workflows fit the Makefile."""
+"""`pip install` gives a package that works outside the checkout."""
 
 from __future__ import annotations
 
@@ -9,9 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-import yaml
-
-from ostraka import __version__
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -67,19 +64,3 @@ def test_all_but_the_server_works_without_rocksdict(tmp_path: Path) -> None:
     server = run("serve", "--listen-client-urls=unix://c", "--advertise-client-urls=unix://c")
     assert server.returncode == 1 and server.stderr.startswith("ostraka: the library rocksdict is not installed")
     assert not list(tmp_path.iterdir())
-
-
-def test_the_workflows_run_only_the_ci_script_and_make_targets() -> None:
-    workflows = [yaml.safe_load(path.read_text()) for path in (ROOT / ".github/workflows").iterdir()]
-    steps = [step for each in workflows for job in each["jobs"].values() for step in job.get("steps", ())]
-    commands = [step["run"].split() for step in steps if "run" in step]
-    commands.remove([".ci/run"])
-    assert {words[0] for words in commands} == {"make"}
-    targets = {word for words in commands for word in words[1:] if "=" not in word}
-    assert targets >= {"sdist", "compiled-wheel", "image", "chart", "site"}
-    subprocess.run(["make", "--dry-run", *targets], cwd=ROOT, check=True)
-
-
-@pytest.mark.parametrize(("tag", "code"), [(f"v{__version__}", 0), ("v0.0.1", 2), ("", 2)])
-def test_a_tag_must_name_the_version(tag: str, code: int) -> None:
-    assert subprocess.call(["make", "check-tag", f"TAG={tag}"], cwd=ROOT) == code

@@ -32,9 +32,10 @@ from ostraka.mirror.switch import Switchover
 from tests.backup.etcd_tools import ETCD, TTL
 from tests.certificates import Authority
 from tests.client.proxy import Proxy
-from tests.mirror.sites import WAIT, Site, lose_reply, stop, switch_with
-from tests.mirror.sites import pytestmark as pytestmark
+from tests.mirror.sites import MIRROR_MARKS, WAIT, Site, lose_reply, stop, switch_with
 from tests.mirror.sites import quick_polls as quick_polls
+
+pytestmark = [*MIRROR_MARKS]
 
 
 async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp_path):

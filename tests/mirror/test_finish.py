@@ -11,9 +11,11 @@ from ostraka.harness.cluster import SERVE
 from ostraka.mirror.clusters import Target
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
-from tests.mirror.sites import PAUSE, Site, client, pytestmark, quick_polls, run
+from tests.mirror.sites import MIRROR_MARKS, PAUSE, Site, client, quick_polls, run
 
-__all__ = ["pytestmark", "quick_polls"]
+pytestmark = [*MIRROR_MARKS]
+
+__all__ = ["MIRROR_MARKS", "quick_polls"]
 ENDED = "`ostraka mirror finish` has ended"
 
 

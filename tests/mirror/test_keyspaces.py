@@ -18,9 +18,11 @@ from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
 from tests.backup.etcd_tools import TTL
 from tests.client.proxy import Proxy
-from tests.mirror.sites import PAUSE, WAIT, Site, client, lose_reply, pytestmark, quick_polls, run, stop, switch_with
+from tests.mirror.sites import MIRROR_MARKS, PAUSE, WAIT, Site, client, lose_reply, quick_polls, run, stop, switch_with
 
-__all__ = ["pytestmark", "quick_polls"]
+pytestmark = [*MIRROR_MARKS]
+
+__all__ = ["MIRROR_MARKS", "quick_polls"]
 
 
 def copier_into(site, name, source=None):

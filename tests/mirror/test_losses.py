@@ -14,9 +14,11 @@ from ostraka.errors import NoSpace, NotExecuted, PermissionDenied, Refused
 from ostraka.harness.cluster import SERVE
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
-from tests.mirror.sites import PAUSE, Site, pytestmark, quick_polls, run, stop
+from tests.mirror.sites import MIRROR_MARKS, PAUSE, Site, quick_polls, run, stop
 
-__all__ = ["pytestmark", "quick_polls"]
+pytestmark = [*MIRROR_MARKS]
+
+__all__ = ["MIRROR_MARKS", "quick_polls"]
 
 
 async def test_later_buckets_are_named_need_force_and_are_stopped_on_each_node(tmp_path, capsys):

@@ -12,9 +12,11 @@ from ostraka.client import AsyncClient, unique
 from ostraka.client.collections.bulk import BATCH_READS
 from ostraka.client.transactions import CommitSessions
 from ostraka.errors import AlreadyExists, Conflict, OutcomeUnknown, PartlyStored, TooLarge, Unavailable
+from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
 from tests.client.both_keyspaces import keyspace as keyspace
-from tests.client.both_keyspaces import pytestmark as pytestmark
+
+pytestmark = [*ON_OSTRAKA]
 
 BATCH = BATCH_READS // 2  # Each row has one unique value.
 

@@ -12,9 +12,11 @@ from uuid import UUID
 import pytest
 
 from ostraka.client import Client
-from tests.client.both_keyspaces import client, keyspace, pytestmark  # noqa: F401
+from tests.client.both_keyspaces import ON_OSTRAKA, client, keyspace  # noqa: F401
 from tests.client.typed_json.records import BERLIN, KINDS, record
 from tests.releases.values import programs
+
+pytestmark = [*ON_OSTRAKA]
 
 ROWS = 12  # The fixture `keyspace` reduces pages and steps to 3 rows.
 GENERATED = object()  # In the model: a default factory chooses this value, and nobody has read it yet.

@@ -21,10 +21,12 @@ import pytest
 from ostraka.client import AsyncClient, unique
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, Conflict, Refused
+from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
 from tests.client.both_keyspaces import keyspace as keyspace
-from tests.client.both_keyspaces import pytestmark as pytestmark
 from tests.client.typed_json.records import record
+
+pytestmark = [*ON_OSTRAKA]
 
 
 @dataclass

@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
+from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import Cluster
 from tests.process.conftest import Start
 from tests.process.faults import cut_the_power, kill_a_follower, kill_the_leader, stop_the_leader_for_a_while
@@ -20,15 +21,7 @@ Fault = Callable[[Cluster, Recorder], None]
 FAULTS: list[Fault] = [kill_the_leader, kill_a_follower, stop_the_leader_for_a_while, cut_the_power]
 
 
-@pytest.mark.parametrize(
-    ("engine", "fault"),
-    [
-        *(("raft", each) for each in FAULTS),
-        *(("multipaxos", each) for each in (kill_the_leader, cut_the_power)),
-    ],
-)
-def test_three_nodes_lose_no_acknowledged_write(start: Start, engine: str, fault: Fault) -> None:
-    cluster = start(3, engine)
+def check_under_load(cluster: Cluster, fault: Fault) -> None:
     with Recorder(cluster) as load:
         for _ in range(share(2)):
             load.wait_for_more()
@@ -36,6 +29,24 @@ def test_three_nodes_lose_no_acknowledged_write(start: Start, engine: str, fault
             cluster.await_ready()
         load.wait_for_more()
     verify(load)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_killed_leader_loses_no_acknowledged_write(start: Start, engine: str) -> None:
+    check_under_load(start(3, engine), kill_the_leader)
+
+
+@pytest.mark.parametrize(
+    ("engine", "fault"),
+    [
+        ("raft", kill_a_follower),
+        ("raft", stop_the_leader_for_a_while),
+        ("raft", cut_the_power),
+        ("multipaxos", cut_the_power),
+    ],
+)
+def test_three_nodes_lose_no_acknowledged_write(start: Start, engine: str, fault: Fault) -> None:
+    check_under_load(start(3, engine), fault)
 
 
 def test_five_nodes_lose_no_acknowledged_write(start: Start) -> None:

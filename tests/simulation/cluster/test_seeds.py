@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ostraka.consensus.engines import ENGINES
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.judges.judge import ENGINE_JUDGES
-from tests.seeds import until_seen
+from tests.seeds import until_seen, with_long_searches
 from tests.simulation.sweeps import SEEDS
 
 CHUNK = max(150, SEEDS // 40)
@@ -61,7 +61,9 @@ OTHERS_MUST_SEE = (
 )
 
 
-@pytest.mark.parametrize("workload", ["registers", "locks", "watches", "transactions"])
+@pytest.mark.parametrize(
+    "workload", with_long_searches(["registers", "transactions", "locks", "watches"], "locks", "watches")
+)
 @pytest.mark.parametrize("engine", OTHER_ENGINES)
 def test_other_engines_lose_nothing(engine: str, workload: str) -> None:
     """Run the other engines with the same faults and workloads as Raft."""

@@ -1,8 +1,12 @@
 """A test of your own state machine: `pytest --ostraka-seeds 100`. The fixture comes with the package."""
 
+import pytest
+
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from ostraka.simulation.plugin import MakeWorld
 from tickets import Tickets
+
+pytestmark = pytest.mark.cluster
 
 
 def test_no_seat_is_sold_twice(ostraka_world: MakeWorld) -> None:

@@ -24,6 +24,9 @@ from ostraka.simulation.cluster.world import WORKLOADS, World
 from tests.seeds import share
 from tests.unset_pointers import faulty_functions
 
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / ".venv" / "bin" / "python"
 COMPILED = ROOT / "build" / "compiled"
@@ -166,6 +169,7 @@ def test_no_compiled_function_releases_an_unset_pointer(modules: set[str]) -> No
     assert not faulty_functions(files), "read `Final` attributes before the conditional expression: see decision 0013"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(ostraka.is_compiled(), reason="does not depend on the build")
 def test_the_search_for_unset_pointers_finds_the_fault_of_mypyc(tmp_path: Path) -> None:
     """If this fails with a new mypyc, then either its fault is mended, or the search can't read its code."""

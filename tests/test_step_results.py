@@ -5,6 +5,9 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
+
 SOURCE = Path(__file__).parents[1] / "src/ostraka"
 
 

@@ -12,6 +12,9 @@ from packaging.utils import canonicalize_name
 
 from tests import versions
 
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parent.parent
 
 

@@ -16,6 +16,9 @@ from ostraka.recipes import Queue
 from shop.app import Mail, Order, Payment, Product, Purchase, checkout
 from shop.replica import FIRST_VERSION, Replica
 
+pytestmark = pytest.mark.slow
+
+
 STOCK = {"tea": 100_000, "cups": 10}
 CUSTOMERS = 4
 INVOICE = """

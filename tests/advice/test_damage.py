@@ -18,6 +18,8 @@ from tests.server.machines import Machines, add_member, keyspace_on, kill, ostra
 from tests.server.ports import in_loop
 from tests.server.running import complaint
 
+pytestmark = pytest.mark.cluster
+
 
 def damage(machine, pattern, offset=0):
     for path in machine.directory.glob(pattern):

@@ -18,6 +18,8 @@ from tests.server.ports import in_loop
 
 from .recovery import recover
 
+pytestmark = pytest.mark.cluster
+
 
 def delete_as_advised(message):
     for directory in re.search(r"(/\S+(?: and /\S+)?) can be deleted once", message)[1].split(" and "):
@@ -40,6 +42,7 @@ async def test_removed_nodes_are_deleted_and_join_again(tmp_path):
         assert await other.has() and await node.has(keyspace="orders")
 
 
+@pytest.mark.slow
 @in_loop
 async def test_a_removed_process_is_deleted_and_joins_again(tmp_path, caplog):
     flags = "--processes=2", f"--process-peer-port={free_ports(1)[0]}", f"--wal-dir={tmp_path / 'log'}"

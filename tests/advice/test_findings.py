@@ -16,6 +16,8 @@ from tests.advice.data import check_data
 from tests.advice.operating import in_soak
 from tests.virtual.cluster import until
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_full_quota_is_freed(operator):
     operator.found(1, f"--quota-backend-bytes={2 << 20}")

@@ -10,6 +10,11 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "ostraka"
 LISTED = tomllib.loads(Path(__file__).with_name("messages.toml").read_text())["advice"]
@@ -48,6 +53,7 @@ def messages():
             yield from [(name, text) for text in texts(ast.parse(source)) if ADVICE.search(text)]
 
 
+@pytest.mark.slow
 def test_the_list_has_exactly_the_advice_of_the_source():
     found = list(messages())
     listed = [line.split(": ", 1) for each in LISTED for line in each["messages"]]

@@ -16,6 +16,9 @@ from tests.advice.operating import in_soak
 from tests.deploy.manual import PAGES, commands_of
 from tests.virtual.cluster import TIMEOUT, until
 
+pytestmark = pytest.mark.slow
+
+
 OFTEN = "--backup-interval=10s"
 
 

@@ -4,11 +4,15 @@ import re
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.advice.data import check_data, store_data
 from tests.advice.operating import in_soak
 from tests.deploy.manual import commands_of
 from tests.deploy.shipped import ROOT
 from tests.virtual.cluster import TIMEOUT, until
+
+pytestmark = pytest.mark.slow
 
 
 @in_soak

@@ -17,6 +17,9 @@ from tests.advice.recovery import recover
 from tests.server.machines import Machines, kill, ostraka, start, until
 from tests.server.ports import in_loop
 
+pytestmark = pytest.mark.cluster
+
+
 SHORTENED = "the log ends here"
 
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, pack_delete_event, pack_put_event, varint
 from ostraka.database.commands import KeyValue
+
+pytestmark = pytest.mark.cluster
+
 
 signed = st.integers(-(2**63), 2**63 - 1) | st.sampled_from(
     [0, 1, 127, 128, 16383, 16384, 2**28 - 1, 2**28, 2**42, 2**63 - 1]

@@ -22,6 +22,9 @@ from tests.database.dict_table import DictTable
 from tests.seeds import IS_SOAK
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
+pytestmark = pytest.mark.slow
+
+
 KEYS = [bytes([letter]) for letter in b"abcdefnopqrs"]
 OBJECT = b"\0wc"
 

@@ -230,6 +230,7 @@ def test_a_long_save_reports_its_wait_and_its_bytes(monkeypatch):
     assert steps == [("received", 10, "bytes"), 3, 7]
 
 
+@pytest.mark.slow
 @in_loop
 async def test_a_cluster_is_restored_from_chains_despite_automatic_compaction(tmp_path):
     async def next_backup():

@@ -19,6 +19,8 @@ from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_snapshot_keeps_the_fence(tmp_path):
     database = LocalDatabase(DictTable())

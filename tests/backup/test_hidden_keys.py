@@ -17,6 +17,8 @@ from tests.database.deletions.large_deletions import filled, use_small_steps
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("way", ["backup", "regular backup", "recover"])
 def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):

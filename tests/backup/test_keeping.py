@@ -19,6 +19,9 @@ from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
+
 INTERVAL = 3
 
 
@@ -36,6 +39,7 @@ def settled(cluster):
     return set(cluster.place.glob("*.manifest.json"))
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_starts_no_process_and_writes_nothing_but_misses_no_change(cluster, monkeypatch):
     members = cluster.found(3, *cluster.flags, "--backup-retention=7d")
     cluster.run("keyspace", "create", "shop", "--sharded", "--groups=1")
@@ -182,6 +186,7 @@ def test_deletions_that_fail_are_a_finding(cluster, monkeypatch):
     cluster.run("doctor")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spools", [True, False])
 def test_a_full_backup_that_outlasts_a_clients_compaction_is_continued(cluster, monkeypatch, spools):
     def slow_upload(place, name, pieces, upload=Directory.upload):
@@ -217,6 +222,7 @@ def test_a_full_backup_that_outlasts_a_clients_compaction_is_continued(cluster, 
         assert not list(member.data.glob("saved-backups/spool/*"))
 
 
+@pytest.mark.slow
 def test_members_of_pbft_skip_unchanged_backups_too(cluster):
     keys = cluster.directory / "keys"
     members = [cluster.add(*cluster.flags, "--backup-retention=7d", "--consensus=pbft") for _ in range(4)]

@@ -15,6 +15,9 @@ from ostraka.database.commands import KeyValue
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import Corruption
 
+pytestmark = pytest.mark.cluster
+
+
 NUMBERS = st.integers(0, 300) | st.integers(-(1 << 63), (1 << 63) - 1)
 BYTES = st.binary(max_size=4) | st.binary(min_size=128, max_size=130)
 MESSAGES = st.builds(

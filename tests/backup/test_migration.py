@@ -33,7 +33,7 @@ from tests.process.recorder import until
 from tests.sharding.local_group import LocalGroup, make_shard
 from tests.timeouts import DURING_FAULTS, FOR_BULK_WORK
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 
 RANGE = "/etcdserverpb.KV/Range"
 LEASE = 0x7000_0000_0000_0001
@@ -97,6 +97,7 @@ def state_of(made: Cluster) -> list[Any]:
         return readable_state(client)
 
 
+@pytest.mark.slow
 @restores
 def test_a_history_moves_from_etcd_to_ostraka_and_back(tmp_path):
     """At each revision that the old cluster can read, the new one has the same keys."""
@@ -128,6 +129,7 @@ def test_a_history_moves_from_etcd_to_ostraka_and_back(tmp_path):
         assert etcdctl("--user", "alice:wonderland", "get", "key/", "--prefix", "--keys-only")
 
 
+@pytest.mark.slow
 @restores
 def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
     """Passwords and permissions stay valid. Watches notice that their history is gone."""

@@ -26,6 +26,8 @@ from tests.server.machines import Machines, keyspace_on, until
 from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
 
 async def run(machine, *words):
     return await asyncio.to_thread(
@@ -58,6 +60,7 @@ def before_keyspaces(monkeypatch, act):
     monkeypatch.setattr(ClusterSave, "_write_default", write_and_act)
 
 
+@pytest.mark.slow
 @in_loop
 async def test_no_write_is_saved_without_an_earlier_one_in_another_keyspace(tmp_path):
     async def write_in_turn(rounds):
@@ -108,6 +111,7 @@ async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_
     assert parts_of(tmp_path / "saved")[1].leases == {7: 999}
 
 
+@pytest.mark.slow
 @in_loop
 async def test_a_regular_backup_has_the_present_keys_and_no_history(tmp_path):
     """The member reads the sharded keyspace from a data node, and the data node from its own files."""

@@ -22,6 +22,9 @@ from ostraka.mirror.clusters import Target
 from tests.seeds import with_long_searches
 from tests.virtual.cluster import until, virtual_cluster
 
+pytestmark = pytest.mark.slow
+
+
 FLAGS = "--backup-incremental", "--backup-interval=5s", "--await-restore"
 
 

@@ -17,6 +17,8 @@ from tests.backup.random_databases import APPLIED, random_database
 from tests.seeds import share
 from tests.sharding.local_keyspace import LEDGER, RIGHT, LocalKeyspace
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(params=range(share(12)))
 def dice(request, monkeypatch):

@@ -80,6 +80,7 @@ def test_a_backup_leaves_a_part_of_the_disk_free(saver):
     assert list(saver.place.iterdir()) == []
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(("data_size", "kept"), [(None, 8), (200, 6), (10_000, 4)])
 def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, data_size, kept):
     space = MemberSpace((str(saver.directory),), 100, data_size) if data_size else MemberSpace()

@@ -13,6 +13,8 @@ from ostraka.errors import Refused
 from tests.backup.saver import Cluster
 from tests.seeds import IS_SOAK
 
+pytestmark = pytest.mark.cluster
+
 
 class Killed(BaseException):
     """The end of a saver's process."""

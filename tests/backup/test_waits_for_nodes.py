@@ -11,6 +11,8 @@ from ostraka.api import etcd
 from ostraka.errors import NoSpace
 from tests.virtual.system.world import World
 
+pytestmark = pytest.mark.cluster
+
 
 class SlowCluster:
     """A data node joins every 50 s, until there are three. Replicas move during the first 100 s."""

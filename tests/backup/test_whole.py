@@ -39,7 +39,7 @@ from tests.server import machines
 from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 ROOT = "--user root:secret"
 
 
@@ -160,6 +160,7 @@ def test_everything_is_restored_into_a_cluster_of_another_size(old, size, tmp_pa
             assert new.content() == old.saved | {"notes": "abcd"}
 
 
+@pytest.mark.slow
 def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated(old, new, monkeypatch, capsys):
     send, seen = Target.send, []
 
@@ -231,6 +232,7 @@ def test_the_restore_of_one_keyspace_stays_closed_until_it_is_repeated(old, new,
         assert list(client.scan(prefix="")) == old.saved["orders"]
 
 
+@pytest.mark.slow
 def test_a_restore_needs_no_room_for_the_history(new, tmp_path):
     with Client(new.endpoints, timeout=WHILE_STARTING) as client:
         for key in ["kept", "deleted"] * 20:
@@ -305,6 +307,7 @@ def s3(tmp_path, monkeypatch):
         yield "s3://backups/grün+1/monday"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tmp_path", "s3"])
 def test_an_interrupted_save_is_no_backup_and_is_repeated(old, new, kind, request, monkeypatch):
     def interrupt(*arguments, **named):

@@ -27,6 +27,9 @@ from . import specification
 from .operations import ACTORS, operation
 from .specification import Event
 
+pytestmark = pytest.mark.cluster
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 2
 TTL = 20
 

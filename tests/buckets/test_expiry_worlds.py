@@ -16,6 +16,9 @@ from ostraka.model.ids import SECOND
 from .cluster import Cluster, Faults
 from .worlds import ALL_FAULTS, World
 
+pytestmark = pytest.mark.cluster
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 25
 TTL = 6 * SECOND
 NUMBER = 4  # The number of the bucket.

@@ -24,6 +24,8 @@ from . import specification
 from .operations import ACTORS, operation
 from .specification import Event
 
+pytestmark = pytest.mark.cluster
+
 
 @dataclass
 class World:

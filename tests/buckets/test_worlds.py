@@ -16,6 +16,9 @@ from ostraka.buckets.serving import pruning
 
 from .worlds import ALL_FAULTS, World
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 10
 MUST_SEE = ("crash", "partition", "ring change", "Change: Changed", "Get: Found")
 

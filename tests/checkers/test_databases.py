@@ -27,6 +27,9 @@ from .databases import (
     with_shuffled_slots,
 )
 
+pytestmark = pytest.mark.cluster
+
+
 SOAK = "OSTRAKA_EVERY" in os.environ
 HISTORIES = {"append": 2000 if SOAK else 40, "w": 1000 if SOAK else 15}
 TRANSACTIONS = 16

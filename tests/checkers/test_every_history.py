@@ -51,6 +51,9 @@ from .every_history import (
     transaction_histories,
 )
 
+pytestmark = pytest.mark.cluster
+
+
 SOAK = "OSTRAKA_EVERY" in os.environ
 PART, PARTS = map(int, f"{os.environ.get('OSTRAKA_EVERY', '1')}/1".split("/")[:2])
 NONE: Pairs = frozenset()

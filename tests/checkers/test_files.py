@@ -241,6 +241,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.cluster
 @seed(13)
 @settings(max_examples=50)
 @given(st.lists(values, max_size=5))

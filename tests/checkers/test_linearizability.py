@@ -23,6 +23,8 @@ from ostraka.checkers.models import (
     Register,
 )
 
+pytestmark = pytest.mark.cluster
+
 
 def op(f: str, argument: object, result: object, call: int, answer: int | None, process: int = 1) -> Operation:
     return Operation(process, f, argument, result, call, answer, Type.INFO if answer is None else Type.OK)

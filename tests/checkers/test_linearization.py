@@ -12,6 +12,9 @@ from ostraka.checkers.history import Operation, Type, ends
 from ostraka.checkers.linearization import _before, explain
 from ostraka.checkers.models import MODELS, Impossible
 
+pytestmark = pytest.mark.cluster
+
+
 CALLS = {
     "register": [("write", 1), ("write", 2), ("read", None), ("read", None)],
     "cas-register": [("write", 1), ("cas", (1, 2)), ("read", None), ("cas", (2, 1))],

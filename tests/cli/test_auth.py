@@ -20,6 +20,9 @@ from ostraka.harness.cluster import HOST, Cluster, free_ports
 from tests.certificates import Authority
 from tests.client.conftest import ETCD
 
+pytestmark = pytest.mark.cluster
+
+
 ETCDCTL = Path(ETCD[0]).with_name("etcdctl")
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "300", "--log-level", "error")
 PAGE = Path(__file__).parents[2] / "docs/use/cli.md"

@@ -9,6 +9,7 @@ from tests.conftest import CONSENSUS
 from .conftest import Run
 
 pytestmark = [
+    pytest.mark.cluster,
     pytest.mark.process,
     pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces"),
 ]

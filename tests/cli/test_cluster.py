@@ -5,7 +5,12 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from ostraka.harness import cluster
+
+pytestmark = pytest.mark.cluster
+
 
 SEARCH_PROGRAM = "from ostraka.harness import cluster; print(*cluster._free_below(10_300, 50))"
 

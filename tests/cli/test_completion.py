@@ -13,6 +13,8 @@ import pytest
 
 from ostraka.cli.__main__ import main
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize(
     ("line", "expected"),

@@ -15,6 +15,8 @@ from ostraka.embed.directory.node import BlockingDirectoryNode
 from ostraka.errors import ConfigurationError, Unavailable
 from tests.embed.addresses import free_addresses
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def run(tmp_path, monkeypatch, capsys):

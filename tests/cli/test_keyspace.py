@@ -17,6 +17,9 @@ from ostraka.cli.__main__ import main
 
 from .conftest import Run, serve_node
 
+pytestmark = pytest.mark.cluster
+
+
 node = pytest.fixture(serve_node, name="node")  # One for each test, since the ids of groups are never used again.
 
 TXN = '{"compare": [{"key": "a", "target": "VALUE", "value": "1"}], "success": [{"request_put": {"key": "z"}}]}'

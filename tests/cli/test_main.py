@@ -32,6 +32,7 @@ def test_help_names_every_command(capsys, word):
 PAGE = (Path(__file__).parents[2] / "docs/use/cli.md").read_text()
 
 
+@pytest.mark.cluster
 def test_the_documentation_lists_all_commands(capsys):
     """Each command has a help text with the name that is used in the documentation."""
     commands = re.findall(r"^\| `ostraka ([^`]+)` \|", PAGE, re.MULTILINE)
@@ -116,6 +117,7 @@ def test_serve_with_a_wrong_flag_ends_with_2(capsys):
     assert "did you mean --name" in capsys.readouterr().err
 
 
+@pytest.mark.cluster
 @pytest.mark.process
 def test_help_imports_no_server():
     """Slow imports are done only by the commands that need them."""
@@ -128,6 +130,7 @@ def test_help_imports_no_server():
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.cluster
 def test_a_restore_imports_neither_the_recovery_nor_the_client_for_pbft():
     program = "import sys, ostraka.cli.commands.admin.snapshot; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
@@ -149,6 +152,7 @@ def test_no_request_is_sent_to_a_server_that_does_not_speak_http2(capsys):
         assert "no answer yet" in capsys.readouterr().err
 
 
+@pytest.mark.cluster
 def test_on_a_hanging_server_a_write_has_an_unknown_outcome_and_a_read_fails(capsys):
     class Hanging(socketserver.StreamRequestHandler):
         def handle(self):

@@ -19,6 +19,9 @@ from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError
 
+pytestmark = pytest.mark.cluster
+
+
 OSTRAKA = (sys.executable, "-m", "ostraka.cli")
 KEY, VALUE = b"bin/\xff\xc3\xa9", bytes(range(256))
 HEX_KEY = rb"\x62\x69\x6e\x2f\xff\xc3\xa9"
@@ -58,6 +61,7 @@ def binary(node: str) -> Iterator[int]:
 TXN = b'{"success": [{"request_range": {"key": "bin/", "range_end": "bin0"}}]}'
 
 
+@pytest.mark.slow
 @needs_server
 @pytest.mark.parametrize("variables", ENCODINGS, ids=str)
 def test_plain_output_has_the_exact_bytes_of_keys_and_values(node: str, binary: int, variables: dict[str, str]) -> None:
@@ -84,6 +88,7 @@ def test_hex_prints_keys_and_values_as_hexadecimal_digits(node: str, binary: int
     assert b"([" + HEX_KEY + b"])" in run(node, "lease", "timetolive", "--hex", "b1", "--keys")
 
 
+@pytest.mark.slow
 @needs_server
 def test_a_transaction_is_always_read_as_utf_8(node: str) -> None:
     document = '{"success": [{"request_put": {"key": "bin/é", "value": "ü"}}, {"request_range": {"key": "bin/é"}}]}'
@@ -94,6 +99,7 @@ def test_a_transaction_is_always_read_as_utf_8(node: str) -> None:
     run(node, "del", "--prefix", "bin/")
 
 
+@pytest.mark.slow
 @needs_server
 @pytest.mark.parametrize("variables", ENCODINGS, ids=str)
 def test_help_works_with_any_encoding_and_with_a_closed_pipe(variables: dict[str, str]) -> None:

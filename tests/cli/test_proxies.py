@@ -14,6 +14,8 @@ from ostraka.harness.proxies import Proxied
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("turns", range(6))
 def test_a_connection_that_comes_at_the_end_is_closed(tmp_path: Path, turns: int) -> None:

@@ -11,6 +11,9 @@ import pytest
 from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.cli.serve.flags import KINDS
 
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src/ostraka"
 

@@ -19,6 +19,9 @@ from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
 
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", "pip", "python")

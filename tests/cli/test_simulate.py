@@ -11,6 +11,9 @@ from ostraka.cli.__main__ import main
 from ostraka.simulation.cluster.world import WORKLOADS, World
 from ostraka.simulation.workloads.registers import Registers, Undecided
 
+pytestmark = pytest.mark.cluster
+
+
 SHORT_RUN = ("--minutes", "0.005", "--nodes", "3")
 
 
@@ -44,6 +47,7 @@ def test_a_failed_run_prints_the_command_that_repeats_it(capsys: pytest.CaptureF
     assert capsys.readouterr().out == first
 
 
+@pytest.mark.slow
 def test_a_sweep_prints_each_failed_seed_and_its_command(capsys: pytest.CaptureFixture[str]) -> None:
     failing = ("--workload", f"{__name__}:FailsForOddSeeds", "--jobs", "2")
     assert main(["simulate", "--seed", "10", "--seeds", "4", *SHORT_RUN, *failing]) == 1
@@ -86,6 +90,7 @@ def test_no_option_is_silently_ignored(capsys: pytest.CaptureFixture[str], tmp_p
     assert "leave out --trace, --html" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_shrink_prints_a_file_that_repeats_the_failure(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert main(["simulate", "--seed", "3", *SHORT_RUN, "--workload", f"{__name__}:FailsForOddSeeds", "--shrink"]) == 1
     file = tmp_path / "smallest.yaml"

@@ -182,6 +182,7 @@ def test_the_backup_of_a_bucket_means_the_same_in_each_form(save, tmp_path):
     assert (settings, list(pairs)) == (bucket, [pair])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [["serve", "--config-file"], ["bucket", "restore", "--endpoints=unix://none", "b"]])
 def test_a_file_that_is_nested_too_deeply_is_refused(words, tmp_path, capsys):
     (tmp_path / "deep").write_text("[" * 100_000)
@@ -189,6 +190,7 @@ def test_a_file_that_is_nested_too_deeply_is_refused(words, tmp_path, capsys):
     assert str(tmp_path / "deep") in capsys.readouterr().err
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("login", ["--user=\udcff:secret", "--user=ann:secret\udcff", "--auth-jwt-token=secret\r"])
 def test_a_login_with_invalid_characters_is_a_usage_error(login, capsys):
     with pytest.raises(SystemExit, match="2"):

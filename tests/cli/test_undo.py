@@ -25,6 +25,8 @@ from ostraka.errors import AlreadyExists, Unavailable
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
 
 @dataclass
 class User:

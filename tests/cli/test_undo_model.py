@@ -14,6 +14,9 @@ from ostraka.client import Client
 from tests.seeds import IS_SOAK
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.slow
+
+
 LEASE = 7
 KEYS = [b"a", b"a/", b"a\xff", b"b", *[b"a/%d" % number for number in range(36)]]
 CHANGES = st.sampled_from(["keep", (b"x", 0), "delete", (b"x", LEASE), (b"", 0), (b"y", LEASE)])

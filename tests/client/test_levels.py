@@ -21,7 +21,7 @@ from tests.timeouts import WHILE_STARTING
 
 from .conftest import FAST
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 
 
 @pytest.fixture

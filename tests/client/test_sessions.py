@@ -48,6 +48,7 @@ async def count_up(session: Any, key: str, times: int, first: int = 0) -> int:
     return refused
 
 
+@pytest.mark.cluster
 @pytest.mark.process
 async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -> None:
     dice = Random(1)
@@ -85,6 +86,7 @@ async def test_without_a_session_a_repeated_write_may_be_executed_twice(three: C
     assert repeated
 
 
+@pytest.mark.slow
 @pytest.mark.process
 async def test_sessions_watches_and_locks_survive_restarts_of_all_members(three: Cluster) -> None:
     """The watch gets each increment once, and the lock is never lost."""
@@ -211,6 +213,7 @@ async def test_after_a_lost_request_one_members_refusal_leaves_the_outcome_unkno
             await client.session().put("k")
 
 
+@pytest.mark.cluster
 async def test_a_session_retries_a_write_until_its_deadline() -> None:
     async with Scripted(hang_up) as server, AsyncClient([server.endpoint]) as client, client.session() as session:
         with pytest.raises(OutcomeUnknown):

@@ -149,6 +149,7 @@ def watch_put(number: int) -> Any:
     return Put(f"w/{number}")
 
 
+@pytest.mark.cluster
 @needs_server
 async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint: str) -> None:
     async with AsyncClient([endpoint], timeout=FOR_BULK_WORK) as client:
@@ -169,6 +170,7 @@ async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint:
         await client.delete(prefix="w/")
 
 
+@pytest.mark.cluster
 @needs_server
 async def test_lost_connections_cause_no_lost_or_doubled_event(endpoint: str) -> None:
     async with AsyncExitStack() as stack:

@@ -24,7 +24,7 @@ from tests.process.conftest import FAST
 from tests.process.recorder import until
 from tests.timeouts import FOR_BULK_WORK
 
-pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")]
 
 
 class Saving(Proxied):

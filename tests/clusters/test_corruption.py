@@ -17,7 +17,10 @@ from tests.conftest import CONSENSUS
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import status, until
 
-pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="its members compare their states at each checkpoint")
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.skipif(CONSENSUS == "pbft", reason="its members compare their states at each checkpoint"),
+]
 MAINTENANCE = "/etcdserverpb.Maintenance/"
 
 

@@ -13,6 +13,9 @@ from ostraka.harness.cluster import Cluster
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 QUOTA = ("--quota-backend-bytes", "4000000")
 VALUE = Random(0).randbytes(50_000)
 

@@ -19,7 +19,7 @@ from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, client_at, init, run
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.skipif(CONSENSUS != "raft", reason="`init` sets up the default engine")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(CONSENSUS != "raft", reason="`init` sets up the default engine")]
 
 N1, N2, N3 = ALL = [f"cluster/n{number}" for number in (1, 2, 3)]
 

@@ -1,9 +1,13 @@
 """`ostraka events` and `ostraka doctor` on a cluster with one member dead, and one cut off."""
 
+import pytest
+
 from ostraka.cli.__main__ import main
 from ostraka.harness.proxies import Proxied
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
+
+pytestmark = pytest.mark.cluster
 
 
 def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):

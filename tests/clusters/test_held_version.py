@@ -3,6 +3,8 @@
 import shutil
 from pathlib import Path
 
+import pytest
+
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import COMMAND_VERSION
@@ -11,6 +13,9 @@ from tests.process.recorder import until
 from tests.process.stored import stored_by
 from tests.process.stored.make_cluster import ZONES, MovableCluster
 from tests.timeouts import WHILE_STARTING
+
+pytestmark = pytest.mark.cluster
+
 
 RELEASE = "8b6a9973"  # Its command version must be older than the present one.
 RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"

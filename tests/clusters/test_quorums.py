@@ -14,6 +14,8 @@ from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader_of, until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def one_accepts(tmp_path: Path) -> Iterator[Cluster]:

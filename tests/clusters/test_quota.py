@@ -18,6 +18,9 @@ from ostraka.errors import NoSpace
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.timeouts import FOR_BULK_WORK
 
+pytestmark = pytest.mark.cluster
+
+
 MAINTENANCE = "/etcdserverpb.Maintenance/"
 
 
@@ -115,6 +118,7 @@ def test_a_full_quota_names_the_prefixes_of_a_sharded_keyspace(tmp_path, capsys)
             fill_and_follow_the_advice(cluster, client, capsys, "shop")
 
 
+@pytest.mark.slow
 def test_a_member_that_replays_an_earlier_full_quota_raises_no_alarm(tmp_path, capsys):
     flags = f"--quota-backend-bytes={4 << 20}", "--auto-compaction-retention=0"
     with Cluster(tmp_path, 3, command=SERVE, flags=flags) as cluster:

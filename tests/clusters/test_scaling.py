@@ -4,10 +4,14 @@ import json
 import time
 from random import Random
 
+import pytest
+
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
 from tests.timeouts import WHILE_STARTING
+
+pytestmark = pytest.mark.cluster
 
 
 def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):

@@ -6,6 +6,8 @@ import shlex
 import time
 from pathlib import Path
 
+import pytest
+
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
@@ -13,6 +15,9 @@ from ostraka.client.access import calls_of, wait_for
 from ostraka.harness.cluster import Cluster
 from ostraka.mirror.clusters import Source, Target
 from tests.timeouts import WHILE_STARTING
+
+pytestmark = pytest.mark.cluster
+
 
 PAGE = (Path(__file__).parents[2] / "docs/operate/sites.md").read_text()
 

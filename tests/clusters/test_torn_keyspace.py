@@ -12,6 +12,8 @@ from tests.clusters.spread_keyspace import connect, has_one_group_on_each_node, 
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 
+pytestmark = pytest.mark.slow
+
 
 def balances(moved):
     return {b"a": b"%d" % (100 - moved), b"x": b"%d" % moved}

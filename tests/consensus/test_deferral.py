@@ -17,6 +17,8 @@ from ostraka.model.events import Event, Receive, Saved
 from ostraka.testing.engine_cluster import EngineCluster
 from tests.seeds import IS_SOAK
 
+pytestmark = pytest.mark.cluster
+
 
 class Watched:
     """A replica that is checked in each step."""

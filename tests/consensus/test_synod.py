@@ -15,6 +15,9 @@ from ostraka.consensus.quorum import Quorum
 from ostraka.consensus.synod import Accept, Accepted, Memory, Prepare, Promise, chosen, on_accept, on_prepare
 from ostraka.simulation.tools.explore import Explored, explore
 
+pytestmark = pytest.mark.cluster
+
+
 Message = Prepare | Promise | Accept | Accepted
 
 
@@ -87,6 +90,7 @@ def test_an_acceptor_that_forgets_lets_two_be_chosen() -> None:
     assert any("forgets" in label for label in violation.trace)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("broken", ["lowest", "own"])
 def test_the_rule_of_the_highest_vote_is_needed(broken: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """P2c: a proposer must take the accepted value of the highest ballot, not of the lowest one, and not its own."""

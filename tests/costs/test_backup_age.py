@@ -14,6 +14,8 @@ from ostraka.database.commands import Put
 from tests.backup.chain_saver import ChainSaver
 from tests.database.dict_table import DictTable
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def counting():

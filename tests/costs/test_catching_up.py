@@ -1,6 +1,10 @@
 """A returning member costs what it has missed, and not what is stored."""
 
+import pytest
+
 from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
+
+pytestmark = pytest.mark.cluster
 
 
 def bytes_of_catching_up(engine, stored):

@@ -19,6 +19,9 @@ from tests.simulation.programs.transaction_programs import User
 from .one_member import simulate
 from .requests import REQUESTS, Data
 
+pytestmark = pytest.mark.cluster
+
+
 FEW = 30
 ATTEMPTS = 3  # The cheapest one counts: the first fills the indexes, and another may meet a regular task.
 NOT_COUNTED = {
@@ -56,6 +59,7 @@ def work(monkeypatch):
     return counted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["", "sharded"], ids=["default", "sharded"])
 def test_ten_times_the_data_cost_at_most_twice_the_work(work, keyspace):
     few, many = {}, {}

@@ -19,6 +19,9 @@ from tests.storage.table_steps import P
 from .one_member import simulate
 from .requests import Data
 
+pytestmark = pytest.mark.cluster
+
+
 VALUE_BYTES = 10_000
 
 

@@ -16,6 +16,9 @@ from ostraka.sharding.steps import Pause
 from tests.node.remote.spread import RIGHT, Spread
 from tests.virtual.inside import close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
+
 CALLERS = 100
 CALLS = 600
 

@@ -5,8 +5,13 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from ostraka.cli.commands.tools.check import HOLDS, VIOLATED, check
 from tests.dashboard.browser import Browser
+
+pytestmark = pytest.mark.cluster
+
 
 HOSTILE = "</script><img src=x onerror=document.title='run'>"
 

@@ -18,7 +18,7 @@ from tests.dashboard.browser import Browser
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 
 
 @pytest.fixture
@@ -82,6 +82,7 @@ def test_a_repeated_or_late_click_does_no_harm(monkeypatch: pytest.MonkeyPatch, 
         assert not cluster.cut_links
 
 
+@pytest.mark.slow
 def test_its_buttons_inject_faults(dashboard: tuple[str, Faults], browser: Browser) -> None:
     url, faults = dashboard
     faults.enabled = True

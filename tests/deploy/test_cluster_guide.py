@@ -19,6 +19,8 @@ from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, client_at, url_of
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.process
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")

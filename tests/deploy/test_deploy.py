@@ -40,6 +40,9 @@ from tests.deploy.shipped import (
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parent.parent.parent
 CHART = ROOT / "deploy" / "helm" / "ostraka"
 BIN = Path(sys.executable).parent
@@ -188,6 +191,7 @@ def ready(endpoint: str) -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("containers", [composed, pods], ids=["compose", "helm"])
 def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
     with running(containers(), tmp_path) as endpoints, Client(endpoints, timeout=WHILE_STARTING) as client:
@@ -203,6 +207,7 @@ def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
                 assert [each.name for each in last.members()] == ["db-0"] and last.put("key", "alone")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(150)
 @pytest.mark.parametrize(
     ("title", "count", "scheme"), [("A lost volume", 3, "http"), ("More members", 4, "http"), ("TLS", 3, "https")]
@@ -228,6 +233,7 @@ def test_a_procedure_of_the_manual_works(title: str, count: int, scheme: str, tm
                 )
 
 
+@pytest.mark.slow
 def test_data_nodes_join_by_one_number(tmp_path: Path) -> None:
     settings = "--set", "replicaCount=1,dataNodes=1,settings.corrupt-check-time=1h"
     [member], [node] = pods(*settings), pods(*settings, of="db-data")
@@ -337,6 +343,7 @@ def upgrade(tmp_path: Path) -> Any:
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["backups.url=s3://b/p", "backups.secret=keys", "settings.max-txn-ops=9"])
 def test_a_change_reaches_the_members_first_unless_this_upgrade_chooses(upgrade: Any, change: str) -> None:
     def held(installed: str, rolling: str = "dataNodes", **status: int) -> list[int]:
@@ -349,6 +356,7 @@ def test_a_change_reaches_the_members_first_unless_this_upgrade_chooses(upgrade:
     assert held("rolling=members") == held(change, "") == [3, 0]
 
 
+@pytest.mark.slow
 def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade: Any) -> None:
     for settings, shrinks in (("replicaCount=1,dataNodes=1", True), ("dataNodes=0", True), ("dataNodes=2", False)):
         job = str(upgrade("dataNodes=1", settings)["Job", "db-trim"])

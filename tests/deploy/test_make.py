@@ -11,6 +11,9 @@ import yaml
 
 from ostraka import __version__
 
+pytestmark = pytest.mark.cluster
+
+
 ROOT = Path(__file__).parents[2]
 MAKE = shutil.which("make")
 

@@ -37,7 +37,11 @@ from tests.process.security.secured import Nodes, address, auth_status, client_a
 from tests.releases import BLOCK
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.process,
+    pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine"),
+]
 
 IS_SOAK = bool(os.environ.get("OSTRAKA_EVERY"))
 MEMBERS = [f"cluster/n{number}" for number in ((1, 2, 3) if IS_SOAK else (1,))]

@@ -34,6 +34,9 @@ from tests.process.recorder import until
 from tests.process.security.tls_settings import ETCDCTL
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 BIN = Path(sys.executable).parent
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
@@ -63,6 +66,7 @@ def beside(member: subprocess.Popen[bytes], *words: str) -> str:
     return subprocess.run([*enter, BIN / "ostraka", *words], stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
+@pytest.mark.slow
 def test_the_image_starts_with_its_documented_command_and_keeps_its_data(tmp_path: Path) -> None:
     build, run = map(shlex.split, documented_commands("Containerfile"))
     docker = argparse.ArgumentParser()  # It refuses options that this test does not imitate.
@@ -120,6 +124,7 @@ def test_a_node_does_not_start_empty_above_the_data_of_a_remounted_volume(source
     assert configure([], variables)[0].data_dir == tmp_path
 
 
+@pytest.mark.slow
 def test_the_data_of_an_earlier_image_is_found_and_moved_as_the_doctor_says(tmp_path: Path) -> None:
     own, default, log = tmp_path / "own", tmp_path / "default", tmp_path / "log"
     variables = image_variables() | {"OSTRAKA_DEFAULT_DATA_DIR": str(default), "ETCD_DATA_DIR": str(own)}
@@ -178,6 +183,7 @@ def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path
     assert any((tmp_path / settings["StateDirectory"]).iterdir())
 
 
+@pytest.mark.slow
 def test_the_members_of_a_running_cluster_switch_to_tls(tmp_path: Path) -> None:
     page = (ROOT / "docs/operate/tls.md").read_text().partition("**Members.**")[2].strip().partition("\n\n")[0]
     first, second = (re.findall(r"`([^`]+)`", step) for step in re.split(r"^\d\. ", page, flags=re.MULTILINE)[1:])

@@ -9,6 +9,9 @@ import yaml
 
 from ostraka.api.findings import KINDS
 
+pytestmark = pytest.mark.slow
+
+
 RULES = Path(__file__).parents[2] / "deploy" / "prometheus" / "rules.yaml"
 ALERTS = {
     "backup_failed": "BackupFails",

@@ -23,6 +23,8 @@ from .comparison import (
 from .comparison import sides as sides
 from .wire import Side
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.process
 @pytest.mark.timeout(60 + REQUESTS // 100)

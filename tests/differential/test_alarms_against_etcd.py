@@ -6,6 +6,8 @@ import re
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
@@ -13,6 +15,9 @@ from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.recorder import until
 
 from .comparison import ETCD
+
+pytestmark = pytest.mark.cluster
+
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 ACTIVATE, DEACTIVATE = etcd.AlarmRequest.ACTIVATE, etcd.AlarmRequest.DEACTIVATE

@@ -27,6 +27,7 @@ from tests.conftest import CONSENSUS
 from .etcdctl_commands import ENABLE_USERS, PREPARE_USERS, ROOT, Command, script
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.process,
     pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords, and take no snapshots for etcd"),
 ]

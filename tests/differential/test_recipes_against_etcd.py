@@ -18,6 +18,8 @@ from ostraka.harness.cluster import SERVE, Cluster
 from .comparison import ETCD, FLAGS
 from .scripts import Session, elections, leases, locks, named, observing
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def channels(tmp_path: Path) -> Iterator[list[grpc.Channel]]:

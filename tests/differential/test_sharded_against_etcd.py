@@ -15,9 +15,10 @@ from .comparison import CLIENTS, OURS, REQUESTS, SHARDED, THEIRS, Comparison, co
 from .comparison import sides as sides
 from .streams import DELETE, MAX_REQUEST_BYTES, PUT, RANGE, TXN, Ask
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60 + REQUESTS // 100)
 def test_random_requests_get_the_same_replies_as_from_etcd(sides, record_property):
     splits = [b"c%02d/ab" % number for number in range(CLIENTS)]

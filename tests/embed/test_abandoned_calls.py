@@ -1,8 +1,12 @@
 """Calls of replicated objects that were not sent end with their callers."""
 
+import pytest
+
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND
 from tests.embed.simulated_service import Service
+
+pytestmark = pytest.mark.cluster
 
 
 def cut_off():

@@ -15,6 +15,8 @@ from ostraka.errors import NotExecuted
 from tests.embed.machines import Counter
 from tests.own_process import in_own_process
 
+pytestmark = pytest.mark.cluster
+
 
 @in_own_process
 def test_threads_share_a_member(tmp_path):

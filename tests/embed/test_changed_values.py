@@ -15,6 +15,9 @@ from ostraka.model.ids import MILLISECOND
 from tests.embed.banks import source
 from tests.embed.simulated_service import Service
 
+pytestmark = pytest.mark.cluster
+
+
 HEAD = """
 import argparse, collections, configparser, dataclasses, datetime, functools
 import ipaddress, os, pathlib, socket, string, time, uuid

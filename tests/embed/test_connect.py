@@ -25,6 +25,8 @@ from tests.embed.addresses import free_addresses
 from tests.embed.readme_service import SERVICE, SERVICE_TESTS
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(autouse=True)
 def outside_of_tests(tmp_path, monkeypatch, ostraka_environment):
@@ -249,6 +251,7 @@ def command(monkeypatch):
     return [sys.executable, "-m", "pytest", "-p", "ostraka"]
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_children_of_a_test_use_its_database(command):
     Path("test_app.py").write_text(CHILD_TESTS)
@@ -263,6 +266,7 @@ def test_a_plugin_that_connects_too_early_is_refused(command):
     assert "conftest.py" in result.stderr and not Path("real").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.process
 def test_each_test_of_the_readmes_service_gets_an_empty_database(command):
     Path("app.py").write_text(SERVICE)

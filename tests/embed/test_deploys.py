@@ -20,7 +20,10 @@ from tests.embed.banks import EDITS
 from tests.embed.simulated_service import HOSTS, Service
 from tests.seeds import IS_SOAK
 
+pytestmark = pytest.mark.cluster
 
+
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100 if IS_SOAK else 2))
 def test_rolling_deploys_under_load_and_faults(seed, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 300)
@@ -35,6 +38,7 @@ def test_rolling_deploys_under_load_and_faults(seed, monkeypatch):
     service.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30 if IS_SOAK else 1))
 def test_all_members_stop_cleanly_under_load(seed):
     """The journal ends with calls that no old code has answered, or even seen."""
@@ -278,6 +282,7 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
     service.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6 if IS_SOAK else 1))
 @pytest.mark.parametrize(("engine", "hosts"), [("raft", "123"), ("raft", "1123"), ("pbft", "1234"), ("pbft", "1123")])
 def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, hosts, seed, quick_deploys):

@@ -22,6 +22,9 @@ from ostraka.server.process.shared_directory import is_locked
 from tests.client.connections.direct_calls import eager_connections, until_direct
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 LONG = "too long for a socket" * 6
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="it needs /proc")
 

@@ -14,7 +14,7 @@ from fastapi import HTTPException
 from ostraka.embed.directory import clients
 from tests.embed.readme_service import SERVICE
 
-pytestmark = pytest.mark.usefixtures("ostraka_environment")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ostraka_environment")]
 
 
 @pytest.mark.process

@@ -21,6 +21,8 @@ from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
 from tests.embed.quick_settings import QUICK
 
+pytestmark = pytest.mark.cluster
+
 
 @dataclass(frozen=True)
 class Pair:
@@ -143,6 +145,7 @@ async def agreed_state(objects, nodes):
     return state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_members_run_agree_and_restart_after_extreme_calls(seed, tmp_path):
     dice, peers = Random(seed), [f"{name}={each}" for name, each in zip("abc", free_addresses(3), strict=True)]

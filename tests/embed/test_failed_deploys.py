@@ -16,6 +16,9 @@ from tests.embed.banks import load, source
 from tests.embed.quick_settings import QUICK
 from tests.embed.simulated_service import Service
 
+pytestmark = pytest.mark.cluster
+
+
 RENAMED = source().replace("credits", "balances")
 CONVERTED = f"""{RENAMED}
     state_version = 2

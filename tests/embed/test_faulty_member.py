@@ -26,7 +26,7 @@ from tests.seeds import IS_SOAK, with_long_searches
 
 LIAR = 4
 EMPTY_BANK = encode({"Bank": definition("").initial})
-pytestmark = pytest.mark.usefixtures("quick_deploys")
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("quick_deploys")]
 seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 
@@ -79,6 +79,7 @@ def check_calls_and_checkpoints(service):
     assert service.queues == queues
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize("hosts", with_long_searches(["", "1234", "1123"], "1234"))
 def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):

@@ -10,6 +10,9 @@ import pytest
 import ostraka
 from tests.embed.addresses import free_addresses
 
+pytestmark = pytest.mark.cluster
+
+
 PROGRAM = """
 import asyncio, os, socket, sys
 import uvloop

@@ -43,6 +43,7 @@ with ostraka.blocking.Node(bank, data_dir=sys.argv[1], timeout=60):
 """
 
 
+@pytest.mark.slow
 def test_announcements_and_a_crash_of_the_release_are_recognized(started, tmp_path, tmp_path_factory):
     release = check_out("8b6a9973", tmp_path_factory.mktemp("release"), "src")
     texts = [*[uses.program(*each) for each in uses.USES], BANK]
@@ -66,6 +67,7 @@ def test_announcements_and_a_crash_of_the_release_are_recognized(started, tmp_pa
     asyncio.run(run())
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("options", [{"edits": HOSTS}, {"edits": 3 * ["unstorable"]}, {"engine": "pbft", "nodes": 4}])
 def test_the_end_of_the_upgrade_changes_to_the_present_fingerprint(options, quick_deploys):
     service = Service(version=VERSION_15, **options)

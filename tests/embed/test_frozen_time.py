@@ -5,6 +5,9 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.cluster
+
+
 PROGRAM = """
 import sys, time
 from dataclasses import dataclass

@@ -12,6 +12,9 @@ import pytest
 
 from ostraka import Node
 
+pytestmark = pytest.mark.cluster
+
+
 PEERS = ["default=127.0.0.1:7101", "b=127.0.0.1:7102", "c=127.0.0.1:7103"]
 STEPS = "keep the name 'default' on this machine, give the other members new directories"
 
@@ -95,6 +98,7 @@ def test_founders_with_auto_join_start_one_by_one_and_replace_a_lost_disk():
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_auto_restore_finds_only_the_backups_of_its_own_directory(tmp_path):
     async def keys(**arguments):
         async with Node(backups={"directory": str(tmp_path / "saved")}, auto_restore=True, **arguments) as node:

@@ -6,6 +6,8 @@ from ostraka.embed.deploying import checkpointer
 from ostraka.model.ids import SECOND
 from tests.embed.simulated_service import SOURCES, Service, source
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.usefixtures("quick_deploys")
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])

@@ -7,6 +7,9 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.cluster
+
+
 SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensus", "ostraka.embed", "rocksdict")
 
 

@@ -19,6 +19,8 @@ from ostraka.server.assembly import platform
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.banks import EDITS, NOTES, UNSTORABLE, bank, load, source
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def options(case, tmp_path_factory, monkeypatch):

@@ -30,6 +30,8 @@ from tests.embed.machines import Counter, Groups, Notes
 from tests.embed.quick_settings import QUICK
 from tests.own_process import in_own_process
 
+pytestmark = pytest.mark.cluster
+
 
 def test_a_member_alone_keeps_its_data(tmp_path):
     async def run(expected):

@@ -136,6 +136,7 @@ ostraka.connect(sys.argv[1])
 """
 
 
+@pytest.mark.cluster
 @as_root
 def test_a_socket_that_root_has_left_is_reported_with_the_remedy(tmp_path):
     with tempfile.TemporaryDirectory(dir="/tmp") as data:  # Only root can reach `tmp_path`.
@@ -149,6 +150,7 @@ def test_a_socket_that_root_has_left_is_reported_with_the_remedy(tmp_path):
     assert "client.sock" in ran.stderr and f"chown -R {OWNER[0]}" in ran.stderr
 
 
+@pytest.mark.cluster
 @pytest.mark.skipif(sys.platform != "linux", reason="the state of a process is in /proc")
 def test_errors_name_a_suspended_process_that_has_the_member(tmp_path):
     program = "import sys, ostraka; db = ostraka.connect(sys.argv[1]); print(flush=True); sys.stdin.read()"

@@ -25,10 +25,11 @@ from tests.embed.simulated_service import Service
 from tests.seeds import IS_SOAK, with_long_searches
 
 pbft = partial(Service, engine="pbft", nodes=4)
-pytestmark = pytest.mark.usefixtures("quick_deploys")
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("quick_deploys")]
 seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(96) if IS_SOAK else [3, 4])
 def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 1000)
@@ -42,6 +43,7 @@ def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
     service.check()
 
 
+@pytest.mark.slow
 def test_with_seven_members_the_fourth_changes_the_code():
     service = pbft(1, nodes=7)
     service.deploy("constant", 1, 2, 3)
@@ -76,6 +78,7 @@ def test_a_change_of_the_code_waits_for_no_timeout(monkeypatch):
     assert service.call(1, "pay", 100) in (98, 100) and service.call(2, "pay", 100) == 98
 
 
+@pytest.mark.slow
 @seeds
 def test_all_members_stop_cleanly_under_load(seed):
     service = pbft(seed)
@@ -109,6 +112,7 @@ def test_after_a_crash_of_all_idle_members_new_code_starts(seed):
     service.check()
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize("way_out", ["earlier code", "replay"])
 def test_after_a_crash_of_all_busy_members_each_way_out_works(way_out, seed, long_journal):
@@ -157,6 +161,7 @@ def test_a_member_returns_with_other_code_after_it_has_missed_checkpoints(seed):
     service.compare_rows()
 
 
+@pytest.mark.slow
 @seeds
 def test_checkpoints_of_many_parts_limit_the_journal_and_are_equal_after_restarts(seed, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 300)
@@ -218,6 +223,7 @@ def test_members_report_it_while_no_two_agree_on_a_checkpoint(seed):
     service.check()
 
 
+@pytest.mark.slow
 @seeds
 @pytest.mark.parametrize("how", with_long_searches(["rolling", "stop", "crash"], "stop"))
 def test_objects_that_can_not_be_stored_keep_their_journal_until_they_are_corrected(how, seed):
@@ -234,6 +240,7 @@ def test_objects_that_can_not_be_stored_keep_their_journal_until_they_are_correc
     assert not any(each.application.journal.size for each in service.queues.values())
 
 
+@pytest.mark.slow
 @seeds
 def test_code_that_can_not_load_the_objects_does_not_become_active(seed):
     service = pbft(seed)
@@ -244,6 +251,7 @@ def test_code_that_can_not_load_the_objects_does_not_become_active(seed):
     service.check()
 
 
+@pytest.mark.slow
 @seeds
 def test_an_upgrade_under_load_records_the_code(seed):
     service = pbft(seed, version=VERSION_14)
@@ -311,6 +319,7 @@ def deploy_with_a_snapshot(service, edit, node):
     assert service.members[node].group.snapshots.generation > generation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checkpoint_bytes", [1000, 1 << 20])
 def test_a_removed_method_stops_no_member_that_needs_a_snapshot(checkpoint_bytes, monkeypatch):
     monkeypatch.setattr(Service, "checkpoint_bytes", checkpoint_bytes)
@@ -335,6 +344,7 @@ def test_after_an_upgrade_a_crash_does_not_let_new_code_execute_the_earlier_call
     service.check()
 
 
+@pytest.mark.slow
 def test_a_class_that_could_not_be_stored_permits_no_replay_after_its_correction(long_journal):
     service = pbft(4, edits=4 * ["unstorable"])
     service.deploy("", *service.nodes)
@@ -367,6 +377,7 @@ def test_a_harmless_edit_is_deployed_while_a_member_is_down(long_journal):
     service.check()
 
 
+@pytest.mark.slow
 def test_the_new_code_returns_with_a_member_that_restarts_halfway():
     service = pbft(4)
     service.roll("constant", 1, 2, 2)
@@ -381,6 +392,7 @@ def test_callers_learn_it_if_witnesses_contradict_each_other():
     assert "different states" in refusal(service, 3)
 
 
+@pytest.mark.slow
 def test_the_last_member_with_the_active_code_does_not_outdate_the_others_states():
     service = pbft(4)
     service.roll("fee 1", 1)

@@ -7,6 +7,9 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from tests.embed.simulated_service import Service, definition
 from tests.seeds import IS_SOAK
 
+pytestmark = pytest.mark.slow
+
+
 EDITS = "", "fee 1", "fee 2", "fee 3", "new method", "no conversion"
 
 

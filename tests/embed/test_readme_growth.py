@@ -11,6 +11,8 @@ from tests.timeouts import DURING_FAULTS
 from tests.virtual.cluster import OSTRAKA
 from tests.virtual.system.world import World
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize(
     ("order", "history"),

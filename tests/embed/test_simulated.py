@@ -16,6 +16,8 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from tests.embed.machines import Counter, Groups
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize(("engine", "cls"), [("raft", Groups), ("multipaxos", Counter), ("pbft", Counter)])
 def test_calls_are_executed_once(engine, cls, monkeypatch):
@@ -137,6 +139,7 @@ def test_mistakes_in_a_class_are_found(cls, reason):
         World(0, workload=cls, faults=[]).run(SECOND // 5)
 
 
+@pytest.mark.slow
 def test_a_request_that_is_repeated_under_another_number_is_found(monkeypatch):
     def answered(self, number, reply, error):
         if reply is None and (request := self._requests.get(number)):

@@ -17,6 +17,7 @@ from tests.embed.typed_calls import Hall, in_threads
 CALLS = Path(__file__).with_name("typed_calls.py")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("node"), reason="pyright needs Node.js")
 def test_pyright_rejects_exactly_the_wrong_calls(monkeypatch, tmp_path):
     """`make check` gives the same file to mypy, which reports each comment that ignores no error."""

@@ -18,6 +18,8 @@ from tests.client.typed_json.records import TWICE, Price
 from tests.embed.addresses import free_addresses
 from tests.releases import ROOT, check_out, needs_history
 
+pytestmark = pytest.mark.cluster
+
 
 @dataclass
 class Payment:
@@ -130,6 +132,7 @@ with ostraka.blocking.Node(accounts, data_dir=sys.argv[1], timeout=30) as node:
 """
 
 
+@pytest.mark.slow
 @needs_history
 @pytest.mark.parametrize(
     ("release", "receipt", "kinds"),

@@ -33,6 +33,8 @@ from tests.client.connections.direct_calls import eager_connections, until_direc
 from tests.embed.banks import bank, load, source
 from tests.embed.machines import Counter
 
+pytestmark = pytest.mark.cluster
+
 
 @dataclasses.dataclass
 class Visit:

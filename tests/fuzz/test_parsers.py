@@ -13,6 +13,9 @@ from tests.conftest import copies_replicas
 
 from .targets import TARGETS
 
+pytestmark = pytest.mark.cluster
+
+
 CORPUS = Path(__file__).with_name("corpus")
 NAMES = [pytest.param(name, marks=copies_replicas) if name == "replicas" else name for name in TARGETS]
 EXAMPLES = int(os.environ.get("OSTRAKA_FUZZ", "60"))

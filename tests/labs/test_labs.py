@@ -15,6 +15,9 @@ from ostraka.labs import cap
 from ostraka.labs.lesson import Step
 from ostraka.simulation.tools.trace import Event, Explained, Run, Violated
 
+pytestmark = pytest.mark.cluster
+
+
 LABS = {name: labs.load(name) for name in labs.NAMES}
 EXERCISES = {f"{name} {each.name}": each for name, lab in LABS.items() for each in lab.exercises}
 NOTICED_BY = {
@@ -89,6 +92,7 @@ def test_an_exercise_that_is_left_early_ends_its_clients():
     assert not workers.under_way()
 
 
+@pytest.mark.slow
 def test_the_command_prints_all_steps_and_writes_the_page(tmp_path, capfd):
     assert lab(["election", "--html", str(tmp_path / "lab.html")]) == 0
     printed = capfd.readouterr().out

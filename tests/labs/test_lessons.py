@@ -12,6 +12,9 @@ from ostraka import labs
 from ostraka.cli.__main__ import main
 from ostraka.labs.page.runs import LabRun
 
+pytestmark = pytest.mark.cluster
+
+
 FOLDER = Path(__file__).parents[2] / "docs/start"
 LESSONS = ("election", "consensus", "consistency", "cap", "distributed_transactions")
 TEXT = "".join((FOLDER / f"{name}.md").read_text() for name in LESSONS)

@@ -18,7 +18,10 @@ from ostraka.labs.page.server import MAX_ACTIONS, LabServer
 from tests.dashboard.browser import Browser
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.skipif(ostraka.is_compiled(), reason="the exercises replace a part of what is compiled")
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.skipif(ostraka.is_compiled(), reason="the exercises replace a part of what is compiled"),
+]
 SIMULATED = [name for name in labs.NAMES if labs.load(name).is_simulated]
 LAPTOP = {"width": 1280, "height": 600, "deviceScaleFactor": 1, "mobile": False}  # Inside the browser's window.
 TRACE = "$('viewer').contentDocument.body.innerText"
@@ -96,6 +99,7 @@ def test_the_learner_crashes_the_leader_and_opens_the_trace(browser, server):
     until(lambda: "Your action: crash n3" in (browser.evaluate(TRACE) or ""), "the viewer shows this step")
 
 
+@pytest.mark.slow
 def test_a_file_plays_without_a_server(browser, tmp_path):
     page = tmp_path / "lab.html"
     page.write_text(html("election"), encoding="utf-8")

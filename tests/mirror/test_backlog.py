@@ -12,6 +12,8 @@ from ostraka.server.monitoring.backlogs import BacklogSampler
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def cluster(tmp_path):

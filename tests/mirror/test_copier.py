@@ -35,9 +35,10 @@ from tests.client.proxy import Proxy
 from tests.mirror.sites import MIRROR_MARKS, WAIT, Site, lose_reply, stop, switch_with
 from tests.mirror.sites import quick_polls as quick_polls
 
-pytestmark = [*MIRROR_MARKS]
+pytestmark = [pytest.mark.cluster, *MIRROR_MARKS]
 
 
+@pytest.mark.slow
 async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp_path):
     async with Site(tmp_path) as site:
         old, new = site.old, site.new

@@ -13,7 +13,7 @@ from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
 from tests.mirror.sites import MIRROR_MARKS, PAUSE, Site, client, quick_polls, run
 
-pytestmark = [*MIRROR_MARKS]
+pytestmark = [pytest.mark.cluster, *MIRROR_MARKS]
 
 __all__ = ["MIRROR_MARKS", "quick_polls"]
 ENDED = "`ostraka mirror finish` has ended"
@@ -36,6 +36,7 @@ async def check_finished(keyspace, watch):
             await call()
 
 
+@pytest.mark.slow
 async def test_the_cluster_of_a_finished_default_keyspace_is_still_operated(tmp_path):
     async with Site(tmp_path, SERVE) as site:
         watch, source = await fill(site.old), site.copier().source

@@ -20,7 +20,7 @@ from tests.backup.etcd_tools import TTL
 from tests.client.proxy import Proxy
 from tests.mirror.sites import MIRROR_MARKS, PAUSE, WAIT, Site, client, lose_reply, quick_polls, run, stop, switch_with
 
-pytestmark = [*MIRROR_MARKS]
+pytestmark = [pytest.mark.slow, *MIRROR_MARKS]
 
 __all__ = ["MIRROR_MARKS", "quick_polls"]
 

@@ -16,11 +16,12 @@ from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
 from tests.mirror.sites import MIRROR_MARKS, PAUSE, Site, quick_polls, run, stop
 
-pytestmark = [*MIRROR_MARKS]
+pytestmark = [pytest.mark.cluster, *MIRROR_MARKS]
 
 __all__ = ["MIRROR_MARKS", "quick_polls"]
 
 
+@pytest.mark.slow
 async def test_later_buckets_are_named_need_force_and_are_stopped_on_each_node(tmp_path, capsys):
     async def write():
         async with AsyncClient([node.endpoint]) as client, AsyncClient([node.endpoint], keyspace="orders") as orders:

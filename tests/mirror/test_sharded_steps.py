@@ -27,6 +27,9 @@ from tests.mirror.local_mirror import ALL, created
 from tests.sharding.sweeps import FORGETFUL
 from tests.sharding.worlds import LEDGER, NO_FAULTS, World
 
+pytestmark = pytest.mark.cluster
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 50
 KEYS = [b"a", b"a1", b"a2", b"b", b"b1", b"c", b"c1", b"d"]
 

@@ -37,12 +37,14 @@ def test_a_mutant_can_be_applied(mutant: Mutant) -> None:
         assert kind in FAULTS_BY_NAME
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", A_FEW)
 def test_a_mutant_is_found(name: str) -> None:
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     assert not trial(mutant, simulator=False).survived
 
 
+@pytest.mark.slow
 def test_a_surviving_mutant_is_reported() -> None:
     (quick,) = (mutant for mutant in MUTANTS if mutant.name == A_FEW[0])
     harmless = replace(
@@ -55,6 +57,7 @@ def test_a_surviving_mutant_is_reported() -> None:
     assert "not run" in trial(forgotten, simulator=False).survived
 
 
+@pytest.mark.cluster
 def test_a_test_that_times_out_has_not_found_the_mutant(tmp_path) -> None:
     tests = tmp_path / "test_two.py"
     tests.write_text(

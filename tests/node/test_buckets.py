@@ -22,6 +22,8 @@ from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # n
 
 from .bucket_requests import add, ask, ring, with_bucket
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def cluster():

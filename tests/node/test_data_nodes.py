@@ -16,6 +16,8 @@ from ostraka.node.catalog import publisher
 from ostraka.node.placement import placer
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def cluster():
@@ -85,6 +87,7 @@ def test_the_errors_of_proposals_are_truthful(cluster):
     assert isinstance(cluster.until(lambda: refused)[0], NotExecuted)
 
 
+@pytest.mark.slow
 def test_the_ring_follows_nodes_and_zones(cluster):
     def ring():
         found = cluster.nodes[1].buckets.known().ring
@@ -102,6 +105,7 @@ def test_the_ring_follows_nodes_and_zones(cluster):
     cluster.until(lambda: ring() == {2: "", 3: "", 7: "east"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["older copy", "log", "table"])
 def test_a_data_node_recovers_its_replicas(cluster, monkeypatch, loss):
     monkeypatch.setattr(placer, "plan", lambda overview: [])

@@ -9,6 +9,9 @@ from ostraka.node.divergence.forks import Eras
 from tests.database.dict_table import DictTable
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 FIRST_PUT = 25  # Its index. Each member that starts adds entries, but only the keys shall make a lineage longer.
 
 
@@ -67,6 +70,7 @@ def test_a_member_applies_no_entry_of_a_lineage_whose_last_era_begins_later(cons
     assert keys_of(cluster.nodes[3]) == "abc"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_member_whose_log_has_another_lineage_in_the_same_epoch_serves_no_mixture(consensus, later):
@@ -80,6 +84,7 @@ def test_a_member_whose_log_has_another_lineage_in_the_same_epoch_serves_no_mixt
     assert len(set(serving(cluster, again).values())) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_no_snapshot_of_another_lineage_replaces_a_state(consensus, monkeypatch):
     monkeypatch.setattr(Eras, "earlier_for", lambda eras, receivers: ())  # Like release 0.4.0.

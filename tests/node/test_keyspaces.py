@@ -13,6 +13,8 @@ from ostraka.storage.table.rocks_store import RocksStore
 from tests.conftest import replaces_compiled_code
 from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(params=["raft", "multipaxos"])
 def cluster(request):

@@ -15,6 +15,9 @@ from ostraka.node.placement.findings import problems
 from ostraka.transport.peers.wire import Objection
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
+
 GROUP = 2
 MEMBERS = 1, 2, 3
 SETTLING_TIME = 2  # Seconds in which all nodes apply a command, and act on it in their maintenance.

@@ -178,6 +178,7 @@ def test_an_engine_without_log_recovery_refuses_a_damaged_log() -> None:
     assert disk.files == before
 
 
+@pytest.mark.slow
 def test_a_group_whose_log_is_empty_recovers_after_the_loss_of_the_table() -> None:
     cluster = InspectedCluster(tail=0, segment_size=4096, flush_interval=0)
     cluster.create()

@@ -10,6 +10,9 @@ from ostraka.model.requests import Request
 from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 crash_engines = pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 
 
@@ -79,6 +82,7 @@ def test_the_log_after_a_snapshot_stays_during_its_pull(engine):
     assert any(each.host.metrics.retained_bytes_read for each in world.others)
 
 
+@pytest.mark.slow
 def test_a_long_pull_outlasts_a_broken_link():
     world = Absence("raft", stored=10, log_per_snapshot=0)
     world.write(200, 10_000)
@@ -108,6 +112,7 @@ def with_short_logs(engine):
     return InspectedCluster(engine, tail=4, segment_size=20_000, **upkeep)
 
 
+@pytest.mark.slow
 @crash_engines
 def test_the_groups_of_a_keyspace_catch_up_from_the_shared_log(engine):
     cluster = with_short_logs(engine)

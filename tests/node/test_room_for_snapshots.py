@@ -1,11 +1,15 @@
 """A member that can't catch up says why, and the others keep serving."""
 
+import pytest
+
 from ostraka.consensus.pbft.checkpoint import is_passive
 from ostraka.database.commands import Compact, DeleteRange, ReadStatus
 from ostraka.model.ids import SECOND
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from tests.node.absent_member import Absence, each_engine
+
+pytestmark = pytest.mark.cluster
 
 
 def give_room(member, room):
@@ -123,6 +127,7 @@ def test_a_member_that_cannot_catch_up_collects_no_new_entries(engine):
     assert world.absent.group.engine.log.size <= before
 
 
+@pytest.mark.slow
 def test_a_passive_backup_votes_again_when_another_backup_fails():
     world = without_room("pbft", tail_bytes=10_000)
     world.write(42)

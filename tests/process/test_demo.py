@@ -22,6 +22,9 @@ import pytest
 
 from ostraka.harness.cluster import ADDRESSES, SERVE, Address, choose_addresses
 
+pytestmark = pytest.mark.slow
+
+
 DEMO = (*SERVE[:-1], "demo")
 WITHIN = 40.0  # Seconds. The limit for the tour on an idle machine.
 

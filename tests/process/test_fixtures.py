@@ -23,6 +23,9 @@ from ostraka.testing.cluster import ClusterUnderTest
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.cluster
+
+
 REAL, _, EMBEDDED, SIMULATED = re.findall(
     r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/use/testing.md").read_text(), re.DOTALL
 )
@@ -159,6 +162,7 @@ def test_a_shared_cluster_is_empty_and_healthy(ostraka_shared_cluster: ClusterUn
     assert not ostraka_shared_cluster.client().get_prefix("").kvs
 
 
+@pytest.mark.slow
 def test_a_program_has_the_faults_of_a_cluster(ostraka_program, tmp_path, monkeypatch) -> None:
     (tmp_path / "mine.py").write_text("import ostraka\nwith ostraka.blocking.Node(): input()")
     monkeypatch.chdir(tmp_path)
@@ -182,6 +186,7 @@ def test_the_simulated_example_of_the_guide_passes() -> None:
     names["test_a_lock_has_one_owner"](partial(World, 1))
 
 
+@pytest.mark.slow
 def test_no_process_outlives_the_tests(tmp_path: Path) -> None:
     (tmp_path / "test_mine.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-s", "-p", "no:cacheprovider", "test_mine.py"]

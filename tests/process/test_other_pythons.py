@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
+
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
 from ostraka.server.tasks.disk_space import RESERVE_BYTES, RESERVE_FILE
@@ -12,6 +14,9 @@ from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.recorder import until
 from tests.process.security.tls_settings import context, flags
+
+pytestmark = pytest.mark.slow
+
 
 # With `env`, it is no fork of a Python that has all functions (see tests/preloaded.py).
 SERVER = ("env", sys.executable, "-P", str(Path(__file__).with_name("bare_server.py")), "serve")

@@ -22,6 +22,7 @@ from tests.embed.addresses import free_addresses
 from tests.embed.readme_service import README, SERVICE
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.process,
     pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine"),
     pytest.mark.skipif(sys.platform != "linux" or not shutil.which("curl"), reason="it needs 127.0.0.0/8, and curl"),

@@ -17,6 +17,8 @@ from ostraka.server.process.main import stop_signals
 from tests.process.conftest import Start
 from tests.process.recorder import until
 
+pytestmark = pytest.mark.cluster
+
 
 def serve(*flags: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*SERVE, *flags], capture_output=True, text=True, timeout=60, cwd=cwd, check=False)

@@ -5,6 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 
 def test_a_short_soak_finds_no_error() -> None:
     """Two faults, and then a check of all replies to clients."""

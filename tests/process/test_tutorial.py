@@ -18,7 +18,11 @@ import pytest
 from tests.conftest import CONSENSUS
 from tests.process.security.secured import port_pair
 
-pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.process,
+    pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine"),
+]
 ROOT = Path(__file__).parents[2]
 EXPECTATION = re.compile(r"^(.*)  # (prints|fails): (.*)$", re.MULTILINE)
 

@@ -19,7 +19,7 @@ from tests.client.manual.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 from tests.seeds import IS_SOAK
 
-pytestmark = [pytest.mark.process, needs_history]
+pytestmark = [pytest.mark.cluster, pytest.mark.process, needs_history]
 PAGES_HERE = (
     "docs/operate/backup.md",
     "docs/use/buckets.md",
@@ -71,6 +71,7 @@ def test_no_page_with_a_program_is_forgotten(release):
     assert pages and set(pages) <= {released_path(release, page) for page in (*PAGES, *PAGES_HERE)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
@@ -88,6 +89,7 @@ def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("example", "release"), [(name, each) for name in EXIT_CODES for each in distinct(f"examples/{name}.py")]
 )

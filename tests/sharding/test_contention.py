@@ -23,6 +23,8 @@ from .sweeps import SEEDS
 from .works import tampered
 from .worlds import World
 
+pytestmark = pytest.mark.cluster
+
 
 def join(key, start, end, lease=0):
     """The transaction with which etcd's `Mutex` joins the queue of a lock."""

@@ -7,11 +7,16 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from .clients import Clients, check_order
 from .small_commands import SmallCommands
 from .sweeps import FORGETFUL, SEEDS
 from .workloads import Bank, HotKey, ListAppend, LongFork, Phantoms, Registers, Scattered, Together, Workload, WriteSkew
 from .worlds import Faults, World
+
+pytestmark = pytest.mark.cluster
+
 
 MUST_SEE = ("crashes", "repeated commits", "Abort", "Floored", "Split", "Adopt")
 
@@ -90,6 +95,7 @@ def test_batches_of_many_clients():
     assert counts["CommitBatchWithReasons"] > 2 * SEEDS, counts
 
 
+@pytest.mark.slow
 def test_commands_on_the_same_keys_have_the_results_and_revisions_of_one_table():
     counts: Counter[str] = Counter()
     for seed in range(SEEDS):

@@ -14,6 +14,9 @@ from ostraka.storage.table import rocks
 from ostraka.storage.table.rocks_store import RocksStore
 from tests.storage.table_steps import LOOPS, P, compact, flush
 
+pytestmark = pytest.mark.cluster
+
+
 MEMTABLE = 256 << 10
 ROWS = 800
 ROW_BYTES = 10_000

@@ -9,6 +9,9 @@ import pytest
 
 from tests.storage.table_model import PREFIXES, SEEDS, Compared
 
+pytestmark = pytest.mark.cluster
+
+
 STEPS = 250
 
 

@@ -67,6 +67,7 @@ def survive(host: LogUser, disk: MemoryDisk, crash: Crash, dice: Random, then: i
     host.start(disk.after("power cut", dice))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(share(4)))
 def test_acknowledged_records_survive_a_crash_at_any_step(seed: int) -> None:
     for crash_at in range(1, steps_of(seed) + 1):

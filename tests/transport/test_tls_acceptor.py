@@ -186,6 +186,7 @@ def test_a_full_port_aborts_no_handshake_for_its_own_delay(credentials):
     assert not any("aborted" in each for each in port.problems)
 
 
+@pytest.mark.cluster
 def test_callers_that_stall_delay_nobody_and_time_out(credentials):
     with slow_port(credentials) as port:
         stalled = send_hellos(20)

@@ -16,6 +16,8 @@ from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.real import real_cluster
 from tests.virtual.system.world import World
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("make", [virtual_cluster, pytest.param(real_cluster, marks=pytest.mark.process)])
 def test_one_scenario_runs_on_both_platforms(make, tmp_path):
@@ -53,6 +55,7 @@ def lose_all_disks(directory, seed):
         return cluster.platform.world.network.checksum
 
 
+@pytest.mark.slow
 def test_a_seed_repeats_a_run_with_kills_backups_and_a_restore(tmp_path):
     first, again, other = (lose_all_disks(tmp_path / str(run), seed) for run, seed in enumerate((1, 1, 2)))
     assert first == again != other

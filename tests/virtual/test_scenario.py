@@ -5,6 +5,9 @@ import pytest
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.scenario import run_life
 
+pytestmark = pytest.mark.slow
+
+
 STEPS = {
     340: ("pbft", "crash_all", "restore_snapshot"),
     5135: ("multipaxos", "grow_from_one", "add_data_node", "create_sharded_keyspace", "cut_one_way", "lose_disk n1"),

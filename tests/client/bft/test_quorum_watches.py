@@ -305,6 +305,7 @@ FAULTS = (
 )
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault) -> None:
     """During the watch, keys change, and connections to correct members are lost."""
@@ -341,6 +342,7 @@ async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault)
         assert client._calls.open_watches == 0 and not any(client._calls.unconfirmed_bytes.values())
 
 
+@pytest.mark.cluster
 def test_a_lying_member_is_never_believed_in_any_order_of_reports() -> None:
     """Thousands of random orders of reports: three members are correct, and the fourth reports anything."""
     for seed in range(2000):
@@ -413,6 +415,7 @@ async def test_progress_can_be_requested(tmp_path) -> None:
         reporting.cancel()
 
 
+@pytest.mark.cluster
 async def test_a_paused_watch_stops_reading_from_all_members(tmp_path) -> None:
     store = Store()
     cluster = FaultyCluster(tmp_path, store)

@@ -359,6 +359,7 @@ print("fine")
 """
 
 
+@pytest.mark.cluster
 @pytest.mark.process
 def test_the_client_works_with_gevent(endpoint: str) -> None:
     done = subprocess.run(

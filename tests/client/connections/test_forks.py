@@ -14,7 +14,11 @@ from ostraka.client import AsyncClient, Client
 from ostraka.errors import Lost, NotExecuted
 from ostraka.recipes import Configuration, DoubleBarrier, Queue, Registry
 
-pytestmark = [pytest.mark.process, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.process,
+    pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning"),
+]
 
 
 @contextmanager

@@ -6,6 +6,9 @@ import pytest
 
 from tests.virtual.cluster import until, virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
+
 MAX_DELAY = 5  # Virtual seconds. The silent connection itself ends only after ten.
 
 

@@ -11,6 +11,9 @@ from ostraka.transport.http2.errors import Status
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import until, virtual_cluster
 
+pytestmark = pytest.mark.slow
+
+
 MAX_DELAY = 5  # Virtual seconds. The silent connection is closed only after ten seconds.
 
 

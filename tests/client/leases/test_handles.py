@@ -21,7 +21,11 @@ from ostraka.errors import NotExecuted, NotOwner
 from tests.client.connections.direct_calls import until, with_handler_at
 from tests.seeds import IS_SOAK
 
-pytestmark = [pytest.mark.process, pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.process,
+    pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
+]
 
 TTL = 2
 MAX_STRIDE = 4 if IS_SOAK else 80  # Instructions between two points of interruption.

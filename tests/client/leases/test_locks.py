@@ -212,6 +212,7 @@ async def test_an_election_has_one_leader_after_another(endpoint: str) -> None:
         await asyncio.wait([watching])
 
 
+@pytest.mark.cluster
 async def test_locks_of_etcdctl_and_of_this_client_exclude_each_other(endpoint: str) -> None:
     environment = {**os.environ, "ETCDCTL_API": "3"}
     async with AsyncClient([endpoint]) as client:
@@ -237,6 +238,7 @@ async def test_locks_of_etcdctl_and_of_this_client_exclude_each_other(endpoint: 
         await lock.release()
 
 
+@pytest.mark.cluster
 def test_locks_and_elections_for_threads(endpoint: str) -> None:
     inside, maximum, tokens = 0, 0, []
 
@@ -274,6 +276,7 @@ def test_locks_and_elections_for_threads(endpoint: str) -> None:
                     client.lock("other").acquire(timeout=0.1)
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("kind", ["lock", "shared lease", "write lock", "semaphore"])
 def test_locks_follow_the_idioms_of_threading(endpoint, kind):
     with Client(endpoint) as client, client.lease(60) as lease:

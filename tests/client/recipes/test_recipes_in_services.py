@@ -136,6 +136,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.cluster
 def test_a_job_can_start_and_end_child_processes(member):
     ended = subprocess.run([sys.executable, "-c", WITH_CHILDREN, member], capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stdout.split()) == (0, ["[1]", "0", "-15"]), ended.stderr

@@ -119,6 +119,7 @@ with Client(sys.argv[1]) as client:
 """
 
 
+@pytest.mark.cluster
 @needs_history
 def test_a_worker_of_the_last_release_leaves_new_runs_alone(client, tmp_path):
     saga = saga_of(pay, invoice)
@@ -228,5 +229,6 @@ def test_an_older_version_keeps_the_new_fields_of_the_data(monkeypatch, make, is
         deploy(("gift", bool))[1].value(progress, DATA)
 
 
+@pytest.mark.cluster
 def test_a_class_can_replace_a_dict():
     assert repr(values(Credit).value(saved(values(Any).first({"at": NOON})), DATA)) == repr(Credit(NOON))

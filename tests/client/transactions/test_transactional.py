@@ -15,7 +15,7 @@ from ostraka.errors import LeaseNotFound, SelfConflict
 from ostraka.harness.cluster import Cluster
 from tests.client.conftest import ALONE, create_keyspace
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 DAY = 86_400
 
 

@@ -26,6 +26,7 @@ WORKERS = 6
 MIN_LOST_ANSWERS = 20  # The test continues until the proxies have lost this number of replies.
 
 pytestmark = [
+    pytest.mark.cluster,
     pytest.mark.process,
     pytest.mark.skipif(CONSENSUS == "pbft", reason="three PBFT members survive no fault"),
     pytest.mark.parametrize("keyspace", ["bank", "default"]),

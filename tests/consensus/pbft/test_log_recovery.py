@@ -8,6 +8,8 @@ from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.pbft.messages import Commit, HardState, NewView, Prepare, PrePrepare, ViewChange
 from ostraka.testing.engine_cluster import EngineCluster
 
+pytestmark = pytest.mark.cluster
+
 
 class Damaged(EngineCluster):
     """Four members, of which one loses all records but its hard state."""

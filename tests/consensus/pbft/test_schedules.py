@@ -27,6 +27,8 @@ from ostraka.testing.engine_cluster import EngineCluster, EngineMember
 from ostraka.testing.engine_contract import change_faults, tight_settings
 from tests.seeds import IS_SOAK
 
+pytestmark = pytest.mark.cluster
+
 
 class Betrayed(EngineCluster):
     """A cluster in which f of the first members are faulty."""

@@ -18,6 +18,9 @@ from tests.database.dict_table import DictTable
 from tests.database.execution.real_etcd import ask_etcd, channel, comparable, random_command
 from tests.database.local_database import LocalDatabase
 
+pytestmark = pytest.mark.slow
+
+
 __all__ = ["channel"]
 PASSWORD = "p"
 Metadata = tuple[tuple[str, str], ...]

@@ -16,6 +16,9 @@ from tests.database.local_database import entry
 
 from .arbitrary_values import any_value
 
+pytestmark = pytest.mark.cluster
+
+
 SIGNATURE = bytes(96)
 
 

@@ -119,6 +119,7 @@ def compare_with_the_model(seed, seen):
     seen.update(replies=len(waiting))
 
 
+@pytest.mark.slow
 def test_random_commands_have_the_results_of_the_model():
     seen = Counter()
     for seed in range(30):

@@ -15,6 +15,8 @@ from tests.database.local_database import LocalDatabase
 from .real_etcd import ask_etcd, comparable, random_command
 from .real_etcd import channel as channel
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.process
 def test_random_commands_get_the_same_answers_as_from_etcd(channel: grpc.Channel) -> None:

@@ -23,6 +23,9 @@ from tests.seeds import share
 
 from .random_commands import about_leases, commands
 
+pytestmark = pytest.mark.cluster
+
+
 ALL = {"key": b"\0", "range_end": b"\0"}
 
 
@@ -104,6 +107,7 @@ def test_random_lease_commands_give_the_same_results_as_the_reference(sequence: 
     compare(sequence)
 
 
+@pytest.mark.slow
 def test_random_commands_reach_every_error_and_kind_of_answer() -> None:
     """The random commands reach every error and every kind of answer. Otherwise the tests above would prove little."""
     seen: Counter[str] = Counter()

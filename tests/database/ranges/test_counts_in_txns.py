@@ -11,6 +11,8 @@ from ostraka.database.ranges import key_counts
 from ostraka.model.requests import Request
 from tests.server.scripted import World
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_count_equals_the_number_of_listed_keys(seed, monkeypatch):

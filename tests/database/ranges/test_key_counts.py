@@ -14,6 +14,8 @@ from ostraka.database.ranges.pages import PageReader
 from ostraka.model.machine import Change
 from ostraka.storage.table.memory_store import MemoryStore
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch):

@@ -13,6 +13,9 @@ from ostraka.database.ranges.listing import Counting, Listing
 from ostraka.database.ranges.pages import PageReader
 from ostraka.storage.table.memory_store import MemoryStore
 
+pytestmark = pytest.mark.cluster
+
+
 NEWEST = 200
 PACKER = Packer(1, 2, 3)
 TARGETS = ("key", "version", "create_revision", "mod_revision", "value")

@@ -11,6 +11,8 @@ from tests.database.rows.change_rows import original_of
 from tests.database.rows.table_histories import KEYS, History, unneeded_originals
 from tests.storage.table_steps import LOOPS, P, flush
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(params=["whole history", "compacted"])
 def history(request, tmp_path):

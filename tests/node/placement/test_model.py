@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 import pytest
 
+pytestmark = pytest.mark.cluster
+
+
 MAX_VERSION = 5
 RULES = {"read the catalog", "do not forward", "confirm the leadership", "compare the version"}
 

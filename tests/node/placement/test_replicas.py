@@ -20,6 +20,9 @@ from ostraka.transport.peers import wire
 from tests.node.placement.reported_space import report_space
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 GROUP = 2
 EVERYONE = (1, 2, 3, 4, 5)
 
@@ -151,6 +154,7 @@ def test_a_leader_that_is_cut_off_from_the_catalog_changes_nothing(by_hand, monk
     assert cluster.nodes[1].host.groups[GROUP].status().members == Members((1, 2, 3))
 
 
+@pytest.mark.slow
 def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch):
     monkeypatch.setattr(group_snapshots, "MOVE_BYTES_PER_SECOND", 4000)
     cluster = Five(tail=1, chunk_bytes=1000, flush_bytes=1, segment_size=2000)
@@ -206,6 +210,7 @@ def test_a_restart_moves_nothing_but_a_dead_node_is_replaced():
     assert len(cluster.holders()) == 3
 
 
+@pytest.mark.slow
 def test_a_node_that_stays_stalled_is_replaced_but_a_slow_one_is_not():
     cluster = Five("raft", "--repair-after=12s").place(1, 2, 3)
     before, health = cluster.placement, cluster.nodes[3].host.health

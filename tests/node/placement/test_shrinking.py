@@ -17,6 +17,9 @@ from tests.seeds import IS_SOAK
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 KEYS = [bytes([letter]) for letter in b"abcdef"]
 
 
@@ -30,6 +33,7 @@ def with_groups(nodes, splits, data_nodes=()):
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
 def test_groups_end_while_keys_history_and_watches_stay(seed):
     places = ((4, 2, 3), (1, 5, 6), (2, 3, 1), (5, 6, 4), (3, 4, 5), (6, 1, 2))

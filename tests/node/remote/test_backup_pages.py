@@ -12,6 +12,8 @@ from ostraka.sharding.groups import range_copy
 
 from .spread import LEDGER, MIDDLE, RIGHT
 
+pytestmark = pytest.mark.slow
+
 
 def content(state):
     return {name: list(rows) for name, rows in state.buckets()}

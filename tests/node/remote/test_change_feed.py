@@ -20,6 +20,8 @@ from tests.conftest import replaces_compiled_code
 from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
+pytestmark = pytest.mark.cluster
+
 
 class Watches:
     """The watches of one node."""
@@ -67,6 +69,7 @@ class Watches:
         self.events[watcher].append(f"compacted at {revision}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("node", "page_bytes", "intervals"), [(5, 1, 256), (5, 1 << 18, 2), (3, 5000, 256)])
 def test_moves_and_lagging_replicas_neither_lose_nor_repeat_an_event(cluster, monkeypatch, node, page_bytes, intervals):
     monkeypatch.setattr(sources, "MAX_PAGE_BYTES", page_bytes)
@@ -284,6 +287,7 @@ def put_many(cluster, value):
     return cluster.run(1, cluster.at(1).coordinator.execute(written)).revision, keys
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_live", [True, False])
 @replaces_compiled_code
 def test_a_large_revision_is_read_in_parts_that_outlast_the_time_limit_of_a_round(cluster, monkeypatch, is_live):

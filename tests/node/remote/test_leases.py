@@ -1,9 +1,13 @@
 """Leases and batches at a node without replicas."""
 
+import pytest
+
 from ostraka.database.commands import LeaseGrant, LeaseTimeToLive, Put, Range
 from ostraka.sharding.steps import all_of
 
 from .spread import Spread
+
+pytestmark = pytest.mark.cluster
 
 
 def test_a_node_without_replicas_attaches_keys_in_a_batch_and_revokes_them():

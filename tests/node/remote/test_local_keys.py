@@ -7,6 +7,8 @@ from ostraka.server.services import routing
 from tests.server.sharded import ORDERS
 from tests.virtual.calls import Port
 
+pytestmark = pytest.mark.cluster
+
 
 def keys_at(cluster, node):
     found = Port(cluster, node, "").ask(LOCAL_KEYS, ORDERS)

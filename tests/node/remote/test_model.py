@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 import pytest
 
+pytestmark = pytest.mark.cluster
+
+
 RULES = ("needed entry", "seen in the group", "seen in the ledger", "wait for versions", "no locks", "no newer version")
 
 

@@ -1,5 +1,6 @@
 """A read of a sharded keyspace costs what it returns: rows that the groups read, and bytes that they send."""
 
+import pytest
 from msgspec.structs import replace
 
 from ostraka.database.commands import DeleteRange, Put, Range, Txn
@@ -10,6 +11,9 @@ from ostraka.storage.table.table import Table
 from ostraka.transport.peers import wire
 
 from .spread import Spread
+
+pytestmark = pytest.mark.slow
+
 
 PAGE = Range(b"b", b"z", limit=20)
 QUERIES = {

@@ -33,6 +33,8 @@ from ostraka.transport.peers import wire
 from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
+pytestmark = pytest.mark.cluster
+
 
 def lag(cluster, node, group):
     """Let a replica get no messages of its group."""
@@ -164,6 +166,7 @@ def test_gets_ignore_only_locks_after_the_entry_that_the_snapshot_needs(cluster)
     assert cluster.until(get(cluster).copy) == [[None]]
 
 
+@pytest.mark.slow
 def test_gets_go_to_a_replica_in_the_same_zone_unless_it_has_just_failed(cluster):
     links = cluster.nodes[5].host.links
     links.directory.zones = {2: "a", 3: "b", 4: "c", 5: "c"}
@@ -261,6 +264,7 @@ def test_a_step_goes_on_elsewhere_if_its_replica_vanishes(cluster):
     assert waits == [[True], [True]]
 
 
+@pytest.mark.slow
 def test_all_nodes_serve_while_replicas_move_and_a_leader_dies(cluster):
     cluster.replace(LEDGER, 4, 5, 3)
     cluster.replace(MIDDLE, 5, 1, 4)
@@ -284,6 +288,7 @@ def test_a_kept_snapshot_outlives_neither_permissions_nor_the_keyspace(cluster):
         cluster.get(5, b"k")
 
 
+@pytest.mark.slow
 def test_the_balancer_sees_the_writes_of_groups_on_other_nodes(cluster):
     for _ in range(3):
         puts = [
@@ -319,6 +324,7 @@ def test_no_range_moves_while_a_node_of_the_keyspace_has_no_room(cluster, monkey
     cluster.until(lambda: len(cluster.at(1).ledger.last_snapshot().ranges) > 3)
 
 
+@pytest.mark.slow
 def test_a_new_group_gets_its_share_of_the_stored_data_and_then_nothing_moves(cluster, monkeypatch):
     monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)
     measure_exactly(cluster)

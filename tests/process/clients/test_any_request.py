@@ -9,6 +9,9 @@ from ostraka.consensus.engines import ENGINES
 from tests.conftest import CONSENSUS
 from tests.soak.requests import run
 
+pytestmark = pytest.mark.slow
+
+
 ROUNDS = 4
 
 

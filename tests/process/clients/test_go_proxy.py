@@ -18,6 +18,8 @@ from tests.process.conftest import COMMAND
 from tests.process.recorder import until
 from tests.process.security.tls_settings import context, etcdctl, flags
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
 def test_calls_watches_and_pages_pass_through_the_proxy(tmp_path: Path) -> None:

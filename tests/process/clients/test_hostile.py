@@ -9,6 +9,9 @@ import pytest
 
 from ostraka.harness.cluster import HOST, Cluster
 
+pytestmark = pytest.mark.cluster
+
+
 AT_ONCE = struct.pack("ii", 1, 0)  # SO_LINGER: `close` resets the connection.
 TIMES = 300
 

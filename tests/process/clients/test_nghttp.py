@@ -13,9 +13,12 @@ from ostraka.api import etcd
 from ostraka.harness.cluster import Cluster
 from ostraka.transport.http2.frames import PREFIX
 
-pytestmark = pytest.mark.skipif(
-    not (shutil.which("h2load") and shutil.which("nghttp")), reason="nghttp and h2load are not installed"
-)
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.skipif(
+        not (shutil.which("h2load") and shutil.which("nghttp")), reason="nghttp and h2load are not installed"
+    ),
+]
 HEADERS = ("-H", "content-type: application/grpc", "-H", "te: trailers")
 
 

@@ -17,6 +17,9 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.harness.cluster import HOST, Cluster, free_ports
 
+pytestmark = pytest.mark.cluster
+
+
 NGINX = """
 daemon off;
 master_process off;

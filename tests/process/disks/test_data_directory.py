@@ -32,6 +32,9 @@ from tests.process.disks.damage import SEGMENT, bytes_of, flip, log_after_failur
 from tests.process.recorder import fetch, leader_of, put, until
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 REFUSED = "is registered for it"
 
 

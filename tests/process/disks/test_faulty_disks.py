@@ -18,6 +18,9 @@ from tests.process.disks.damage import SEGMENT, flip, log_after_failure
 from tests.process.disks.lying_server import COMPACTS
 from tests.process.recorder import Recorder, fetch, leader, put, settled, until, verify
 
+pytestmark = pytest.mark.cluster
+
+
 RECOVERED = "it votes and serves again"
 NEEDS_LOG_RECOVERY = pytest.mark.skipif(
     not ENGINES[CONSENSUS].can_recover_log, reason=f"{CONSENSUS} has no log recovery"

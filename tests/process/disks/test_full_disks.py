@@ -33,6 +33,9 @@ from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import settled, until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.slow
+
+
 SIZE = RESERVE_BYTES + RECOVERED_FREE_BYTES + (96 << 20)
 FULL = range(1 + faulty(size(3)), 1 + size(3))
 """Numbers of members with a full disk. With PBFT more than f of them must report it, because one may lie."""

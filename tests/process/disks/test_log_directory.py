@@ -5,12 +5,16 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+import pytest
+
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.storage.log.log_directory import choose_log_directory
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
+
+pytestmark = pytest.mark.cluster
 
 
 def error(cluster: Cluster, node: MemberProcess, *flags: str) -> str:

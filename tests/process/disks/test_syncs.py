@@ -23,6 +23,9 @@ from tests.process.conftest import FAST
 from tests.process.disks.lying_server import COMPACTS, LEFT_OUT
 from tests.process.recorder import until
 
+pytestmark = pytest.mark.cluster
+
+
 SERVER = (sys.executable, "-P", str(Path(__file__).with_name("lying_server.py")), "serve")
 KEYS = 60
 VALUE = b"v" * 1000  # Large enough for several log segments.

@@ -25,6 +25,9 @@ from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 
+pytestmark = pytest.mark.cluster
+
+
 SIZE = 200 << 20  # Bytes of the volume.
 PAGE_KIB = 4
 _SHUT_DOWN = 0x8004587D  # EXT4_IOC_SHUTDOWN: the file system writes nothing more to the volume.

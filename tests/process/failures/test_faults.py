@@ -36,6 +36,7 @@ def test_a_killed_leader_loses_no_acknowledged_write(start: Start, engine: str) 
     check_under_load(start(3, engine), kill_the_leader)
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("engine", "fault"),
     [
@@ -49,6 +50,7 @@ def test_three_nodes_lose_no_acknowledged_write(start: Start, engine: str, fault
     check_under_load(start(3, engine), fault)
 
 
+@pytest.mark.slow
 def test_five_nodes_lose_no_acknowledged_write(start: Start) -> None:
     cluster = start(5)
     with Recorder(cluster) as load:

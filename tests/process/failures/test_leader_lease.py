@@ -16,6 +16,8 @@ from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, leader_of, until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(params=["raft", "multipaxos"])
 def leasing(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:

@@ -16,6 +16,9 @@ from ostraka.harness.cluster import Cluster
 from tests.process.conftest import Start
 from tests.process.recorder import leader, until
 
+pytestmark = pytest.mark.slow
+
+
 LEASE = "/etcdserverpb.Lease/Lease"
 RENEWED, EXPIRING = 10, 10
 TTL = 5

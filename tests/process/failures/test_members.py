@@ -18,6 +18,8 @@ from tests.process.conftest import Start
 from tests.process.member_changes import Members
 from tests.process.recorder import Recorder, fetch, leader, until, verify
 
+pytestmark = pytest.mark.slow
+
 
 class EtcdWriter(threading.Thread):
     """Puts keys through aetcd at one node, one after the other, and records the acknowledged ones."""

@@ -26,6 +26,8 @@ from tests.process.formats import has_newest_format
 from tests.process.recorder import State, contents, fetch, put, settled, until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.cluster
+
 
 def cluster_of(directory: Path) -> int:
     identity = read_identity(DirectoryFiles(directory))
@@ -73,6 +75,7 @@ def lose_majority_under_load(cluster: Cluster) -> State:
     return served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("consensus", "added"), [("raft", ["n5", "n6"]), ("multipaxos", ["n5"])])
 def test_half_of_the_members_continue_as_a_new_cluster(
     start: Start, consensus: str, added: list[str], tmp_path: Path, capsys

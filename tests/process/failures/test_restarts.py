@@ -18,6 +18,8 @@ from tests.process.conftest import FAST
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("consensus", ["raft", "pbft"])
 def test_a_member_with_an_older_copy_of_its_disk_logs_it_and_serves_again(start, consensus, tmp_path):

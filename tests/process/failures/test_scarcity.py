@@ -21,6 +21,9 @@ from tests.process.conftest import FAST, Start
 from tests.process.recorder import put, until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.slow
+
+
 FILES = 200
 
 

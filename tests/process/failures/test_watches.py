@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import grpc
+import pytest
 
 from ostraka.checkers.watch import Event, Request, check
 from ostraka.harness.cluster import Cluster, MemberProcess
@@ -12,6 +13,9 @@ from tests.process.conftest import Start
 from tests.process.failures.watchers import EVERYTHING, Listening, Watcher
 from tests.process.faults import cut_the_power, kill_a_follower, kill_the_leader
 from tests.process.recorder import Fate, Recorder, put, settled, until, verify
+
+pytestmark = pytest.mark.slow
+
 
 REQUESTS = (
     EVERYTHING,

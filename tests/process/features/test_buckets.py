@@ -25,7 +25,7 @@ from tests.conftest import CONSENSUS
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")]
 
 
 @pytest.fixture(scope="module")
@@ -229,6 +229,7 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
     assert run(cluster, "delete single --yes") == 0
 
 
+@pytest.mark.slow
 def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
     """R = W = durable W = 1, and all five members own all keys. So each side serves all keys.
 
@@ -290,6 +291,7 @@ def test_the_examples_of_the_manual_run(cluster: Cluster, capsys: pytest.Capture
             assert run(cluster, words.replace(" users ", " users2 ")) == 0, words
 
 
+@pytest.mark.slow
 def test_a_full_quota_refuses_writes_until_values_are_deleted(tmp_path: Path) -> None:
     flags = (*FAST, "--quota-backend-bytes", "3000000")
     with Cluster(tmp_path, 1, consensus=CONSENSUS, command=SERVE, flags=flags) as cluster:

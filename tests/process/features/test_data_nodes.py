@@ -19,6 +19,8 @@ from tests.process.children import children, has_ended
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.slow
+
 
 def connections_to(port):
     """The number of established TCP connections that this port has accepted."""

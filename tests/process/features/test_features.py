@@ -5,6 +5,8 @@ import pytest
 from ostraka.consensus.engines import ENGINES
 from tests.features.table import cross, documented_cells
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("engine", ENGINES)

@@ -13,6 +13,9 @@ from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import Cluster
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.slow
+
+
 ENGINE = "sequencer:ENGINE"
 
 

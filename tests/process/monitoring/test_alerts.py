@@ -97,7 +97,10 @@ SLOW = {"etcdGRPCRequestsSlow", "etcdHighFsyncDurations", "etcdHighCommitDuratio
 INTERVAL = 60  # Seconds between two scrapes.
 SCRAPES = 60  # One hour.
 
-pytestmark = pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed"),
+]
 
 Reading = dict[str, float]
 """The value of each series, by its name and labels."""

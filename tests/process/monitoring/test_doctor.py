@@ -22,6 +22,8 @@ from tests.conftest import size
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import until
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory):
@@ -121,6 +123,7 @@ def test_an_endpoint_with_the_wrong_scheme_is_reported(three: Cluster, capsys: p
     assert code == 1 and "it can't be reached with TLS" in shown and "write http:// before the endpoint" in shown
 
 
+@pytest.mark.slow
 def test_members_of_different_versions_are_reported(
     start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,6 +29,9 @@ from tests.process.pbft.pbft_programs import ETCDCTL, TWO_FACED, etcdctl, gatewa
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.slow
+
+
 EVIDENCE = (sys.executable, "-P", "-m", "ostraka.cli", "evidence")
 PAGE = Path(__file__).parents[3] / "docs/internals/protocols/pbft.md"
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.harness.proxies import Proxied
 from tests.process.conftest import FAST
 from tests.process.faults import cut_the_power, kill_the_leader, stop_the_leader_for_a_while
 from tests.process.recorder import Fate, Recorder, leader, leader_of, until, verify
+
+pytestmark = pytest.mark.slow
 
 
 def part(cluster: Proxied, side: list[MemberProcess]) -> None:

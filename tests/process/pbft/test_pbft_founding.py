@@ -22,6 +22,9 @@ from tests.process.pbft.pbft_programs import etcdctl, gateway
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.slow
+
+
 IS_SOAK = bool(os.environ.get("OSTRAKA_EVERY"))
 FOUNDING, USERS, [[REPLACE]], [[LIST, WITHDRAW]] = map(commands_of, FOUNDING_SECTIONS)
 [MAKE_KEY], WRITE_FILE, [SERVE], [EXPORT] = FOUNDING

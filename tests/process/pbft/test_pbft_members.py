@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 from nacl.signing import SigningKey
 
 from ostraka.client import Client
@@ -15,6 +16,8 @@ from tests.process.conftest import Start
 from tests.process.pbft.pbft_programs import ostraka
 from tests.process.recorder import Recorder, until, verify
 from tests.timeouts import DURING_FAULTS
+
+pytestmark = pytest.mark.slow
 
 
 def change(cluster: Cluster, *words: str) -> None:

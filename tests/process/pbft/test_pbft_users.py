@@ -17,6 +17,8 @@ from tests.process.pbft.pbft_programs import OSTRAKA, etcdctl, gateway, ostraka
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
+pytestmark = pytest.mark.slow
+
 
 def as_owner(cluster, name, command, endpoints=()):
     keys = f"--cluster-keys={cluster.keys}/cluster.pub", f"--user-key={cluster.keys}/{name}.key"

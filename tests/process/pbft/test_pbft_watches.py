@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import grpc
+import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
@@ -24,6 +25,8 @@ from tests.process.failures.watchers import EVERYTHING, Listening, Watcher
 from tests.process.pbft.pbft_programs import ETCDCTL, TWO_FACED, etcdctl, gateway
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
+
+pytestmark = pytest.mark.slow
 
 
 @contextmanager

@@ -23,6 +23,9 @@ from tests.process.stored.make_cluster import KEYSPACES, MovableCluster, run
 from tests.releases import since
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 FIRST = {b"filler": FILLER, b"changed": b"first", b"deleted": b"first", b"recreated": b"first"}
 LAST = {b"filler": FILLER, b"changed": b"third", b"leased": b"second", b"recreated": b"third"}
 
@@ -82,6 +85,7 @@ def test_the_chains_are_continued_and_thinned_under_a_period(tmp_path, monkeypat
     assert {each.key: each.value for each in newest_pairs(file_of(first))} == FIRST
 
 
+@pytest.mark.slow
 def test_an_upgraded_cluster_saves_beside_its_chains(stored, start):
     """If the cluster began another branch, the restore would ask for a choice."""
     with MovableCluster(Path("cluster"), 1, consensus="raft", flags=(*FAST, *FLAGS)) as cluster:

@@ -22,6 +22,8 @@ from tests.process.stored.program import CUSTOMER, ORDERS, UNDECLARED, VISIT, Or
 from tests.releases import since
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(params=since("77ad1288"))
 def release(request):
@@ -115,6 +117,7 @@ def continue_program(release, node, keyspaces):
             empty_queue(client)
 
 
+@pytest.mark.slow
 def test_data_nodes_continue(release, start_stored):
     cluster = start_stored("cluster")
     cluster.await_ready(nodes=[cluster.add_data_node() for _ in range(2)])
@@ -134,6 +137,7 @@ def test_a_whole_backup_is_restored(release, start):
         assert client.bucket("cart").set("alice").value() == {b"apple"}
 
 
+@pytest.mark.slow
 def test_a_mirror_catches_up_and_is_switched_to(release, start_stored):
     source, mirror = start_stored("cluster"), start_stored("mirror")
     source.await_ready(nodes=[source.add_data_node() for _ in range(2)])

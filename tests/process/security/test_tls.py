@@ -23,6 +23,8 @@ from tests.process.conftest import COMMAND
 from tests.process.recorder import until
 from tests.process.security.tls_settings import context, etcdctl, flags
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
@@ -124,6 +126,7 @@ def use_buckets(authority: Authority, cluster: Cluster) -> None:
         assert main(["bucket", "get", "hits", "key0", *at]) == 0
 
 
+@pytest.mark.slow
 def test_members_survive_a_crash_and_a_renewal_and_a_new_member_joins(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     authority.issue("server", ["127.0.0.1"])

@@ -15,6 +15,9 @@ from tests.server.users import AUTH
 from tests.virtual.calls import Port
 from tests.virtual.inside import close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
+
 REQUESTS = {
     "Range": {"key": b"x"},
     "RangeStream": {"key": b"a", "range_end": b"z"},

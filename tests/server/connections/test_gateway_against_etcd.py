@@ -23,7 +23,7 @@ from tests.conftest import CONSENSUS
 from tests.server.etcd_tools import CALL_TIMEOUT
 from tests.server.gateways import Side, coded, masked, running, same
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.cluster, pytest.mark.process]
 
 
 @pytest.fixture(scope="module")
@@ -251,6 +251,7 @@ class Stream:
 DOCUMENTS_IN_ALL = int(os.environ.get("OSTRAKA_DIFFERENTIAL", "30000")) // 12
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(7200)
 def test_random_documents_get_etcds_answer(sides):
     stream, seen = Stream(), Counter()

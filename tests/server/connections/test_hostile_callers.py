@@ -18,6 +18,8 @@ from ostraka.transport.http2.frames import window_update
 from ostraka.transport.http2.headers import literal
 from tests.server.ports import RANGE, STATUS, a_port, in_loop
 
+pytestmark = pytest.mark.cluster
+
 
 @in_loop
 async def test_the_number_of_connections_is_limited():

@@ -195,6 +195,7 @@ async def test_metrics_have_etcds_names():
             assert any(line.startswith(name) for line in lines), name
 
 
+@pytest.mark.slow
 @in_loop
 async def test_a_slow_reader_gets_limited_memory():
     """A client requests 300 MiB and reads nothing. The server buffers little, and continues when the client reads."""
@@ -347,6 +348,7 @@ def held_by_connections() -> Counter[str]:
     )
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("aborts", [False, True])
 @in_loop
 async def test_a_closed_connection_frees_its_memory_at_once(aborts):
@@ -526,6 +528,7 @@ async def test_a_long_request_is_not_cut_off(monkeypatch):
         assert (await asking)[0] == 200
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(("size", "each"), [(1 << 20, 8), (60 << 10, 200)])
 @in_loop
 async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):

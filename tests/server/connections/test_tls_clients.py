@@ -26,6 +26,8 @@ from tests.server.machines import until
 from tests.server.ports import STATUS, a_port, in_loop
 from tests.timeouts import NEVER_REACHED
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:

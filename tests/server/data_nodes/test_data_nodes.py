@@ -34,6 +34,9 @@ from tests.server.machines import until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 PUT = "/etcdserverpb.KV/Put"
 
 

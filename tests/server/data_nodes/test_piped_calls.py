@@ -32,6 +32,9 @@ from tests.server.machines import until
 from tests.server.ports import PUT, RANGE, Grpc, in_loop
 from tests.timeouts import FOR_BULK_WORK, NEVER_REACHED, WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
+
 WATCH = "/etcdserverpb.Watch/Watch"
 ELSEWHERE = "127.0.0.2"  # The address of a client. It is not that of the data node.
 

@@ -16,6 +16,9 @@ from tests.server.sharded import ORDERS
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 
 
@@ -43,6 +46,7 @@ async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
         await until(lambda: node.id not in member.server.host.network.members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.parametrize("is_asked", [False, True])
 def test_each_put_at_a_departing_member_succeeds_or_can_be_repeated(leads, is_asked):

@@ -18,6 +18,8 @@ from tests.node.bucket_requests import ring
 from tests.server.machines import Machines, until
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
 
 def unready(cluster, number):
     return lag(cluster.nodes[number].member)

@@ -18,6 +18,9 @@ from tests.server.sharded_calls import COMMIT, CREATE, GET, PUT, RANGE, REQUEST_
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 DELETE = "/ostraka.v1.Keyspaces/Delete"
 NAMED = etcd.KeyspaceDeleteRequest(name="orders")
 FORCED = etcd.KeyspaceDeleteRequest(name="orders", force=True)

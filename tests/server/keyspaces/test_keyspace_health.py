@@ -22,6 +22,9 @@ from tests.server.placed_keyspace import HOLDERS, MEMBERS, PUT, RANGE, SPARE, Pl
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 STATUS, MEMBER_LIST = "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
 NO_LEADER = "etcdserver: no leader"
 

@@ -14,6 +14,9 @@ from tests.server.placed_keyspace import PUT, RANGE, Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 TXN = "/etcdserverpb.KV/Txn"
 PROMPT = 50 * MILLISECOND  # Virtual time.
 
@@ -104,6 +107,7 @@ def test_writes_to_a_group_with_a_slow_disk_succeed_and_delay_only_their_batch()
     assert not program.finish(calls[-50:])
 
 
+@pytest.mark.slow
 def test_writes_to_a_default_keyspace_without_a_quorum_delay_no_sharded_ones():
     program = Program(members=3)
     program.cluster.frames.cut((1,), (2, 3))

@@ -17,6 +17,9 @@ from tests.database.deletions.large_deletions import use_small_steps
 from tests.server.sharded import ORDERS, ShardedWorld
 from tests.server.users import enable
 
+pytestmark = pytest.mark.cluster
+
+
 KV = "/etcdserverpb.KV/"
 KEYS = [b"%c%03d" % (letter, number) for letter in b"bx" for number in range(300)]
 ALL = {"key": b"b", "range_end": b"y"}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,6 +27,7 @@ requests = st.builds(
 )
 
 
+@pytest.mark.cluster
 @given(requests)
 def test_only_requests_for_one_key_are_point_reads(ask):
     found = parse_point_read(ask.SerializeToString())

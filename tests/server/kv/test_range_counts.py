@@ -21,6 +21,9 @@ from tests.node.in_memory import PatchableStore
 from tests.seeds import share
 from tests.server.scripted import World
 
+pytestmark = pytest.mark.cluster
+
+
 RANGE, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"
 STEPS = 300
 MAX_KEYS_READ = 2 * key_counts.BLOCK_KEYS

@@ -17,6 +17,9 @@ from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import World
 
+pytestmark = pytest.mark.cluster
+
+
 RANGE = "/etcdserverpb.KV/Range"
 KEYS = 3 * ROWS_PER_TURN + 7
 

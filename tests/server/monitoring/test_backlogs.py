@@ -30,6 +30,8 @@ from tests.server.placed_keyspace import PUT, RANGE
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
 
 class Monitored(InspectedCluster):
     """Three members whose default keyspace has neither a sweeper nor an expiry of leases, until `start_tasks`."""
@@ -193,6 +195,7 @@ def test_a_follower_with_an_old_state_and_a_paused_leader_report_nothing(monkeyp
     assert sum(bool(node.default.query(c.ListDeletions())) for node in cluster.nodes.values()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("may_slow", [True, False])
 def test_a_move_that_cannot_keep_up_ends_because_writers_at_other_nodes_are_slowed(may_slow, monkeypatch):
     """The copy takes 30 versions a second, and the client writes 50."""

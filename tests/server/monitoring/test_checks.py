@@ -81,6 +81,7 @@ def test_a_disk_without_room_for_a_snapshot():
     assert not node.found(size=10 * GIB, disk_headroom=9 * GIB), "a single member never lags"
 
 
+@pytest.mark.cluster
 def test_certificates_count_while_they_are_in_use(tmp_path):
     authority = Authority(tmp_path)
     cert, key = authority.issue("n", ["n"], DAY / 4)
@@ -101,6 +102,7 @@ ONLY_CLIENT = [x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH])]
 ONLY_SERVER = [x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])]
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
 @pytest.mark.parametrize("is_peer", [False, True])
 def test_a_renewal_that_cannot_be_used_is_reported_until_it_is_corrected(tmp_path, is_peer, version):
@@ -188,6 +190,7 @@ def findings(machine, for_root=True):
     return {each.kind: each for each in find(node_statuses(machine.server.member, for_root))}
 
 
+@pytest.mark.slow
 @in_loop
 async def test_all_tools_show_the_same_findings(tmp_path, capsys):
     (tmp_path / "file").touch()
@@ -220,6 +223,7 @@ async def test_all_tools_show_the_same_findings(tmp_path, capsys):
         assert "secret" not in str(node_statuses(member.server.member, for_root=False))
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_path):
     async with Machines(tmp_path) as machines:
@@ -235,6 +239,7 @@ async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_p
         assert "settings" not in findings(member)
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_a_quota_warns_before_it_refuses_puts(tmp_path):
     async with Machines(tmp_path) as machines:

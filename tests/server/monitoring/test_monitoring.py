@@ -79,6 +79,7 @@ def test_names_and_keys_are_only_for_root(path, needs_root):
     assert [bool(outcome.status) for [outcome] in calls] == [False, needs_root, True]
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, caplog):
     caplog.set_level(logging.INFO, "ostraka.events")

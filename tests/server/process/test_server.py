@@ -36,6 +36,7 @@ from tests.server.running import Run, configuration
 from tests.storage.open_files import few_files, write_many_files
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_the_process_raises_its_limit_of_open_files(tmp_path):
     config = configuration(tmp_path)

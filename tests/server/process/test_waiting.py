@@ -28,6 +28,8 @@ from tests.server.ports import in_loop
 from tests.server.running import Run, configuration
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture
 def config(tmp_path, monkeypatch):

@@ -16,6 +16,9 @@ from ostraka.model.requests import Request
 from ostraka.simulation.cluster.world import World
 from tests.server.scripted import Caller
 
+pytestmark = pytest.mark.cluster
+
+
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 GRANT, REVOKE = "/etcdserverpb.Lease/LeaseGrant", "/etcdserverpb.Lease/LeaseRevoke"
 TIMEOUT = 400 * MILLISECOND
@@ -182,6 +185,7 @@ def test_a_sharded_put_ends_while_its_member_learns_of_changed_roles(value):
     assert patient.reply() and [pair.key for pair in found.kvs] == [b"a/patient"]
 
 
+@pytest.mark.slow
 def test_a_replica_on_another_node_holds_a_put_only_until_its_deadline():
     cluster = sharded(nodes=4)
     cluster.run_for(4 * SECOND)

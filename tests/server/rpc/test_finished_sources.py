@@ -13,6 +13,9 @@ from tests.server.sharded_calls import PUT, RANGE
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
+
 PRESENT = [
     (RANGE, {"key": b"a"}),
     (RANGE, {"key": b"a", "serializable": True}),

@@ -18,6 +18,7 @@ from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
 pytestmark = [
+    pytest.mark.cluster,
     pytest.mark.process,
     pytest.mark.timeout(150),
     pytest.mark.skipif(
@@ -236,6 +237,7 @@ def test_etcdctl_adds_members_moves_the_leader_and_removes_them(three: Grown) ->
     assert "was removed from the cluster, and never comes back" in four.output()
 
 
+@pytest.mark.slow
 def test_our_own_commands_change_members(three: Grown, capsys: pytest.CaptureFixture[str]) -> None:
     endpoints = ",".join(three.cluster.endpoints[:3])
 

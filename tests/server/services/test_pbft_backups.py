@@ -16,6 +16,8 @@ from tests.server.machines import Machines, kill, ostraka, start, until
 from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.slow
+
 
 @in_loop
 async def test_stopped_directories_confirm_a_backup_and_a_new_cluster_continues_above_it(tmp_path):

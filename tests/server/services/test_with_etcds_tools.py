@@ -51,6 +51,7 @@ def test_etcdctl_puts_and_gets(ours):
     assert ours.etcdctl("get", "--prefix", "greet", "--keys-only").stdout == "greeting\n\n"
 
 
+@pytest.mark.cluster
 def test_etcdctl_prints_the_same_for_deletions_transactions_and_compaction(ours, theirs):
     """The same session with both servers; revisions are not compared."""
 
@@ -200,6 +201,7 @@ def test_our_own_commands_work(ours, capsys):
     assert "key is not provided" in capsys.readouterr().err
 
 
+@pytest.mark.cluster
 def test_writes_survive_a_kill_and_a_stop(tmp_path):
     server = Process(OURS, tmp_path)
     with Client([server.endpoint]) as client:
@@ -239,6 +241,7 @@ def flags(tmp_path: Path) -> Callable[..., list[str]]:
     return make
 
 
+@pytest.mark.slow
 @pytest.mark.skipif("pbft" in OURS, reason="needs a server without keys")
 def test_errors_at_the_start_name_the_cause(ours, theirs, flags, tmp_path):
     code, text = ends(*flags(), "--listen-client-urls", ours.url)
@@ -255,6 +258,7 @@ def test_errors_at_the_start_name_the_cause(ours, theirs, flags, tmp_path):
     assert code == 2 and "--no-such-flag" in text
 
 
+@pytest.mark.slow
 @pytest.mark.skipif("pbft" in OURS, reason="needs a server without keys")
 def test_a_data_directory_of_another_member_is_refused(tmp_path, flags):
     server = Process(OURS, tmp_path)

@@ -13,6 +13,9 @@ from tests.server.sharded_calls import RANGE
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
+
 KEYSPACES = "/ostraka.v1.Keyspaces/"
 PUTS = [{"request_put": {"key": b"%02d" % number, "value": bytes(100)}} for number in range(33)]
 
@@ -55,6 +58,7 @@ def spread_on_demand(cluster, value):
     Connection(cluster.nodes[0]).ask(KEYSPACES + "Configure", name="orders", setting="spreads_on_demand", value=value)
 
 
+@pytest.mark.slow
 def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, monkeypatch):
     create(cluster)
     with monkeypatch.context() as patch:
@@ -76,6 +80,7 @@ def test_an_operator_turns_balancing_off_and_on(cluster):
     assert spreads(cluster)
 
 
+@pytest.mark.slow
 def test_groups_with_a_replica_on_a_full_node_get_no_keys_and_block_no_others(cluster, monkeypatch):
     monkeypatch.setattr(planner, "GROWTH_BYTES", 0)
     create(cluster)

@@ -13,6 +13,9 @@ from tests.server.placed_keyspace import HOLDERS, PUT, RANGE, SPARE, Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
+
 TXN = "/etcdserverpb.KV/Txn"
 READER = HOLDERS[0]
 

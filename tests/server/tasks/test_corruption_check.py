@@ -16,6 +16,8 @@ from tests.server.placed_keyspace import HOLDERS, MEMBERS, SPARE, Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.cluster
+
 
 def start_checks(cluster, flags="--corrupt-check-time=1s"):
     """Restart the members with these flags."""
@@ -223,6 +225,7 @@ def two_wrong_nodes():
     return cluster, first, 4 + 5 - first
 
 
+@pytest.mark.slow
 def test_two_nodes_repair_one_after_the_other():
     cluster, first, second = two_wrong_nodes()
     assert any("repairs its table after" in each.advice for each in cluster.nodes[second].host.problems.values())
@@ -230,6 +233,7 @@ def test_two_nodes_repair_one_after_the_other():
     assert cluster.until(lambda: failed(cluster)) == [second] and not alarms(cluster)
 
 
+@pytest.mark.slow
 def test_a_node_raises_the_alarm_if_another_repair_never_ends(monkeypatch):
     monkeypatch.setattr(corruption_check, "PERMIT_TIMEOUT", 6 * SECOND)
     cluster, first, second = two_wrong_nodes()

@@ -17,6 +17,9 @@ from ostraka.transport.keys import make_keys
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import World
 
+pytestmark = pytest.mark.cluster
+
+
 PERIOD = 20  # Seconds.
 KEEP = f"--keep-history={PERIOD}s"
 YEAR = 365 * 86_400
@@ -82,6 +85,7 @@ def found(cluster, size, *flags):
     return members
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "keyspace"), [(3, ""), (1, "orders"), (4, "")])
 def test_an_idle_cluster_keeps_a_day_although_it_restarts_more_often(cluster, size, keyspace):
     found(cluster, size, "--keep-history=24h")
@@ -203,6 +207,7 @@ def found_on_a_small_disk(cluster):
     return cluster.found(3, "--keep-history=24h")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["", pytest.param("orders", marks=in_soak)])
 def test_overwrites_leave_room_for_a_snapshot(cluster, keyspace):
     node = found_on_a_small_disk(cluster)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ostraka.consensus.pbft import PBFT
 from ostraka.database import commands as c
 from ostraka.model.ids import SECOND
 from ostraka.server.tasks.lease_timers import PRECISION, LeaseClock
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faulty_nodes import submit
+
+pytestmark = pytest.mark.cluster
 
 
 def test_few_times_are_kept_and_none_is_early_or_much_too_late():

@@ -277,6 +277,7 @@ def test_a_held_cluster_saves_its_full_backups_less_often():
     assert len(Cluster(1, version=15, is_incremental=True).run(290)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])
 @in_loop
 async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path, monkeypatch, size, flag):
@@ -296,6 +297,7 @@ async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path,
     assert "can be restored" in await ostraka("backup", "verify", tmp_path / "saved")
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_a_late_report_of_a_removed_member_is_forgotten(tmp_path):
     """Otherwise the schedule would wait for this member's backup for ever."""

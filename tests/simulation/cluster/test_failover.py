@@ -14,7 +14,10 @@ from ostraka.simulation.faults.faults import Crashes, LongAbsences
 from ostraka.simulation.faults.link_faults import ClosedPorts
 from tests.seeds import share
 
-pytestmark = pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name)
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name),
+]
 NEEDLESS = "an election although the leader lives"
 
 

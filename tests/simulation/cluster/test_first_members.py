@@ -18,6 +18,9 @@ from ostraka.simulation.cluster.member import peer_url
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Fault
 
+pytestmark = pytest.mark.cluster
+
+
 REPLACED = {1, 2}
 
 

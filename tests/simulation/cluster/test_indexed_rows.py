@@ -11,6 +11,8 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes
 from ostraka.storage.table.memory_store import MemoryStore
 
+pytestmark = pytest.mark.cluster
+
 
 def test_members_start_with_an_index_and_outdated_rows_after_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     outdated: list[int] = []  # For each start with an index, the number of outdated rows.

@@ -22,6 +22,9 @@ from tests.database.deletions.large_deletions import finish, use_small_steps
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 75
 
 

@@ -37,6 +37,8 @@ from ostraka.simulation.judges.raft import RaftJudge
 from tests.seeds import long_search, until_enough, until_seen, with_long_searches
 from tests.simulation.mutations import Patch, rewrite
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def only_leases_protect(monkeypatch: Patch) -> None:

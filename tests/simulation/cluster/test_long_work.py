@@ -16,6 +16,9 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Fault
 from tests.seeds import until_enough
 
+pytestmark = pytest.mark.cluster
+
+
 WORK_START = 1500 * MILLISECOND
 WORK_DURATION = 1000 * MILLISECOND  # Duration of the work: several election timeouts, which are at most 200 ms here.
 

@@ -17,6 +17,9 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Fault
 from tests.seeds import until_seen
 
+pytestmark = pytest.mark.slow
+
+
 LOSS = "a lost snapshot"
 VICTIM = 3
 SHORT_LOG = Settings(

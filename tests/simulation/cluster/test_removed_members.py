@@ -12,6 +12,9 @@ from ostraka.model.requests import Members, Request
 from ostraka.simulation.cluster.world import World
 from ostraka.transport.peers import wire
 
+pytestmark = pytest.mark.cluster
+
+
 GROUP = 2
 SETTINGS = Settings(heartbeat=60 * MILLISECOND, election_timeout=300 * MILLISECOND)
 

@@ -1,8 +1,12 @@
 """The simulator's clients route their calls, also by outdated hints."""
 
+import pytest
+
 from ostraka.client.connections.routing import Routing
 from ostraka.sharding.routing import owner_of
 from ostraka.simulation.cluster.world import World
+
+pytestmark = pytest.mark.slow
 
 
 def test_clients_call_present_and_former_owners(monkeypatch):

@@ -17,6 +17,9 @@ from ostraka.simulation.judges.judge import ENGINE_JUDGES
 from tests.seeds import until_seen, with_long_searches
 from tests.simulation.sweeps import SEEDS
 
+pytestmark = pytest.mark.slow
+
+
 CHUNK = max(150, SEEDS // 40)
 MUST_SEE = (
     "a conflict truncation",

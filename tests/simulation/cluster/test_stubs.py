@@ -16,6 +16,9 @@ from ostraka.simulation.workloads.programs import Programs
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.costs.requests import Data
 
+pytestmark = pytest.mark.slow
+
+
 KEYS = "aemz"
 
 

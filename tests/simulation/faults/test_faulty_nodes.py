@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ostraka.consensus.pbft import PBFT
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.data_loss import BitRot, LostDisks, RottenTables
 from ostraka.simulation.faults.faulty_nodes import NODE_ATTACKS
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_faulty_node_stops_no_member_and_ends_no_lease():

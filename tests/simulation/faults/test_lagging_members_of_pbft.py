@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ostraka.consensus.pbft import PBFT
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.server.services.cluster.member_changes import MemberRemove
 from ostraka.testing.engine_cluster import EngineCluster
 from tests.simulation.faults.thin_links import ThinLinks
+
+pytestmark = pytest.mark.cluster
 
 
 def test_a_member_that_is_removed_far_behind_stops_although_its_links_stay_open():

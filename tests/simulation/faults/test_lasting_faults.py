@@ -20,6 +20,8 @@ from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.faults.lasting import SickDisk
 from ostraka.simulation.judges.service import ServiceJudge
 
+pytestmark = pytest.mark.slow
+
 
 def run(fault, engine="raft", data_nodes=0):
     nodes, faults = 4 if engine == "pbft" else 3, [parse_fault(fault)]

@@ -34,6 +34,9 @@ from ostraka.simulation.faults.faults import (
 from tests.seeds import long_search, until_enough, until_seen
 from tests.simulation.mutations import rewrite
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 15
 FAULTS: tuple[type[Fault], ...] = (
     MemberChanges,

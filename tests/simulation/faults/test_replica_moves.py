@@ -1,9 +1,13 @@
 """All calls of the mix on more members than replicas, while the replicas move."""
 
+import pytest
+
 from ostraka.model.requests import Members
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
+
+pytestmark = pytest.mark.slow
 
 
 def test_moves_of_replicas_fail_hardly_any_call():

@@ -16,6 +16,9 @@ from ostraka.simulation.faults.traitors import Censors, Rollbacks, Twins, traito
 from tests.seeds import with_long_searches
 from tests.simulation.sweeps import SEEDS
 
+pytestmark = pytest.mark.slow
+
+
 MORE = SEEDS // 8 if SEEDS > 300 else 2
 CHUNK = 250
 

@@ -13,6 +13,9 @@ from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault
 
+pytestmark = pytest.mark.slow
+
+
 # Time within which the others must serve: five times the maximum election timeout. The leader steps down after two.
 SERVE_TIMEOUT = 1000 * MILLISECOND
 

@@ -10,6 +10,9 @@ from ostraka.consensus.raft import RAFT
 from ostraka.model.ids import SECOND
 from tests.simulation.faults.thin_links import MB, ThinLinks
 
+pytestmark = pytest.mark.cluster
+
+
 all_engines = pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS, PBFT], ids=lambda each: each.name)
 
 

@@ -17,6 +17,8 @@ from ostraka.simulation.judges.raft import RaftJudge
 from ostraka.simulation.tools.trace import Digest, Event, Sent
 from tests.seeds import with_long_searches
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def without_invariants(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,6 +18,9 @@ from ostraka.simulation.faults.upgrades import Upgrades
 from tests.seeds import until_seen
 from tests.simulation.mutations import rewrite
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "80")) // 20
 Patch = pytest.MonkeyPatch
 

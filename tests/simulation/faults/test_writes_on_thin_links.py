@@ -14,6 +14,9 @@ from ostraka.simulation.workloads.mix.plain_calls import PlainCall
 from ostraka.simulation.workloads.programs import ClientPort
 from tests.simulation.faults.thin_links import MB, ThinLinks
 
+pytestmark = pytest.mark.cluster
+
+
 PUT = "/etcdserverpb.KV/Put"
 LEASE = 7
 TTL = 5  # Seconds. Clients renew after a third of it.

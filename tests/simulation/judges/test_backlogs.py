@@ -11,6 +11,8 @@ from ostraka.sharding.steps import Pause
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.judges import backlogs
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_move_that_ends_only_without_load_is_found(monkeypatch):
     copy_page = Moves._copy_page

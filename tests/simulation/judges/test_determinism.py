@@ -10,9 +10,13 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Digest
 from tests.seeds import share
 
+pytestmark = pytest.mark.cluster
+
+
 FAULT_DURATION = 1500 * MILLISECOND
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_trace_in_every_process(capsys: pytest.CaptureFixture[str]) -> None:
     """Run the seed in two new processes with different hash seeds."""
     assert main(["simulate", "--seed", "20", "--seeds", str(share(3)), "--audit"]) == 0, capsys.readouterr().out

@@ -13,6 +13,8 @@ from ostraka.simulation.tools.trace import Arrived, Sent
 from ostraka.storage.log import hard_state
 from ostraka.transport.peers import wire
 
+pytestmark = pytest.mark.cluster
+
 
 def started(faults=(), **options):
     world = World(1, nodes=3, clients=1, calls=1, faults=faults, **options)

@@ -7,6 +7,8 @@ from ostraka.consensus.raft import RAFT
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.node_changes import NodeChanges, _data_survives
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
 def test_all_replicas_are_restored_and_all_movement_ends(consensus):

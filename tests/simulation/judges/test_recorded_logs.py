@@ -10,6 +10,8 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from ostraka.simulation.tools.trace import Answered, Called, Event, LogChanged, LogEntry, TookEffect
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_trace_has_the_logs_and_the_effects_of_calls(engine: str) -> None:

@@ -16,6 +16,8 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.workloads.registers import Registers
 
+pytestmark = pytest.mark.slow
+
 
 class IsolatedMember(Fault):
     name = "n3 receives no frames"

@@ -42,6 +42,9 @@ from tests.seeds import with_long_searches
 from tests.simulation.lying_disk import skip_sync
 from tests.simulation.mutations import Patch, executes_a_retry_again, reads_without_a_quorum, rewrite
 
+pytestmark = pytest.mark.cluster
+
+
 Kinds = tuple[type[Fault], ...] | None
 # `import_module` is needed because the package also has a function with this name.
 RESTORE = import_module("ostraka.consensus.raft.restore")

@@ -14,6 +14,9 @@ from ostraka.simulation.faults.faults import Crashes, Partitions, Pauses
 
 from .recipe_programs import PROGRAMS, Locking
 
+pytestmark = pytest.mark.cluster
+
+
 # At strength 1, members fail often enough, and the recipes still do a lot.
 FAULTS = [PlannedFault(fault, 1) for fault in (Partitions, Pauses, Crashes)]
 

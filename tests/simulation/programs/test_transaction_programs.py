@@ -14,6 +14,9 @@ from ostraka.simulation.faults.link_faults import DelayedRequests
 
 from .transaction_programs import Indexing, Paying
 
+pytestmark = pytest.mark.cluster
+
+
 FAULTS = [PlannedFault(fault, 1) for fault in (Partitions, Pauses, Crashes, DelayedRequests)]
 
 
@@ -33,6 +36,7 @@ def test_a_cluster_with_an_older_member_refuses_commits_with_a_known_outcome(eng
     assert len(world.workload.refused) >= 3 and not world.workload.pairs(b"paid/")
 
 
+@pytest.mark.slow
 def test_indexes_and_rows_agree(monkeypatch):
     monkeypatch.setattr(indexes, "STEP_ROWS", 2)
     world = World(1, workload=Indexing, nodes=3, faults=FAULTS)

@@ -13,6 +13,9 @@ from distributed import LocalCluster
 
 from ostraka.cli.__main__ import main
 
+pytestmark = pytest.mark.slow
+
+
 SWEEP = ("simulate", "--seeds", "5", "--nodes", "1", "--minutes", "0.002", "--counters")
 
 

@@ -19,6 +19,9 @@ from ostraka.simulation.tools.trace_formats import html
 from ostraka.simulation.tools.view_server import ViewServer
 from tests.dashboard.browser import Browser
 
+pytestmark = pytest.mark.cluster
+
+
 PROGRAM = shutil.which("chromium") or shutil.which("google-chrome")
 needs_browser = pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
 AFTER_A_MOMENT = "new Promise(done => setTimeout(() => done({}), 400))"  # The page updates its URL with a short delay.

@@ -14,6 +14,8 @@ from ostraka.simulation.tools.sweep import run
 from ostraka.simulation.tools.trace import Called, Event, FaultsEnded
 from ostraka.simulation.workloads.registers import Registers
 
+pytestmark = pytest.mark.cluster
+
 
 class FailsAtSecondPause(Registers):
     """A workload whose check fails at the second pause of a process."""
@@ -27,6 +29,7 @@ class FailsAtSecondPause(Registers):
             raise AssertionError("not again")
 
 
+@pytest.mark.slow
 def test_only_necessary_parts_remain(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setitem(WORKLOADS, "fragile", FailsAtSecondPause)
     kinds = ("crashes", "pauses", "losses")

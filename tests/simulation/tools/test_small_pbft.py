@@ -18,7 +18,7 @@ from ostraka.simulation.tools.small_member import MEMBER_ID_UNIT, Envelope, key_
 from ostraka.simulation.tools.small_world import SmallWorld
 from tests.conftest import copies_replicas
 
-pytestmark = copies_replicas
+pytestmark = [pytest.mark.slow, copies_replicas]
 
 ONE, OTHER = Entry(1, 0, 1), Entry(1, 0, 2)
 MEMBERS = Members(

@@ -17,7 +17,7 @@ from ostraka.simulation.tools.small_member import MEMBER_ID_UNIT, Envelope
 from ostraka.simulation.tools.small_world import SmallWorld
 from tests.conftest import copies_replicas
 
-pytestmark = copies_replicas
+pytestmark = [pytest.mark.slow, copies_replicas]
 
 WORLDS: list[tuple[str, dict[str, Any]]] = [
     ("raft", {"requests": 1}),

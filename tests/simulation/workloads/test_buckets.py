@@ -12,6 +12,9 @@ from ostraka.errors import ConfigurationError
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Called
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 100
 
 

@@ -9,6 +9,8 @@ from ostraka.sharding.groups.wait_queue import WaitQueue
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.workloads.contention import PATTERNS
 
+pytestmark = pytest.mark.cluster
+
 
 def calls_of(pattern):
     """Run a pattern outside the ledger, with syncs of 5 ms and links of 1 ms."""

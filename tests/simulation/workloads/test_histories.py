@@ -18,6 +18,8 @@ from ostraka.simulation.judges.replay import Replay
 from ostraka.simulation.workloads.histories import HISTORIES
 from tests.seeds import until_enough
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("workload", HISTORIES)
 def test_the_history_passes_its_checker(workload: str) -> None:

@@ -16,6 +16,9 @@ from ostraka.model.consistency import Consistency
 from ostraka.simulation.cluster.world import World
 from tests.seeds import until_seen
 
+pytestmark = pytest.mark.cluster
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300"))
 
 

@@ -33,6 +33,9 @@ from ostraka.simulation.faults.faults import (
 from ostraka.simulation.workloads.locks import Locks, WorkerLease
 from tests.seeds import share, until_seen
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 4
 FAULT_DURATION = 4 * SECOND
 MUST_SEE = (

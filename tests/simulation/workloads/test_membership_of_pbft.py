@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ostraka.api.findings import find
 from ostraka.consensus.pbft import PBFT
 from ostraka.database.commands import ReadStatus
@@ -10,6 +12,8 @@ from ostraka.model.ids import SECOND
 from ostraka.node.host_core import Problem
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.simulation.cluster.world import World
+
+pytestmark = pytest.mark.slow
 
 
 def run(seed):

@@ -19,6 +19,9 @@ from ostraka.simulation.workloads.mix import liveness
 from ostraka.simulation.workloads.programs import Programs
 from tests.seeds import until_seen
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
 FEATURES = ("put: ok", "create keyspace: ok", "an event received", "bucket add: ok")
 RARE = ("transaction: ok", "move: ok", "compact: ok", "delete keyspace: ok", "lock: ok", "a disk from an older copy")

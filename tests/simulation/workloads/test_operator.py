@@ -10,7 +10,10 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.judges.mishaps import Answers, LastCopies
 
+pytestmark = pytest.mark.cluster
 
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "engine", "members"),
     [
@@ -51,6 +54,7 @@ def test_the_judge_finds_wrong_answers(values, verdict):
         answers.read(2, values)
 
 
+@pytest.mark.slow
 def test_the_judge_finds_the_deletion_of_a_last_copy():
     world = World(1, nodes=1, workload="operator", faults=[])
     world.run()

@@ -9,6 +9,8 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.overload import KINDS
 from tests.seeds import long_search, share
 
+pytestmark = pytest.mark.slow
+
 
 def run(name, nodes=3, **options):
     World([each.name for each in KINDS].index(name), nodes=nodes, workload="overload", **options).run()

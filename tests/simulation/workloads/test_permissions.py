@@ -22,6 +22,9 @@ from ostraka.simulation.faults.upgrades import Upgrades
 from tests.seeds import long_search, until_seen
 from tests.simulation.mutations import rewrite
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "600")) // 20
 FAULT_DURATION = 4 * SECOND
 MUST_SEE = (

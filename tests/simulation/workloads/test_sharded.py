@@ -17,6 +17,9 @@ from ostraka.simulation.faults.faults import Crashes, Partitions, PowerCuts
 from ostraka.simulation.workloads.sharded_histories import DeletedKeyspaces, ShardedLists
 from tests.seeds import until_enough, with_long_searches
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 30
 
 

@@ -27,6 +27,8 @@ from ostraka.simulation.faults.faults import Crashes
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.simulation.workloads.verifying import verifying_client
 
+pytestmark = pytest.mark.cluster
+
 
 class Ports(Programs):
     def begin(self):
@@ -137,6 +139,7 @@ def test_a_cut_off_member_delays_only_one_call(cluster, node):
                 await client.put("k", "v")
 
 
+@pytest.mark.slow
 def test_permissions_hold_against_a_member_that_forges_and_replays():
     world = World(1, consensus=PBFT, nodes=4, workload="verifying", faults=[Crashes])
     world.run()

@@ -23,6 +23,9 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Fault, Partitions
 from tests.seeds import long_search, until_seen
 
+pytestmark = pytest.mark.slow
+
+
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 10
 MUST_SEE = (
     "a stream that broke",

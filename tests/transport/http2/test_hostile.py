@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.seeds import share
@@ -14,6 +15,9 @@ from ostraka.transport.http2.headers import literal
 from ostraka.transport.http2.server import ServerConnection
 
 from .wire import GREETING, Log, Service, call, cut, data, headers, message, request
+
+pytestmark = pytest.mark.cluster
+
 
 MANY_EXAMPLES = settings(max_examples=share(200), derandomize=True, database=None)
 

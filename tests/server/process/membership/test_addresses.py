@@ -15,6 +15,8 @@ from ostraka.harness.cluster import free_ports
 from tests.server.machines import Machines, keyspace_on, kill, new_url, start, until
 from tests.server.ports import in_loop
 
+pytestmark = pytest.mark.cluster
+
 
 @in_loop
 async def test_a_data_node_moves_before_or_after_the_command(tmp_path, caplog):
@@ -75,6 +77,7 @@ async def test_two_data_nodes_swap_their_addresses(tmp_path):
         assert await one.has() and await other.has()
 
 
+@pytest.mark.slow
 @in_loop
 async def test_further_processes_follow_their_server(tmp_path):
     async with Machines(tmp_path, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:

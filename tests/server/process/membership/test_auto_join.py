@@ -12,6 +12,8 @@ from ostraka.server.process.membership.replacement import remove_lost
 from tests.node.bucket_requests import ring
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("risk", ["none", "one disk", "available", "update", "earlier loss"])
 def test_the_ring_stays_unless_others_have_all_writes(risk):

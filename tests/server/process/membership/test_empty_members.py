@@ -1,7 +1,11 @@
 """The members lose their disks and found a new cluster, while a data node of the old one remains."""
 
+import pytest
+
 from ostraka.database.commands import VERSION_12, ReadStatus
 from tests.virtual.cluster import until, virtual_cluster
+
+pytestmark = pytest.mark.cluster
 
 
 def version_of(node):

@@ -19,6 +19,8 @@ from tests.server.machines import Machines, ostraka, until
 from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def early_calls(monkeypatch):

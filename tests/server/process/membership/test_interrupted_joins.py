@@ -6,6 +6,8 @@ import pytest
 
 from tests.virtual.cluster import until, virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
 
 def interrupt_replacement(cluster, step):
     """Returns the killed founder."""

@@ -18,6 +18,8 @@ from tests.server.machines import Machines, add_member, kill, new_url, ostraka, 
 from tests.server.ports import in_loop
 from tests.server.running import complaint
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.fixture(autouse=True)
 def quick_calls(monkeypatch):
@@ -78,6 +80,7 @@ async def assert_restores_all(member, printed):
     assert "pear" in await member.command("bucket", "get", "cart", "alice")
 
 
+@pytest.mark.slow
 @in_loop
 async def test_all_data_is_saved_after_the_member_has_lost_its_latest_directory(tmp_path):
     async with Machines(tmp_path) as machines:

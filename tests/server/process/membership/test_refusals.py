@@ -11,6 +11,8 @@ from tests.server.machines import Machines, kill, ostraka, start, until
 from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def early_calls(monkeypatch):

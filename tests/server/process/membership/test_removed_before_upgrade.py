@@ -7,6 +7,8 @@ import pytest
 from ostraka.database.commands import VERSION_12, ReadStatus
 from tests.virtual.cluster import until, virtual_cluster
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize(("kind", "version"), [("member", 1), ("member", 11), ("member", 12), ("node", 12)])
 def test_a_node_from_before_lineages_learns_of_its_removal(kind, version, tmp_path, monkeypatch):

@@ -9,6 +9,8 @@ from ostraka.storage.table.damage import mark_damaged
 from tests.server.machines import Machines, add_member, kill, restored, start, until
 from tests.server.ports import in_loop
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 @in_loop

@@ -1,7 +1,7 @@
 """Coverage-guided fuzzing of the parsers: `python -m tests.fuzz [--seconds N] [TARGET …]`.
 
 This requires atheris, which is in the development dependencies where it has wheels. An input that reaches new code is
-added to the corpus. An input that breaks a target is printed, and kept in the corpus as `crash-…`, so that `make test`
+added to the corpus. An input that breaks a target is printed, and kept in the corpus as `crash-…`, so that CI
 fails until the bug is fixed.
 """
 

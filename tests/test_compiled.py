@@ -24,9 +24,6 @@ from ostraka.simulation.cluster.world import WORKLOADS, World
 from tests.seeds import share
 from tests.unset_pointers import faulty_functions
 
-pytestmark = pytest.mark.cluster
-
-
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / ".venv" / "bin" / "python"
 COMPILED = ROOT / "build" / "compiled"
@@ -96,6 +93,7 @@ def test_no_module_that_is_compiled_searches_a_tuple_or_list_with_unpacked_items
                     assert not any(isinstance(item, ast.Starred) for item in items), f"{name}, line {node.lineno}"
 
 
+@pytest.mark.cluster
 def test_no_generator_that_is_compiled_does_anything_before_it_raises_an_error_again(syntax) -> None:
     """There, `raise` alone raises the last error that was handled anywhere since. `raise error` works."""
     for name, nodes in syntax.items():

@@ -12,9 +12,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.cluster
-
-
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "ostraka"
 LISTED = tomllib.loads(Path(__file__).with_name("messages.toml").read_text())["advice"]
@@ -85,6 +82,7 @@ def test_each_section_with_steps_has_a_test():
             assert all(map(exists, tests)), title
 
 
+@pytest.mark.cluster
 def test_each_command_of_a_finding_has_a_test():
     sources = [path.read_text() for path in SOURCE.rglob("*.py")]
     trees = [ast.parse(each) for each in sources if re.search(r"\b(Problem|Finding|waits_for)\(", each)]

@@ -13,9 +13,6 @@ from tests.conftest import copies_replicas
 
 from .targets import TARGETS
 
-pytestmark = pytest.mark.cluster
-
-
 CORPUS = Path(__file__).with_name("corpus")
 NAMES = [pytest.param(name, marks=copies_replicas) if name == "replicas" else name for name in TARGETS]
 EXAMPLES = int(os.environ.get("OSTRAKA_FUZZ", "60"))
@@ -33,6 +30,7 @@ def test_every_input_in_the_corpus(name: str) -> None:
         TARGETS[name](data)
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("name", NAMES)
 def test_variations_of_the_corpus(name: str) -> None:
     inputs = st.sampled_from(corpus(name))

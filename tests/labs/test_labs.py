@@ -15,9 +15,6 @@ from ostraka.labs import cap
 from ostraka.labs.lesson import Step
 from ostraka.simulation.tools.trace import Event, Explained, Run, Violated
 
-pytestmark = pytest.mark.cluster
-
-
 LABS = {name: labs.load(name) for name in labs.NAMES}
 EXERCISES = {f"{name} {each.name}": each for name, lab in LABS.items() for each in lab.exercises}
 NOTICED_BY = {
@@ -54,6 +51,7 @@ def real_members(request, monkeypatch):
         monkeypatch.setattr(cap, "ClusterUnderTest", lambda directory: cluster)
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("name", LABS)
 def test_a_lab_explains_events_that_happen(name: str) -> None:
     events: list[Event] = []
@@ -64,6 +62,7 @@ def test_a_lab_explains_events_that_happen(name: str) -> None:
     assert len(steps) > 3 and all(step.explained.function and "Look at" in step.explained.text for step in steps)
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("name", EXERCISES)
 def test_a_check_notices_the_missing_rule(name: str) -> None:
     if ostraka.is_compiled() and EXERCISES[name].without_rule is not nullcontext:
@@ -74,16 +73,19 @@ def test_a_check_notices_the_missing_rule(name: str) -> None:
     assert name.startswith("cap") or len(events) < 2000, "a short run is easier to follow"
 
 
+@pytest.mark.cluster
 def test_a_group_stays_locked_when_its_leader_crashes():
     steps = LABS["transactions"].play(lambda event: None)
     assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 2, 0]
 
 
+@pytest.mark.cluster
 def test_the_picture_shows_that_a_reader_gets_the_outcome_from_the_ledger():
     flights = list(LABS["transactions"].play(lambda event: None))[3].clip.flights
     assert {each.label.name for each in flights if each.sender == "ledger"} == {"committed at 4"}
 
 
+@pytest.mark.cluster
 def test_an_exercise_that_is_left_early_ends_its_clients():
     steps = EXERCISES["safety no-fencing"].play(lambda event: None)
     workers = next(steps).cluster.world.workload
@@ -117,6 +119,7 @@ def test_on_a_terminal_the_learner_guesses_first_and_then_sees_one_step_at_a_tim
     assert printed.count("Enter: next step") == 2
 
 
+@pytest.mark.cluster
 def test_an_exercise_runs_from_the_source_if_the_build_is_compiled(monkeypatch, capfd):
     monkeypatch.setattr("ostraka.cli.commands.tools.lab.is_compiled", lambda: True)
     assert lab(["election", "--break", "two-votes"]) == 0

@@ -34,9 +34,6 @@ from tests.server.machines import until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
-
-
 PUT = "/etcdserverpb.KV/Put"
 
 
@@ -47,6 +44,7 @@ async def refusal(arguments):
     return str(refused.value)
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path, monkeypatch):
     async with running(flags(tmp_path, "m", "--zone=west")) as member:
@@ -73,6 +71,7 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
             await call(client, PUT, key=b"k")
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
@@ -93,6 +92,7 @@ async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monke
             protocol.abort()
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
@@ -116,6 +116,7 @@ async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(t
             protocol.abort()
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_an_identity_is_never_used_twice(tmp_path):
     async with running(flags(tmp_path, "m")) as member:
@@ -145,6 +146,7 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
                 await call_node(0, url, "", hello, Credentials(config.peer_tls))
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_a_member_refuses_a_revoked_key_behind_a_data_node_that_lags(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -192,6 +194,7 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
         assert len(member.group.query(c.ListNodes())) == 1
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -224,6 +227,7 @@ async def test_a_member_does_not_get_the_peer_url_of_a_data_node(tmp_path):
         await call(client, "/etcdserverpb.Cluster/MemberAdd", peerURLs=urls)
 
 
+@pytest.mark.cluster
 @in_loop
 async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
     ca = Authority(tmp_path / "ca")

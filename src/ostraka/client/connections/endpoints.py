@@ -145,7 +145,7 @@ class Endpoint:
         self.connecting: asyncio.Task[None] | None = None
         self.failure = ""  # The reason for the last failed connection.
         self.tls_failed = False  # True if this reason is a wrong scheme or certificate.
-        self.failed_at = 0.0  # The time of the last failure, by the loop's clock.
+        self.failed_at = float("-inf")  # The start of the last failed attempt to connect, by the loop's clock.
         self.retry_at = 0.0  # The earliest time of the next attempt to connect.
         self.is_avoided = False  # True from a stalled or failed call, or a lost race, until it keeps up in a race.
         self.probe_at = 0.0  # The earliest time of that race.
@@ -179,6 +179,7 @@ class Endpoint:
         if self.channel is not None:
             self._retire(self.channel)
             self.channel = None
+        began = loop.time()
         try:
             # After a restart, all clients come at once. Further handshakes would only delay each other.
             if is_sole and not self._was_unreachable:
@@ -189,6 +190,7 @@ class Endpoint:
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name.
             self.failure = reason_of(error) if isinstance(error, OSError) else str(error)
             self.tls_failed = isinstance(error, TlsFault)
+            self.failed_at = began
             self._rotation += isinstance(error, TimeoutError)
         else:
             self.report_success()
@@ -309,7 +311,6 @@ class Endpoint:
         return channel is None or channel.is_probed, self is failed, self._failures > 0, self._pause > 0
 
     def _delay_connection(self, now: float) -> None:
-        self.failed_at = now
         if now < self.retry_at:
             return  # Several calls have failed for the same reason.
         pause = min(FIRST_RETRY_PAUSE * 2**self._failures, MAX_RETRY_PAUSE)
@@ -399,15 +400,17 @@ class Endpoints:
             found = self._pick(avoid, probes, preferred)
             if found is not None:
                 return found
-            have_failed = all(each.failure and each.failed_at >= began for each in self.each)
+            # An attempt from before this call proves nothing: it may time out after the server has come back.
+            have_failed = all(each.failed_at >= began for each in self.each)
             if now >= deadline or (have_failed and not self.expects_restart):
                 raise self.unavailable()
             pending = [*probes.values(), *(each.connecting for each in self.each if each.connecting is not None)]
+            retries = [each.retry_at for each in self.each if each.connecting is None and not each.connected]
+            pause = max(min([deadline, *retries]) - now, 0.001)
             if pending:
-                await asyncio.wait(pending, timeout=deadline - now, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(pending, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             else:
-                next_retry = min(each.retry_at for each in self.each)
-                await clocks.sleep(max(min(next_retry, deadline) - now, 0.001))
+                await clocks.sleep(pause)
 
     def reconnect(self, loop: asyncio.AbstractEventLoop, now: float) -> None:
         """Start to connect to each endpoint that has no connection, unless it has just failed."""

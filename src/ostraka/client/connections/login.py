@@ -63,6 +63,7 @@ class Login:
 
         `deadline`: by the loop's clock. Raises Unauthenticated if the login is refused, or NotExecuted.
         """
+        earlier = self._running
         while self._token is None:
             if self._running is None:
                 self._running = calls.in_background(self._log_in(calls))
@@ -75,7 +76,9 @@ class Login:
                 raise NotExecuted(f"the login of the user {self.user!r} got no answer in time; nothing else was sent")
             if running.cancelled():
                 raise NotExecuted("this client is closed")
-            running.result()
+            # A login from before this call may have failed in an outage that is over.
+            if running is not earlier or isinstance(running.exception(), Unauthenticated):
+                running.result()
         return self._token
 
     def renews(self, refused: str, before: str | None) -> bool:

@@ -5,6 +5,7 @@ the environment; the working directory; and the handlers of signals. It is put b
 """
 
 import os
+import random
 import signal
 import sys
 from contextlib import contextmanager
@@ -23,6 +24,8 @@ OWN_VARIABLES = {
 }
 """Variables that their own modules assign."""
 MISSING = object()
+
+random.Random("")  # Python 3.14 sets an attribute of this module at the first seed that is a text.
 
 
 def _owners(candidates):

@@ -2,6 +2,7 @@
 
 import gc
 import os
+import subprocess
 import threading
 import time
 from contextlib import closing
@@ -116,3 +117,11 @@ def test_compactions_end_before_a_virtual_thread_continues(tmp_path):
             database.flush(True)
         database.set_options({"disable_auto_compactions": "false"})
         assert len(list(tmp_path.glob("*.sst"))) == 1
+
+
+@pytest.mark.cluster
+def test_the_variables_of_a_virtual_process_reach_no_later_real_one(tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1)
+        cluster.run("status")
+    assert cluster.endpoints[0] not in subprocess.check_output(["env"], text=True)

@@ -165,6 +165,12 @@ def refuse_real_process(world, *_):
     raise NotImplementedError("a real process can't take part in virtual time")
 
 
+@replaces(os, "putenv", "unsetenv")
+def keep_real_environment(world, *_):
+    """`os.environ` also writes to the real environment, which the real processes of later tests would inherit."""
+    return NotImplemented if world.process is world.main.process else None
+
+
 @replaces(signal, "signal")
 def keep_default_action(world, number, handler):
     return NotImplemented if world.thread is world.main else signal.SIG_DFL

@@ -86,7 +86,7 @@ def ostraka_world(request: pytest.FixtureRequest) -> Iterator[MakeWorld]:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    outcome = yield
+    outcome: Any = yield  # Its class has another name in each version of pluggy.
     if outcome.excinfo is not None:
         return
     report: pytest.TestReport = outcome.get_result()

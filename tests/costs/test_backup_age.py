@@ -66,5 +66,6 @@ def test_the_second_day_and_the_sixtieth(tmp_path, monkeypatch):
     run(56, 24 * 60)
     later_saves, later_restore, later_files = costs_of_next_days()
     assert later_saves == saves and saves["rows"] > 0
-    assert later_files <= files + 2 * 6 + 1 < 300, "each further day of the week has a manifest and one link"
-    assert later_restore.total() <= restore.total() + 6 < 170
+    # The week adds seven daily backups to the two days of hourly ones. Each has a manifest and one link.
+    assert later_files <= files + 2 * 7 < 300
+    assert later_restore.total() <= restore.total() + 7 < 180

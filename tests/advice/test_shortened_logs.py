@@ -35,8 +35,14 @@ async def test_a_single_member_with_a_log_directory_refuses_to_start(tmp_path):
         member = machines.new("m", f"--wal-dir={tmp_path / 'log'}")
         await member.start()
         await member.put()
+        await member.kill()
+        table = member.directory / "table"
+        earlier_table = shutil.copytree(table, tmp_path / "earlier")
+        await member.start()
         await member.put("later")
         await member.kill()
+        shutil.rmtree(table)  # A flush may have saved the last write there, and then nothing would be lost.
+        shutil.move(earlier_table, table)
         cut_before(member, "later")
         refusal = await member.refusal()
         assert SHORTENED in refusal and RECOVER_ADVICE in refusal

@@ -76,7 +76,7 @@ class SurvivingKeyspace:
         self._keyspace: Final = keyspace
         self.lost_groups: Final[list[GroupId]] = []  # The groups of which no survivor has a replica.
         self.has_all_commits = True
-        self.losses: Final = Losses()  # Those of all groups whose tables are salvaged.
+        self.losses: Final = Losses()  # The losses of all groups whose tables are salvaged.
         self.name: Final = keyspace.name
         self._ledger: Final = keyspace.ledger
         self._tables: Final[dict[GroupId, Table]] = {}

@@ -18,7 +18,7 @@ _CONDITIONAL: Final = (Txn, CommitTransaction, Write, DeletedRange)
 
 
 class Losses(msgspec.Struct):
-    """What a table's damage has cost. The default is nothing."""
+    """The data that a table's damage has cost. By default, nothing is lost."""
 
     keys: list[KeyRange] = []  # These keys may be missing or outdated, or be back after their deletion.
     history: bool = False  # Earlier versions of keys are missing.

@@ -46,7 +46,7 @@ class Salvaged(NamedTuple):
 
     store: ReadOnlyStore
     losses: dict[GroupId, Losses]  # For the group `BUCKETS`, `Losses.keys` has ranges of rows.
-    other_losses: Losses  # Those of a group without any readable row.
+    other_losses: Losses  # The losses of a group without any readable row.
     may_lack_writes: bool  # See `Choice`.
     needs_log: bool  # See `Choice`.
 

@@ -75,7 +75,8 @@ def test_a_script_gets_the_whole_backup_after_a_warning(tmp_path, is_shared):
         late.pause()
         threading.Timer(15, late.resume).start()
         shown = cluster.run("backup", "restore", "--newest")
-        assert "--without" not in shown and "lacks the bucket cart" in cluster.run("events")
+        assert "--without" not in shown
+        until(lambda: "lacks the bucket cart" in cluster.run("events"), 20)  # The other members get the event later.
         assert re.search(f"warning: .*lacks the bucket cart.*{newest.path} --incomplete`.*\n(.*\n)*the lost", shown)
         assert value_in(cluster) == b"before"
 

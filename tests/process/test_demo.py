@@ -88,7 +88,7 @@ def test_the_tour_shows_all_its_steps(temporary: Path) -> None:
     took = time.monotonic() - began
     assert demo.returncode == 0, output + complaints
     assert complaints == "" and "\x1b" not in output
-    for text in ("etcdctl --endpoints=", "the leader of epoch", "leads epoch", "Restarted", "Nothing is left behind."):
+    for text in ("etcdctl --endpoints=", "the leader of term", "leads term", "Restarted", "Nothing is left behind."):
         assert text in output, output
     assert output.count("is lost or doubled") == 2 and "follower" in output, output
     if took > WITHIN:

@@ -125,7 +125,7 @@ class FailoverDemo:
 
     def _fail_over(self, leader: MemberProcess, sample: Sample) -> None:
         """Kill the leader, wait for a new one, and check that no write is lost."""
-        self.say(f"kill -9 {leader.pid}: this was {leader.name}, the leader of epoch {sample.epoch}.")
+        self.say(f"kill -9 {leader.pid}: this was {leader.name}, the leader of term {sample.term}.")
         acknowledged, killed = self.load.acknowledged, time.monotonic()
         self.load.longest_gap()
         leader.kill()
@@ -133,11 +133,11 @@ class FailoverDemo:
 
         def elected() -> bool:
             found = self.observers.leader()
-            return found is not None and found[0] is not leader and found[1].epoch > sample.epoch
+            return found is not None and found[0] is not leader and found[1].term > sample.term
 
         self._wait_until(elected, ELECTION_TIMEOUT, f"none of the other {len(others)} nodes leads")
         successor, successor_sample = self._leader()
-        self.say(f"{successor.name} leads epoch {successor_sample.epoch}, {time.monotonic() - killed:.1f} s later.")
+        self.say(f"{successor.name} leads term {successor_sample.term}, {time.monotonic() - killed:.1f} s later.")
         goal = acknowledged + 10
         self._wait_until(lambda: self.load.acknowledged > goal, ELECTION_TIMEOUT, "the new leader accepts no writes")
         self.cluster.sleep(STEP_PAUSE / 2)
@@ -260,7 +260,7 @@ class FailoverDemo:
         table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
         table.add_column("node")
         table.add_column("role")
-        for name in ("epoch", "commit", "applied", "requests/s", "pid"):
+        for name in ("term", "commit", "applied", "requests/s", "pid"):
             table.add_column(name, justify="right")
         for node in self.cluster.nodes:
             table.add_row(*_row(node, self.observers.sample(node)))
@@ -281,7 +281,7 @@ def _row(node: MemberProcess, sample: Sample | None) -> list[RenderableType]:
     return [
         node.name,
         role,
-        str(sample.epoch),
+        str(sample.term),
         f"{sample.commit:,}",
         f"{sample.applied:,}",
         f"{sample.rate:,.0f}",

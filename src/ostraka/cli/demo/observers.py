@@ -23,7 +23,7 @@ class Sample(NamedTuple):
 
     member: int
     leader: int  # 0: the node knows no leader.
-    epoch: int  # The term, in Raft's words.
+    term: int  # With Multi-Paxos the ballot, with PBFT the view.
     commit: int  # The index of the last committed log entry.
     applied: int  # The index of the last applied log entry.
     rate: float = 0.0  # Served requests per second.
@@ -99,13 +99,13 @@ class Observers:
         return next(observer.sample for observer in self.observers if observer.node is node)
 
     def leader(self) -> tuple[MemberProcess, Sample] | None:
-        """The leader with the highest epoch, among the nodes that answer. None if there is no leader."""
+        """The leader with the highest term, among the nodes that answer. None if there is no leader."""
         leaders = [
             (observer.node, sample)
             for observer in self.observers
             if (sample := observer.sample) is not None and sample.leads
         ]
-        return max(leaders, key=lambda found: found[1].epoch, default=None)
+        return max(leaders, key=lambda found: found[1].term, default=None)
 
 
 def requests_served(metrics: str) -> float:

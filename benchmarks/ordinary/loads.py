@@ -138,7 +138,7 @@ SERVICE_LOADS = {
     "service": "the README's service inserts and finds 2,000 bookings, one by one",
     "service-threads": "the same calls from 40 threads",
     "service-puts": "2,000 puts on a directory, one by one",
-    "service-burst": "10,000 puts at once on a directory, with asyncio",
-    "node-burst": "the same burst at a shared node that runs in the program's event loop",
+    "service-burst": "three bursts of 10,000 puts on a directory, with asyncio",
+    "node-burst": "the same bursts at a shared node that runs in the program's event loop",
 }
 """The summaries of the loads of service.py. They run uncompiled, as after `pip install`."""

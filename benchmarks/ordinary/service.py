@@ -22,6 +22,7 @@ from ostraka.errors import OstrakaError
 CALLS = 2000
 THREADS = 40  # As many as FastAPI has.
 BURST = 10_000
+BURSTS = 3  # The log grows in steps of 256 KiB. One burst needs only two or three, so its bytes say little.
 SEATS_OF_GUEST = 4
 VALUE = "v" * 20
 
@@ -122,10 +123,11 @@ async def put_at_once(client: AsyncClient) -> None:
     await client.put("first")
     with measured() as results:
         timings = Timings()
-        began = time.monotonic()
-        puts = (client.put(f"key/{number}", VALUE) for number in range(BURST))
-        for outcome in await asyncio.gather(*puts, return_exceptions=True):
-            timings.add(began, outcome)  # The program has its results only when the whole burst has ended.
+        for first in range(0, BURSTS * BURST, BURST):
+            began = time.monotonic()
+            puts = (client.put(f"key/{number}", VALUE) for number in range(first, first + BURST))
+            for outcome in await asyncio.gather(*puts, return_exceptions=True):
+                timings.add(began, outcome)  # The program has its results only when the whole burst has ended.
         results["puts"] = timings.result()
 
 

@@ -31,6 +31,8 @@ NAMED = re.compile(r"\[`([\w.]+)`\]\((\S+\.py)\)")
 SECTION_LINK = re.compile(r"\]\(([\w./-]+\.md)?#([^)]+)\)")
 NAMED_PAGE = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 LINK = re.compile(r"\[[^\]]+\]\(([^)#\s]+)(?:#[^)]*)?\)")
+TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
+DECIMAL = re.compile(r"\d+\.\d+")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -53,10 +55,14 @@ def test_named_tests_exist(page: Path) -> None:
     assert not missing, f"{page.relative_to(ROOT)} names tests that are not there: {missing}"
 
 
+def anchor_of(heading: str) -> str:
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
 @cache
 def anchors(page: Path) -> set[str]:
     headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {anchor_of(heading) for heading in headings}
 
 
 def exists(page: Path, anchor: str) -> bool:
@@ -131,3 +137,21 @@ def test_every_decision_is_listed() -> None:
     index = (ROOT / "docs/decisions/README.md").read_text()
     missing = [page.name for page in (ROOT / "docs/decisions").glob("0*.md") if page.name not in index]
     assert not missing
+
+
+def test_the_speed_in_the_readme_equals_that_in_the_manual() -> None:
+    """Each row links to a section of the manual. Its decimal numbers must be in the tables of that section."""
+    speed = section(ROOT / "README.md", "speed")
+    _, _, *rows = TABLE_ROW.findall(speed)
+    assert rows
+    for row in rows:
+        [(page, anchor)] = SECTION_LINK.findall(row)
+        tables = "".join(TABLE_ROW.findall(section(ROOT / page, anchor)))
+        shown = set(DECIMAL.findall(row))
+        assert shown and shown <= set(DECIMAL.findall(tables)), row
+
+
+def section(page: Path, anchor: str) -> str:
+    sections = re.split(r"(?m)^#+ ", page.read_text())
+    [found] = [each for each in sections if anchor_of(each.partition("\n")[0]) == anchor]
+    return found

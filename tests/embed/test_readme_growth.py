@@ -1,4 +1,4 @@
-"""The README's way from a directory to three machines, word for word, in virtual time."""
+"""The way of the README's service from a directory to three machines, word for word, in virtual time."""
 
 import re
 import time

@@ -1,4 +1,4 @@
-"""The README's blocks in their order, in one shell, with real processes.
+"""The README's blocks in their order, in one shell, with real processes. The three machines of embedding.md follow.
 
 Then the first member restarts, and later loses its disk.
 Each machine has its own loopback address, so a member that records `localhost` can't be reached.
@@ -19,7 +19,7 @@ import pytest
 
 from tests.conftest import CONSENSUS
 from tests.embed.addresses import free_addresses
-from tests.embed.readme_service import README, SERVICE
+from tests.embed.readme_service import GROWTH, README, SERVICE
 
 pytestmark = [
     pytest.mark.slow,
@@ -42,16 +42,17 @@ all_vote() { test "$(ostraka members | grep -c False)" = 3; }
 """The reader's own actions between the blocks."""
 
 
-def blocks():
-    """The README's shell blocks after the installation."""
-    text = re.sub(r"```.*?```", "", README, flags=re.DOTALL)
+def blocks(page):
+    """The shell blocks of a page, without the installation."""
+    text = re.sub(r"```.*?```", "", page, flags=re.DOTALL)
     found = [textwrap.dedent(block).splitlines() for block in re.findall(r"(?:^    .*\n)+", text, re.MULTILINE)]
     kept = ["\n".join(line for line in block if not line.startswith(INSTALLATION)) for block in found]
     return [block for block in kept if block]
 
 
 def script(network, directory):
-    first_key, stop, service, member, restart = blocks()
+    first_key, stop, service = blocks(README)
+    member, restart = blocks(GROWTH)
     serve, commands = first_key.split("\n", 1)
     text = f"""{READER}
         exec 3>&2 2> first.log
@@ -124,7 +125,7 @@ def test_the_bookings_of_the_readme_survive_the_loss_of_their_first_disk(directo
                 os.killpg(shell.pid, signal.SIGKILL)
     printed = (tmp_path / "shell.log").read_text()
     assert code == 0, printed
-    assert "hello\nworld\n" in printed
+    assert "\nOK\n" in printed and "hello\nworld\n" in printed
     assert f"created a new, empty database in {tmp_path.resolve() / directory}\n" in printed
     assert [each["seat"] for each in json.loads((tmp_path / "bookings.json").read_text())] == [1, 2, 3, 4]
     assert len((tmp_path / "rows.jsonl").read_text().splitlines()) == 4

@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.commands import Command
 from ostraka.database.digest import TrackedTable
 from ostraka.model.faults import faulty
 from ostraka.model.ids import SECOND, ClusterTime, Duration, NodeId
@@ -33,6 +34,13 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_members: Final = msgspec.msgpack.Decoder(Members).decode
 _decode_statements: Final = msgspec.msgpack.Decoder(dict[bytes, int]).decode
 _decode_listed: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
+
+
+class ConsentGiven(Command, frozen=True):
+    """A notice, for the event that names the voter. It is never proposed."""
+
+    voter: NodeId
+    subject: bytes  # The encoded command.
 
 
 class Consent:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ostraka.database import commands, error_messages
 from ostraka.database.cluster import member_changes
-from ostraka.database.cluster.consent import CONSENT_LIFETIME, id_of
+from ostraka.database.cluster.consent import CONSENT_LIFETIME, ConsentGiven, id_of
 from ostraka.database.cluster.member_changes import CHANGE_CONSENT_LIFETIME
 from ostraka.database.commands import ChangeMembership, Done, ListedConsent, Reply, decode_command, encode
 from ostraka.database.execution.context import Context
@@ -18,6 +18,8 @@ from ostraka.model.ids import SECOND, Duration, NodeId
 
 def give(context: Context, voter: NodeId, subject: bytes, lifetime: Duration = CONSENT_LIFETIME) -> bool:
     """Record a voter's consent to an encoded command. Returns True if it completes that of f + 1 voters."""
+    if voter in context.consent.members.voters:
+        context.notices.append(ConsentGiven(voter, subject))
     is_complete = context.consent.give(voter, subject, context.now, lifetime)
     if not is_complete and context.lists_consents():
         context.consent.describe(voter, subject, context.now + lifetime)

@@ -11,11 +11,13 @@ from typing import Final, NamedTuple
 from ostraka.database import commands
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.caps import ListCaps
+from ostraka.database.cluster.consent import ConsentGiven
 from ostraka.database.commands import DatabaseStatus, Node, NodeState
 from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, KeysDeleted, event_text
 from ostraka.model.ids import Epoch, GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.server.monitoring.actors import record_consent
 from ostraka.server.rpc.member import Member
 
 USER_EVENTS: Final[dict[type, str]] = {
@@ -116,6 +118,8 @@ class Changes:
         for notice in outcome.notices if self._member.ready and entry.index > self._replayed else ():
             if isinstance(notice, KeysDeleted):
                 self._deletions.append(notice)
+            elif isinstance(notice, ConsentGiven):
+                record_consent(self._timeline, notice)
             elif type(notice) in USER_EVENTS:
                 self._timeline.record("user", USER_EVENTS[type(notice)].format(notice))
 

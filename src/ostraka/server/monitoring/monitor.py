@@ -114,6 +114,9 @@ class Monitor:
     def _keep(self, kind: str, text: str, warning: bool) -> None:
         log.log(logging.WARNING if warning else logging.INFO, "%s", text[:MAX_TEXT_LENGTH])
         self._add(kind, text, warning)
+        if self._member.is_departing:  # It may be removed before its next report.
+            events, self._unsent = self._unsent, []
+            self._peers.send(Report(events=events))
 
     def _add(self, kind: str, text: str, warning: bool) -> None:
         text = text.encode(errors="backslashreplace").decode()  # The name of a file need not be UTF-8.

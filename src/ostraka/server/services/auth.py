@@ -25,6 +25,7 @@ from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
 from ostraka.server.auth.simple_tokens import SimpleTokens, tokens_allowed
+from ostraka.server.monitoring.actors import Actor, user_change
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, feature_refusal, wait_for_version
 from ostraka.server.rpc.member import Member
@@ -121,9 +122,11 @@ class Auth:
             if digest is None:
                 return TOO_MANY_REQUESTS
             ask.hashedPassword = b64encode(digest).decode()
-        done: commands.AuthDone | Failure = yield from execute(
-            rpc, self._command(command_of, keyspace_named_by(rpc.call) or "", ask)
-        )
+        actor = Actor(rpc)
+        command = self._command(command_of, keyspace_named_by(rpc.call) or "", ask)
+        done: commands.AuthDone | Failure = yield from execute(rpc, command)
+        if isinstance(command, Command) and not isinstance(done, Failure):
+            actor.record("user", user_change(command))
         if self.member.keyspaces is not None:
             yield Wait(self.member.keyspaces.end_old_permissions)
         return done if isinstance(done, Failure) else self.member.packer.header(done.revision)

@@ -58,6 +58,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.announcements import Announcements
+from ostraka.server.monitoring.actors import Actor
 from ostraka.server.rpc.calls import CANCELLED, NOT_EXECUTED, Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
@@ -143,13 +144,17 @@ class Buckets:
             command = command_of(ask)
         except Refused as error:
             return Status.INVALID_ARGUMENT, f"ostraka: {error}"
+        actor = Actor(rpc)
         before = _known(member).buckets
         if isinstance(command, CreateBucket | CreateGrowingBucket):
             yield Wait(buckets.with_session_key)
         done: Reply = yield Propose(command)
         if isinstance(done, Failure):
             return done
-        if isinstance(command, DeleteBucket):
+        if isinstance(command, CreateBucket | CreateGrowingBucket):
+            actor.record("keyspace", f"create the bucket {command.name}")
+        elif isinstance(command, DeleteBucket):
+            actor.record("keyspace", f"delete the bucket {command.name}")
             yield Wait(partial(buckets.announce_deletion, before), has_timeout=False)
         response = b""
         if isinstance(done, BucketCreated | BucketConfigured):  # The response of an update has the same fields.

@@ -36,6 +36,7 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_FIRST_GROUPS, MAX_GROUPS
 from ostraka.node.placement.planner import first_nodes
+from ostraka.server.monitoring.actors import Actor
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import feature_refusal, read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
@@ -123,9 +124,11 @@ class Keyspaces:
             yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
         _check_split_keys(ask.splits)
         yield from read_index_for_root(rpc)
+        actor = Actor(rpc)
         done: KeyspaceCreated | Failure = yield Propose(self._creation(ask))
         if isinstance(done, Failure):
             return done
+        actor.record("keyspace", f"create the keyspace {ask.name}")
         response = etcd.KeyspaceCreateResponse(keyspace=_message(self.member, done.keyspace))
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
@@ -184,9 +187,18 @@ class Keyspaces:
         if refused := feature_refusal(member, Feature.SHARDED_KEYSPACES):
             return refused
         yield from read_index_for_root(rpc)
+        actor = Actor(rpc)
+        if refused_deletion := (yield from self._delete(rpc, ask)):
+            return refused_deletion
+        actor.record("keyspace", f"delete the keyspace {ask.name}")
+        return member.packer.header(0)
+
+    def _delete(self, rpc: Rpc, ask: etcd.KeyspaceDeleteRequest) -> Steps[Refusal | Failure | None]:
+        """Returns None if the keyspace is deleted."""
+        member = self.member
         if not member.read(ReadStatus()).knows(Feature.KEYSPACE_CLOSING):
             done: Reply = yield Propose(DeleteKeyspace(ask.name))
-            return done if isinstance(done, Failure) else member.packer.header(0)
+            return done if isinstance(done, Failure) else None
         while (found := find_keyspace(member, ask.name)) == OPENING:
             yield Pause(OPENING_CHECK_INTERVAL)
         if member.fence.alarms:
@@ -203,7 +215,7 @@ class Keyspaces:
             return refusal(reason, Status.UNAVAILABLE)
         rpc.writes = True
         yield Wait(partial(member.keyspaces.delete, keyspace, force=ask.force))
-        return member.packer.header(0)
+        return None
 
     def list(self, rpc: Rpc, ask: etcd.KeyspaceListRequest) -> Steps[Result]:
         """List the sharded keyspaces by name: after a read index, or at once at the level eventual."""

@@ -40,6 +40,8 @@ from ostraka.model.requests import KEY_BYTES, Members
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
+from ostraka.server.monitoring.actors import member_addition
+from ostraka.server.monitoring.call_texts import shown
 from ostraka.server.rpc.calls import refusal_for_error
 from ostraka.server.tasks.member_lifecycle import MembershipView, may_promote, membership_view
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
@@ -123,12 +125,17 @@ class MemberChange:
         self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
         self.obstacle: Callable[[], str] = lambda: ""  # Returns the reason why the change must wait, or "".
         self.announce: Callable[[NodeId], Waits[None]] | None = None  # Runs once, after all checks have passed.
+        self.on_accepted: Callable[[], None] = lambda: None  # Called once, just before the first proposal.
         self._attempted = False
         self._is_anonymous = False  # True if users were disabled when the caller was checked.
         self._has_consented = False
         self._deadline: Instant = 0  # The end of the wait for other members' requests. 0: it has not begun.
 
     # Methods that each kind of change overrides.
+
+    def description(self) -> str:
+        """The change in words, for the event that names its actor."""
+        raise NotImplementedError
 
     def objection(self, view: MembershipView) -> Refusal | None:
         """The reason to refuse the change with the present members, or None."""
@@ -198,6 +205,7 @@ class MemberChange:
         """Propose the change. None: the next read of the members shows the result."""
         if not self._attempted:
             self._attempted, self._is_anonymous = True, not self.group.query(ReadAuth()).enabled
+            self.on_accepted()
         if (consent := self._logged_consent()) is not None:
             return (yield from self._give_consent(replace(consent, is_anonymous=self._is_anonymous), retry))
         command, target = self.preparation(), self.target(view)
@@ -255,6 +263,9 @@ class MemberAdd(MemberChange):
         self.learner: Final = learner
         self.max_learners = 1  # Members that will vote once they have caught up don't count.
         self.is_strict = True  # True if the connected voters must be a majority even with the new member. (etcd)
+
+    def description(self) -> str:
+        return member_addition(self.peer_urls)
 
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node in view.configuration.everyone():
@@ -319,6 +330,9 @@ class MemberReplace(MemberAddWithKey):
         self._wanted: Final = old
         self._old: NodeId = 0
 
+    def description(self) -> str:
+        return f"replace the member {shown(self._wanted)}"
+
     def _matching(self, view: MembershipView) -> list[NodeId]:
         """The members that match the wanted name or id.
 
@@ -366,6 +380,9 @@ class MemberReplace(MemberAddWithKey):
 class MemberRemove(MemberChange):
     """Remove a member. Its id is never used again."""
 
+    def description(self) -> str:
+        return f"remove the member {self.host.timeline.name(self.node)}"
+
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node not in view.configuration.everyone():
             return MEMBER_NOT_FOUND
@@ -395,6 +412,9 @@ class MemberRemove(MemberChange):
 class MemberPromote(MemberChange):
     """Make a learner a voter."""
 
+    def description(self) -> str:
+        return f"promote the member {self.host.timeline.name(self.node)}"
+
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node not in view.configuration.everyone():
             return MEMBER_NOT_FOUND
@@ -420,6 +440,9 @@ class MemberUpdate(MemberChange):
     def __init__(self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...]) -> None:
         super().__init__(host, group, node)
         self.peer_urls: Final = peer_urls
+
+    def description(self) -> str:
+        return f"change the peer URLs of {self.host.timeline.name(self.node)}"
 
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node not in view.configuration.everyone():

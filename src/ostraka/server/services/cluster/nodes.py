@@ -27,6 +27,7 @@ from ostraka.model.printed_ids import read_id
 from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
+from ostraka.server.monitoring.actors import Actor
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import feature_refusal, read_index_for_root
@@ -37,6 +38,7 @@ from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
 _SERVICE: Final = "/ostraka.v1.Nodes"
+_CHANGES: Final = {NodeState.ACTIVE: "stop draining", NodeState.DRAINING: "drain", NodeState.REMOVED: "remove"}
 
 
 class NodesService:
@@ -69,7 +71,7 @@ class NodesService:
         first = overview_of(self.member).nodes.get(node.machine)
         if ask.cancel and node.machine != node.id and first is not None and first.is_draining:
             return refusal(f"its whole server drains: cancel the draining of {first.name}")
-        return (yield from self._set_state(node, NodeState.ACTIVE if ask.cancel else NodeState.DRAINING))
+        return (yield from self._set_state(Actor(rpc), node, NodeState.ACTIVE if ask.cancel else NodeState.DRAINING))
 
     def remove(self, rpc: Rpc, ask: etcd.NodeRemoveRequest) -> Steps[Result]:
         """Remove a data node, or begin to drain it."""
@@ -82,7 +84,7 @@ class NodesService:
             return refusal(f"its further processes would end with it: first remove {overview.names(further)}")
         can_go = node.id not in overview.ring.holders and _can_go(overview, node)
         can_go = can_go or node.state is NodeState.REMOVED or node.id in lineage.forked_nodes(self.member.group.table)
-        return (yield from self._set_state(node, NodeState.REMOVED if can_go else NodeState.DRAINING))
+        return (yield from self._set_state(Actor(rpc), node, NodeState.REMOVED if can_go else NodeState.DRAINING))
 
     def _find(self, rpc: Rpc, name: str) -> Steps[Node]:
         """The node with this id or name. A removed one counts only if no other has its name."""
@@ -99,7 +101,7 @@ class NodesService:
             raise CallRefused(refusal("several nodes have this name: give the id that `ostraka nodes` shows"))
         return (present or found)[0]
 
-    def _set_state(self, node: Node, state: NodeState) -> Steps[Result]:
+    def _set_state(self, actor: Actor, node: Node, state: NodeState) -> Steps[Result]:
         overview = overview_of(self.member)
         if state is NodeState.DRAINING and (
             reason := _absence_objection(overview, node)
@@ -110,9 +112,11 @@ class NodesService:
         active = sum(each.state is NodeState.ACTIVE for each in self.member.read(ListNodes()))
         done: Reply = yield Propose(SetNodeState(node.id, state, active))
         if done == nodes.FEWER_ACTIVE:
-            return (yield from self._set_state(node, state))
+            return (yield from self._set_state(actor, node, state))
         if isinstance(done, Failure):
             return done
+        kind, name = "member" if node.is_member else "node", self.member.host.timeline.name(node.id)
+        actor.record(kind, f"{_CHANGES[state]} the {kind} {name}")
         response = etcd.NodeChangeResponse(id=node.id, removed=state is NodeState.REMOVED)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 

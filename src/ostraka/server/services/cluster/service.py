@@ -11,6 +11,7 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS, SICK
 from ostraka.database.commands import MemberInfo
 from ostraka.errors import ConfigurationError
+from ostraka.server.monitoring.actors import Actor
 from ostraka.server.process.config import parse_urls
 from ostraka.server.process.membership import identity
 from ostraka.server.rpc.calls import Rpc
@@ -78,6 +79,8 @@ class Cluster:
             raise CallRefused(BAD_URLS, str(error)) from None
         # This member may have learned only now that authentication is enabled.
         change.refusal = lambda: member.access.root_refusal(call) if member.access.enabled else None
+        # After the change would be too late: nobody listens to a member that has removed itself.
+        change.on_accepted = lambda: Actor(rpc).record("member", change.description())
         rpc.writes = True
         refusal = yield from change.run(member.request_timeout // 50)
         return refusal or self._response(rpc, known_members(member), change)

@@ -208,7 +208,8 @@ class AsyncCollection(Generic[Row]):
 
     async def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
-        return [row async for row in self.scan(index=tuple(values), prefix=tuple(values.values()))]
+        selection = Selection(index=tuple(values), prefix=tuple(values.values()))
+        return [row async for rows in self._scan_batches(selection) for row in rows]
 
     async def count(self, **selection: Unpack[Selection]) -> int:
         """The number of rows in a `Selection`, without fetching them: `count(index="customer", prefix="ann")`."""

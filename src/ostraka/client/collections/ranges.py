@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from ostraka.client.collections.keys import NULL, in_order
+from ostraka.client.collections.keys import NULL, encode_key, in_order
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
@@ -50,28 +50,38 @@ class Ranges:
 
     def __init__(self, base: bytes, fields: Sequence[SearchField], prefix: Any, start: Any, end: Any) -> None:
         """`start` and `end` may be None. Raises ValueError."""
+        fixed_count = len(_values_in(fields, prefix))
+        self._base: Final = base
+        self._has_bounds: Final = start is not None or end is not None
+        self._ranked: Final = {
+            position: field.number_of
+            for position, field in enumerate(fields)
+            if field.number_of and (self._has_bounds or position >= fixed_count)
+        }
+        self._leading: Final = min(self._ranked, default=0)  # The number of fields whose stored order is right.
+        self._to_sort = (base, base)  # The stored keys that the client must read, if a field is ranked.
+        self.has_values = fixed_count > 0
+        self.idle_bounds: list[str] = []
+        """The bounds that can't narrow the prefix: they leave all of its keys, or none."""
+        if self._has_bounds or self._ranked:
+            self._set_bounds(fields, prefix, start, end)
+        else:
+            self._bounds = sorted((base + each, prefix_end(base + each)) for each in spellings(fields, prefix))
+
+    def _set_bounds(self, fields: Sequence[SearchField], prefix: Any, start: Any, end: Any) -> None:
+        base = self._base
         fixed = encode_values(fields, prefix)
         starts, ends = (
             encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
         )
-        self.has_values: Final = bool(fixed or starts or ends)
-        self.idle_bounds: Final = [
+        self.has_values = bool(fixed or starts or ends)
+        self.idle_bounds = [
             name
             for name, bound, values in (("start", start, starts), ("end", end, ends))
             if fixed and bound is not None and (len(values) <= len(fixed) or values[: len(fixed)] != fixed)
         ]
-        """The bounds that can't narrow the prefix: they leave all of its keys, or none."""
-        has_bounds = start is not None or end is not None
-        self._has_bounds: Final = has_bounds
-        self._base: Final = base
-        self._ranked: Final = {
-            position: field.number_of
-            for position, field in enumerate(fields)
-            if field.number_of and (has_bounds or position >= len(fixed))
-        }
-        self._leading: Final = min(self._ranked, default=0)  # The number of fields whose stored order is right.
         common = base + b"".join(fixed)
-        self._to_sort: Final = (
+        self._to_sort = (
             max(common, base + b"".join(starts[: self._leading])),
             min(prefix_end(common), prefix_end(base + b"".join(ends[: self._leading]))),
         )
@@ -87,9 +97,7 @@ class Ranges:
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))
         ranges.append((low, high))
-        if not has_bounds and not self._ranked:
-            ranges = sorted((base + each, prefix_end(base + each)) for each in spellings(fields, prefix))
-        self._bounds: Final = [(one, other) for one, other in ranges if one < other]
+        self._bounds = [(one, other) for one, other in ranges if one < other]
 
     def __contains__(self, key: bytes) -> bool:
         rank = self._rank(key)
@@ -158,23 +166,37 @@ def spellings(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> list[
 
     Releases before 0.4.0 neither converted the values of rows nor serialized search values.
     """
-    converted = b"".join(encode_values(fields, key, fewest))
+    values = _values_in(fields, key, fewest)
+    converted = b""
+    is_unchanged = True
+    for field, value in zip(fields, values, strict=False):
+        form = field.stored_form(value)
+        converted += encode_key([field.stored], [form])
+        is_unchanged = is_unchanged and type(form) is type(value) and form == value
+    if is_unchanged:
+        return [converted]
     with suppress(ValueError):
         given = b"".join(
             field.encode_as_given(value) if type(value) in SCALARS else field.encode(value)
-            for field, value in zip(fields, key if isinstance(key, tuple) else (key,), strict=False)
+            for field, value in zip(fields, values, strict=False)
         )
         return [converted] if given == converted else [converted, given]
     return [converted]
+
+
+def _values_in(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> tuple[Any, ...]:
+    """The search values of the first fields. Raises ValueError if they are too few or too many."""
+    values = key if isinstance(key, tuple) else (key,)
+    if not fewest <= len(values) <= len(fields):
+        raise ValueError(f"{key!r:.80} does not fit the fields ({', '.join(field.stored.name for field in fields)})")
+    return values
 
 
 def encode_values(
     fields: Sequence[SearchField], key: Any, fewest: int = 0, bounds_from: int | None = None
 ) -> list[bytes]:
     """Encode the search values of the first fields. From the position `bounds_from` on, their order matters."""
-    values = key if isinstance(key, tuple) else (key,)
-    if not fewest <= len(values) <= len(fields):
-        raise ValueError(f"{key!r:.80} does not fit the fields ({', '.join(field.stored.name for field in fields)})")
+    values = _values_in(fields, key, fewest)
     if bounds_from is not None and len(values) > bounds_from:
         values = (*values[:-1], fields[len(values) - 1].rounded_up(values[-1]))
     return [

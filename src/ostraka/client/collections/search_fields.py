@@ -65,16 +65,25 @@ class SearchField:
 
     def encode(self, value: Any, is_bound: bool = False) -> bytes:
         """A search value as a part of a key. `is_bound`: it is the start or end of a range. Raises ValueError."""
+        return encode_key([self.stored], [self.stored_form(value, is_bound)])
+
+    def stored_form(self, value: Any, is_bound: bool = False) -> Any:
+        """A search value as the JSON of a row has it. See `encode`."""
+        if value is None:
+            return None
         try:
-            typed = None if value is None else self._typed(value)
+            typed = self._typed(value)
         except ValueError:  # No row has it, but it may be a bound between rows, such as "" for a date.
-            return self.encode_as_given(value)
-        serialized = None if value is None else self._serialized(typed)
+            return _plain(value)
+        serialized = self._serialized(typed)
+        if is_bound and self._may_change_order(value, typed, serialized):
+            raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
+        return serialized
+
+    def _may_change_order(self, value: Any, typed: Any, serialized: Any) -> bool:
         is_other_text = self.stored.kind == "json" and isinstance(serialized, str) and serialized != _plain(value)
         is_ordered = isinstance(typed, UUID | str) or (self.number_of and str(serialized).lstrip("-").startswith("P"))
-        if is_bound and is_other_text and serialized != _plain(typed) and not is_ordered:
-            raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
-        return encode_key([self.stored], [serialized])
+        return is_other_text and serialized != _plain(typed) and not is_ordered
 
     def encode_as_given(self, value: Any) -> bytes:
         """As `encode`, for a value that is already in its stored form."""
@@ -127,7 +136,8 @@ class SearchField:
                 "fields, so searches must give the stored form. To avoid this, store its result in a field instead"
             )
             return _plain(value)
-        return msgspec.json.decode(document).get(self._name, _plain(value))
+        fields = msgspec.json.decode(document)
+        return fields[self._name] if self._name in fields else _plain(value)
 
 
 def _partial_model(model: Any, fields: dict[str, Any]) -> Any:

@@ -30,11 +30,11 @@ def decoder(annotation: Any) -> Callable[[bytes], Any]:
 
 
 def _encode_other(value: Any) -> Any:
+    if is_model(type(value)):
+        return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True))
     if (real := real_value(value)) is not value:
         return real
-    if not is_model(type(value)):
-        raise TypeError(f"JSON can't represent objects of type {type(value).__name__}")
-    return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True))
+    raise TypeError(f"JSON can't represent objects of type {type(value).__name__}")
 
 
 def _decode_model(kind: type, plain: Any) -> Any:

@@ -496,7 +496,7 @@ def _brief(value: Any) -> str:
         case tuple() if hasattr(value, "_fields"):
             return ".".join(map(str, value))  # The value is a position or a ballot.
         case tuple():
-            return f"{len(value)}×" if value and isinstance(value[0], msgspec.Struct) else f"[{len(value)}]"
+            return f"{len(value)}×" if value else "[]"
         case msgspec.Struct():
             return type(value).__name__
         case _:

@@ -51,15 +51,32 @@ def real_members(request, monkeypatch):
         monkeypatch.setattr(cap, "ClusterUnderTest", lambda directory: cluster)
 
 
-@pytest.mark.cluster
-@pytest.mark.parametrize("name", LABS)
-def test_a_lab_explains_events_that_happen(name: str) -> None:
+def run_lab(name: str) -> list[Step]:
     events: list[Event] = []
     steps = list(LABS[name].play(events.append))
     check_explanations(steps, events)
     [run] = [event for event in events if isinstance(event, Run)]
     assert (run.seed < 0) == (name == "cap"), "the page calls real members a recorded cluster"
     assert len(steps) > 3 and all(step.explained.function and "Look at" in step.explained.text for step in steps)
+    return steps
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("name", [name for name in LABS if name != "cap"])
+def test_a_lab_explains_events_that_happen(name: str) -> None:
+    run_lab(name)
+
+
+@pytest.mark.cluster
+def test_cap_a_member_that_is_cut_off_refuses_the_stock_but_serves_the_cart_which_is_merged_later() -> None:
+    steps = run_lab("cap")
+    alone = f"n{steps[1].explained.node}"
+    *_, apart, merged = [{actor.name: actor.facts for actor in step.actors if actor.facts} for step in steps]
+    [near] = set(apart) - {alone}
+    assert (apart[alone]["stock"], apart[near]["stock"]) == ("refused", "0")
+    assert {apart[alone]["cart"], apart[near]["cart"]} == {"book", "tea"}
+    assert merged[alone]["cart"] == merged[near]["cart"] == "book, tea"
+    assert merged[alone]["stock"] == "0"
 
 
 @pytest.mark.cluster

@@ -106,12 +106,15 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
     )
     call = cluster.put(honest[0], "y", "b", client="another client")
     cluster.until_sent("ViewChange", arrived=len(honest))
+    first = max(honest, key=lambda node: cluster.replica(node).view)
     yield cluster.explain(
         "The write y=b of another client is the next entry. It must wait, because entries are executed in order. So "
-        f"the backups suspect n{traitor}, and request the next view. Each of them reports its prepared entries.",
+        f"the backups suspect n{traitor}. n{first} is the first to request the next view, and reports its prepared "
+        "entries. The others will do the same.",
         look_at="the views of the members.",
         function=view_change.request_view,
         paper="PBFT §4.4",
+        node=first,
         messages=["ViewChange"],
     )
     cluster.until(lambda: call.done and all(each.committed for node in honest for each in cluster.shown(node).log))

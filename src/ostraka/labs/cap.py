@@ -231,8 +231,8 @@ def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterat
 def _merge(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
     """The partition ends, and both sides merge their data."""
     cluster.heal()
-    _await_equal(cluster, (alone, near), "get cart", _read_cart)
-    cluster.ask(alone, "get stock", _get_stock)
+    _await_equal(cluster, (alone, near), "get cart", _read_cart, wanted="book, tea")
+    _await_equal(cluster, (alone,), "get stock", _get_stock, wanted="0")
     yield cluster.explain(
         f"The network works again. The members compare their carts, and merge them, so no item is lost. n{alone} has "
         "got the new stock from the log, and serves it again. During a partition, a system must choose between "
@@ -244,14 +244,18 @@ def _merge(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
     )
 
 
-def _await_equal(cluster: RealCluster, nodes: Sequence[NodeId], asks: str, call: Callable[[Client], Any]) -> str:
-    """Ask these members until they give the same answer."""
+def _await_equal(
+    cluster: RealCluster, nodes: Sequence[NodeId], asks: str, call: Callable[[Client], Any], wanted: str | None = None
+) -> str:
+    """Ask these members until they give the same answer: the wanted one, or any but "nothing"."""
     deadline = time.monotonic() + MERGE_TIMEOUT
-    while len(answers := {cluster.ask(node, asks, call) for node in nodes}) > 1 or answers == {"nothing"}:
+    while True:
+        answer, *others = {cluster.ask(node, asks, call) for node in nodes}
+        if not others and answer != "nothing" and wanted in (None, answer):
+            return answer
         if time.monotonic() > deadline:
             raise TimeoutError(f"the members did not merge their data within {MERGE_TIMEOUT:.0f} s: run the lab again")
         time.sleep(0.2)
-    return answers.pop()
 
 
 # The exercise.

@@ -10,7 +10,7 @@ import msgspec
 
 from ostraka.consensus.multipaxos import MULTIPAXOS, election, proposals, replication
 from ostraka.consensus.multipaxos.messages import NONE, HardState
-from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
+from ostraka.labs.lesson import SETTINGS, Exercise, Lab, SimulatedCluster, Step
 from ostraka.labs.picture.members import names
 from ostraka.model.effects import Record
 from ostraka.model.engine import Engine
@@ -110,20 +110,31 @@ def _finish(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
         paper="Paxos Made Simple §2.2",
         node=keeper,
     )
-    cluster.crash(keeper)
-    cluster.run_for(100 * MILLISECOND)
-    cluster.restart(keeper)
-    cluster.until(lambda: cluster.leader() in (keeper, newcomer))
-    new = cluster.leader()
-    cluster.until(lambda: cluster.position(newcomer, "y=b"))
+    yield from _learn(cluster, keeper, newcomer)
+
+
+def _learn(cluster: SimulatedCluster, keeper: NodeId, newcomer: NodeId) -> Iterator[Step]:
+    """The member that lacks y=b becomes the leader, and learns the value in phase 1."""
+    # Either member could win. If the keeper did, the run would show nothing that Raft does not.
+    cluster.replica(keeper).postpone_election(SETTINGS.election_timeout)
+    cluster.until_sent("Promise")
     yield cluster.explain(
-        f"n{keeper} restarts, and still has y=b on its disk. n{new} prepares a higher ballot. n{keeper} promises it, "
-        f"and reports y=b. So n{new} must propose y=b again in the same slot, and not another value. If y=b was chosen "
-        "before, it stays chosen. If not, it may be chosen now.",
-        look_at=f"the accepted values of n{newcomer}: y=b has the new ballot.",
+        f"The timeout of n{newcomer} expires first, and it prepares a higher ballot. In Raft, n{keeper} would refuse "
+        f"its vote, because the log of n{newcomer} is shorter. In Paxos, n{keeper} promises the ballot, and reports "
+        "y=b in its answer.",
+        look_at=f"the promise of n{keeper}, and the accepted values of n{newcomer}: it still lacks y=b.",
+        function=election.on_prepare,
+        paper="Paxos Made Simple §2.2, phase 1b",
+        node=keeper,
+    )
+    cluster.until_sent("Accepted")
+    yield cluster.explain(
+        f"n{newcomer} leads, and has learnt y=b from the promise. It must propose y=b again in the same slot, and not "
+        "another value. If y=b was chosen before, it stays chosen. If not, it may be chosen now.",
+        look_at=f"the accepted values of n{newcomer} and n{keeper}: y=b has the new ballot.",
         function=election.pmax,
         paper="Paxos Made Simple §2.2: P2c",
-        node=new,
+        node=newcomer,
     )
 
 

@@ -22,6 +22,7 @@ OstrakaError
 ├── OutcomeUnknown       the request may have been executed
 │   ├── PartlyWritten    a bucket's write is on fewer replicas than requested
 │   ├── PartlyStored     `put_many` has stored only its first rows
+│   ├── PartlyDeleted    `delete_many` has deleted only its first rows
 │   ├── NoSpace          a member's disk is full, or the quota is exceeded
 │   ├── Interrupted      `Lost` after the first effects, as in a saga
 │   └── SessionExpired   the cluster no longer knows the session or the reply
@@ -192,6 +193,18 @@ class PartlyStored(OutcomeUnknown):
     def __init__(self, message: str, stored: int, uncertain: int) -> None:
         super().__init__(message)
         self.stored = stored
+        self.uncertain = uncertain
+
+
+class PartlyDeleted(OutcomeUnknown):
+    """`delete_many` has deleted `deleted` rows, and perhaps up to `uncertain` others.
+
+    `__cause__` is the reason. To continue, repeat the call.
+    """
+
+    def __init__(self, message: str, deleted: int, uncertain: int) -> None:
+        super().__init__(message)
+        self.deleted = deleted
         self.uncertain = uncertain
 
 

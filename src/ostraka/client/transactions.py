@@ -162,6 +162,12 @@ class CommitSessions:
             return await self._reserved._write(COMMIT, request, None)
         return await self._unreserved.write(COMMIT, request, None)
 
+    async def txn(self, request: etcd.TxnRequest) -> Any:
+        """Send a `TxnRequest` until its outcome is known. It has no id, so it needs a session in each keyspace."""
+        if self._calls.has_session:
+            return await self._calls.unary(TXN, request, repeatable=True)
+        return await self._unreserved.write(TXN, request, None)
+
 
 class Ownership(Protocol):
     """A lock or a leadership: its key, and the create revision of that key."""

@@ -11,8 +11,9 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Crashes, Partitions, Pauses
 from ostraka.simulation.faults.link_faults import DelayedRequests
+from tests.seeds import IS_SOAK
 
-from .transaction_programs import Indexing, Paying
+from .transaction_programs import Indexing, Inserting, Paying
 
 pytestmark = pytest.mark.cluster
 
@@ -42,3 +43,13 @@ def test_indexes_and_rows_agree(monkeypatch):
     world = World(1, workload=Indexing, nodes=3, faults=FAULTS)
     world.run(6 * SECOND)
     assert {f"an index that is {state}" for state in ("building", "ready", "dropping")} <= world.counts.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 11 if IS_SOAK else 2))
+@pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
+def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engine, nodes, seed):
+    monkeypatch.setattr(indexes, "STEP_ROWS", 2)
+    world = World(seed, workload=Inserting, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)
+    world.run(4 * SECOND)
+    assert len(world.workload.added) > 10 and world.workload.refused and world.counts["a deleted row"]

@@ -86,20 +86,65 @@ class Indexing(Committing):
     def applied(self, outcome):
         for change in outcome.changes:
             self.state[change.key.decode()] = change.new and change.new.value.decode()
-        rows = {key: json.loads(value) for key, value in self.below("users/@row/").items()}
-        assert len({row["email"] for row in rows.values()}) == len(rows), f"an email is not unique: {rows}"
-        schema = json.loads(self.state.get("users/@schema", "{}")).get("indexes", {})
-        for name, expected in (
-            ("email:unique", {f"s:{row['email']}#": key for key, row in rows.items()}),
-            ("city", {f"s:{row['city']}#{key}": key for key, row in rows.items()}),
-        ):
-            entries, state = self.below(f"users/@index/{name}/"), schema.get(name, {}).get("state")
-            holds = {None: not entries, "building": entries.items() <= expected.items(), "ready": entries == expected}
-            assert holds.get(state, True), f"the index {name} is {state}, with {entries} for {rows}"
+        for state in check_indexes("users", self.state):
             self.world.counts[f"an index that is {state}"] += 1
         self.results += bool(outcome.changes)
 
-    def below(self, prefix):
-        return {
-            key.removeprefix(prefix): value for key, value in self.state.items() if value and key.startswith(prefix)
-        }
+
+class Inserting(Indexing):
+    """The other programs use `insert` and `delete_many`. An insert adds its row once, and its error tells the truth."""
+
+    def __init__(self, world, dice):
+        super().__init__(world, dice)
+        self.numbers = itertools.count(100)
+        self.added, self.refused = set(), set()
+
+    async def program(self, client, number):
+        if number == 1:
+            return await super().program(client, number)
+        users, bits = client.collection("users", User, key="id", indexes=[unique("email")]), self.dice.getrandbits
+        while True:
+            user = User(next(self.numbers), str(bits(1)), f"new{bits(5):02}")
+            try:
+                await users.insert(user)
+            except AlreadyExists:
+                self.refused.add(user.id)
+                self.world.counts["a deleted row"] += await users.delete_many(index="email", start=user.email)
+            except NotExecuted:
+                self.refused.add(user.id)
+                raise
+            await asyncio.sleep(self.dice.random() / 20)
+
+    def applied(self, outcome):
+        super().applied(outcome)
+        for change in outcome.changes:
+            if change.new and change.key.startswith(b"users/@row/") and b"new" in change.new.value:
+                number = json.loads(change.new.value)["id"]
+                assert number not in self.added, f"the row {number} was added twice"
+                self.added.add(number)
+
+    def check(self):
+        assert not self.added & self.refused, f"refused rows were added: {self.added & self.refused}"
+        return super().check()
+
+
+def check_indexes(collection, pairs):
+    """Assert that the users among these pairs agree with their indexes. Returns the state of each index."""
+
+    def below(part):
+        prefix = f"{collection}/{part}"
+        return {key.removeprefix(prefix): value for key, value in pairs.items() if value and key.startswith(prefix)}
+
+    rows = {key: json.loads(value) for key, value in below("@row/").items()}
+    assert len({row["email"] for row in rows.values()}) == len(rows), f"an email is not unique: {rows}"
+    schema = json.loads(pairs.get(f"{collection}/@schema", "{}")).get("indexes", {})
+    states = []
+    for name, expected in (
+        ("email:unique", {f"s:{row['email']}#": key for key, row in rows.items()}),
+        ("city", {f"s:{row['city']}#{key}": key for key, row in rows.items()}),
+    ):
+        entries, state = below(f"@index/{name}/"), schema.get(name, {}).get("state")
+        holds = {None: not entries, "building": entries.items() <= expected.items(), "ready": entries == expected}
+        assert holds.get(state, True), f"the index {name} is {state}, with {entries} for {rows}"
+        states.append(state)
+    return states

@@ -3,7 +3,8 @@
 - `asynchronous`  the methods of a collection, for asyncio; `blocking` has them for threads;
 - `indexes`       the stored schema, and the entries, building and removal of indexes;
 - `reading`       rows that another version of their class has written;
-- `bulk`          writes of many rows;
+- `new_rows`      inserts with one request;
+- `bulk`          writes and deletions of many rows;
 - `rewrite`       the online rewrite of all rows;
 - `ranges`        the keys that a selection covers; `search_fields` converts its values;
 - `row_types`     dataclasses, msgspec's Structs and pydantic's models as JSON;

@@ -13,13 +13,15 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 from uuid import UUID
 
-from ostraka.client.collections.bulk import BulkWrite
-from ostraka.client.collections.indexes import Indexes, IndexSchema
+from ostraka.client.collections.bulk import BulkDelete, BulkWrite
+from ostraka.client.collections.indexes import CheckedSchema, Indexes, IndexSchema
 from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.new_rows import NewRows
 from ostraka.client.collections.ranges import PairScan, Ranges, spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
+from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
@@ -118,6 +120,7 @@ class AsyncCollection(Generic[Row]):
         self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)], values)
         declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
         self._indexes: Final = Indexes(client, name, self._type, declared)
+        self._new_rows: Final = NewRows(client, self._indexes)
         self._building = asyncio.Lock()
         self._warned: Final[set[tuple[bytes, str]]] = set()  # A bound gets one warning for each index.
         self._transaction: AsyncTransaction | None = None
@@ -165,7 +168,7 @@ class AsyncCollection(Generic[Row]):
         """
         source = rows if isinstance(rows, AsyncIterable) else _asynchronous(iter(rows))
         bulk = self._bulk_write()
-        with bulk.reporting(commits=self._transaction is None):
+        with bulk.reporting():
             try:
                 async for row in source:
                     if bulk.add(row):
@@ -174,22 +177,28 @@ class AsyncCollection(Generic[Row]):
                 await bulk.flush()  # The rows before the one that has failed.
                 raise
             await bulk.flush()
-        return bulk.stored
+        return bulk.done
 
     def _bulk_write(self) -> BulkWrite[Row]:
-        return BulkWrite(self._type, self._indexes, self._change)
+        return BulkWrite(self._type, self._indexes, self._change, commits=self._transaction is None)
 
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
         key, replacing = self._type.encode(row)
         data = replacing(None)
 
-        async def insert(t: AsyncTransaction) -> None:
+        async def insert(t: AsyncTransaction) -> CheckedSchema | None:
             if await t._value(self._indexes.row_prefix + key) is not None:
                 raise AlreadyExists(f"{self.name} has the row {key!r} already: use put() to replace it")
-            await self._indexes.write_row(t, key, data)
+            schema = await self._indexes.checked_schema(t)
+            await self._indexes.write_row(t, key, data, schema)
+            return self._indexes.lasting(t, schema)
 
-        await self._change(insert, [(key, data)])
+        if self._transaction is not None:
+            await to_loop()
+            await self._change(insert, [(key, data)])
+        elif not await self._new_rows.try_insert(key, data):
+            self._new_rows.assumed = await self._change(insert, [(key, data)])
 
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
@@ -205,6 +214,27 @@ class AsyncCollection(Generic[Row]):
             return None
 
         return await self._change(delete, [(spellings[0], None)])
+
+    async def delete_many(self, **selection: Unpack[Selection]) -> int:
+        """Delete the rows of a `Selection`, in many small transactions and bounded memory. Returns their number.
+
+        A row that leaves the selection meanwhile stays. Raises ValueError without `prefix`, `start` or `end`, and
+        PartlyDeleted, which tells how many rows are deleted. With `within`, it raises the errors of a transaction.
+        """
+        bulk = self._bulk_delete(selection)
+        with bulk.reporting():
+            await bulk.run()
+        return bulk.done
+
+    def _bulk_delete(self, selection: Selection) -> BulkDelete:
+        index = self._index_of(selection)
+        ranges = self._ranges(index, selection, deletes=True)
+        reverse = selection.get("reverse", False)
+
+        async def scan(page: int) -> PairScan:
+            return (await self._select_checked(index, ranges, None, reverse, page)).pairs
+
+        return BulkDelete(self._indexes, self._change, self._transaction is None, index, ranges, scan)
 
     async def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
@@ -292,10 +322,12 @@ class AsyncCollection(Generic[Row]):
         rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
         return await rewrite.run(self._client, f"{self.name}/@rewrite/{name}".encode(), progress)
 
-    def _ranges(self, index: IndexSchema | None, selection: Selection) -> Ranges:
+    def _ranges(self, index: IndexSchema | None, selection: Selection, deletes: bool = False) -> Ranges:
         fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
         ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
+        if deletes:
+            _refuse_wide_deletion(selection, fields, ranges)
         for bound in ranges.idle_bounds:
             if (base, bound) not in self._warned:
                 self._warned.add((base, bound))
@@ -348,6 +380,12 @@ class AsyncCollection(Generic[Row]):
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index):
                 await self._indexes.check_forms(t, index.fields)
                 return _Selected(t, index, ranges, entries)
+        return await self._select_checked(index, ranges, after, reverse, page)
+
+    async def _select_checked(
+        self, index: IndexSchema | None, ranges: Ranges, after: bytes | None, reverse: bool, page: int
+    ) -> _Selected:
+        """As `_select`, but the index is checked first, and no rows are read for its entries."""
         checked = await self._checked_transaction(index, ranges)
         if checked is None:
             return _Selected(await self._reader.transaction(), index, ranges, PairScan([]))
@@ -459,6 +497,24 @@ class AsyncRowWatch(Generic[Row]):
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:
     for row in rows:
         yield row
+
+
+def _refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: Ranges) -> None:
+    """Raise ValueError if a slip may have widened a selection. Reads accept these, but a deletion is final."""
+    for name in ("start", "end"):
+        if name in selection:
+            bound = selection[name]
+            values = bound if isinstance(bound, tuple) else (bound,)
+            if not values or not all(map(SearchField.is_comparable, fields, values)):
+                names = ", ".join(field.stored.name for field in fields)
+                raise ValueError(
+                    f"nothing was deleted, since {name}={bound!r:.80} can't be compared with ({names}): "
+                    f"give values of their types, without None, or omit {name}"
+                )
+    if not ranges.has_values:
+        raise ValueError("nothing was deleted: delete_many needs a prefix, a start or an end")
+    if ranges.idle_bounds:
+        raise ValueError(f"nothing was deleted: {_advice_on_bound(selection, ranges.idle_bounds[0], len(fields))}")
 
 
 def _advice_on_bound(selection: Mapping[str, Any], name: str, field_count: int) -> str:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
-    """Read rows, inline if nothing else in this thread can interfere.
+    """Read or insert rows, inline if nothing else in this thread can interfere.
 
     Validators and conversions catch errors, so they would hide one of a signal's handler. A running loop would adopt
     the generators of a scan, and close them at its end.
@@ -123,7 +123,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """
         source = iter(rows)
         bulk = self._wrapped._bulk_write()
-        with bulk.reporting(commits=self._wrapped._transaction is None):
+        with bulk.reporting():
             try:
                 for row in source:
                     if bulk.add(row):
@@ -132,15 +132,26 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
                 self._thread.wait(bulk.flush())  # The rows before the one that has failed.
                 raise
             self._thread.wait(bulk.flush())
-        return bulk.stored
+        return bulk.done
 
     def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
-        self._thread.wait(self._wrapped.insert(row))
+        _read(self._thread, self._wrapped.insert(row))
 
     def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
         return self._thread.wait(self._wrapped.delete(key))
+
+    def delete_many(self, **selection: Unpack[Selection]) -> int:
+        """Delete the rows of a `Selection`, in many small transactions and bounded memory. Returns their number.
+
+        A row that leaves the selection meanwhile stays. Raises ValueError without `prefix`, `start` or `end`, and
+        PartlyDeleted, which tells how many rows are deleted. With `within`, it raises the errors of a transaction.
+        """
+        bulk = self._wrapped._bulk_delete(selection)
+        with bulk.reporting():
+            self._thread.wait(bulk.run())
+        return bulk.done
 
     def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""

@@ -1,8 +1,8 @@
-"""`put_many`: the effect of a loop of `put`, with many rows in each transaction.
+"""`put_many` and `delete_many`: the effect of a loop of `put` or `delete`, with many rows in each transaction.
 
-One batch is in memory, and batches are stored in order. So after an error, one number tells which rows are stored.
+One batch is in memory, and batches are committed in order. So after an error, one number tells how far the call came.
 
-Evidence: tests/client/collections/test_collection_bulk.py.
+Evidence: tests/client/collections/test_collection_bulk.py, tests/client/collections/test_delete_many.py.
 """
 
 from __future__ import annotations
@@ -10,14 +10,20 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-from ostraka.client.collections.indexes import STEP_BYTES, Indexes
+from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
+from ostraka.client.collections.keys import lacks_field
+from ostraka.client.collections.ranges import PairScan, Ranges
 from ostraka.client.collections.row_types import Row, RowType
-from ostraka.client.transactions import AsyncTransaction
-from ostraka.errors import AlreadyExists, NotExecuted, PartlyStored, TooLarge
+from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
+from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
 
 BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, they fit the default of --max-txn-ops.
+
+Change = Callable[..., Awaitable[Any]]
+"""See `AsyncCollection._change`."""
+Item = TypeVar("Item")
 
 
 class _Encoded(NamedTuple):
@@ -31,18 +37,60 @@ class _Written(NamedTuple):
     refusal: Exception | None  # The error of the next row.
 
 
-class BulkWrite(Generic[Row]):
-    """One call of `put_many`. `change`: see `AsyncCollection._change`."""
+class _Bulk:
+    """The progress of a call. `commits`: False in the program's transaction, whose end decides about all rows."""
 
-    def __init__(self, row_type: RowType[Row], indexes: Indexes, change: Callable[..., Awaitable[Any]]) -> None:
-        self._type: Final = row_type
+    _error: ClassVar[type[PartlyStored | PartlyDeleted]]
+
+    def __init__(self, indexes: Indexes, change: Change, commits: bool) -> None:
         self._indexes: Final = indexes
         self._change: Final = change
+        self._commits: Final = commits
+        self._taken = 0  # Rows that are or may be written. After an interrupt, the loop may still send the batch.
+        self.done = 0
+
+    async def _in_parts(self, commit: Callable[[Sequence[Item]], Awaitable[None]], batch: Sequence[Item]) -> None:
+        """Commit a batch, and halve it while it is too large."""
+        try:
+            return await commit(batch)
+        except TooLarge:  # The size also depends on the indexes, and on stored fields that the class lacks.
+            if len(batch) == 1:
+                raise
+        half = len(batch) // 2
+        await self._in_parts(commit, batch[:half])
+        await self._in_parts(commit, batch[half:])
+
+    @contextmanager
+    def reporting(self) -> Iterator[None]:
+        """Let errors tell how far the call came."""
+        try:
+            yield
+        except BaseException as error:
+            if not self._commits:
+                raise
+            done = self.done
+            uncertain = self._taken - done
+            report = self._report(done, uncertain)
+            if isinstance(error, Exception):
+                raise self._error(f"{report}: {type(error).__name__}: {error}", done, uncertain) from error
+            error.add_note(report)  # An interrupt or a cancellation must keep its class.
+            raise
+
+    def _report(self, done: int, uncertain: int) -> str:
+        raise NotImplementedError
+
+
+class BulkWrite(_Bulk, Generic[Row]):
+    """One call of `put_many`."""
+
+    _error = PartlyStored
+
+    def __init__(self, row_type: RowType[Row], indexes: Indexes, change: Change, commits: bool) -> None:
+        super().__init__(indexes, change, commits)
+        self._type: Final = row_type
         self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in indexes.declared))
         self._batch: list[_Encoded] = []
         self._bytes = 0
-        self._taken = 0  # Rows that are or may be stored. After an interrupt, the loop may still send the batch.
-        self.stored = 0
 
     def add(self, row: Row) -> bool:
         """Add a row to the batch. Returns True if that is full. Raises TypeError or ValueError."""
@@ -61,22 +109,14 @@ class BulkWrite(Generic[Row]):
         if not batch:
             return
         try:
-            await self._store(batch)
+            await self._in_parts(self._store, batch)
         except (NotExecuted, ValueError):
-            self._taken = self.stored
+            self._taken = self.done
             raise
 
     async def _store(self, rows: Sequence[_Encoded]) -> None:
-        try:
-            written: _Written = await self._change(partial(self._write, rows), [(row.key, row.data) for row in rows])
-        except TooLarge:  # The size also depends on the indexes, and on stored fields that the class lacks.
-            if len(rows) == 1:
-                raise
-            half = len(rows) // 2
-            await self._store(rows[:half])
-            await self._store(rows[half:])
-            return
-        self.stored += written.rows
+        written: _Written = await self._change(partial(self._write, rows), [(row.key, row.data) for row in rows])
+        self.done += written.rows
         if written.refusal is not None:
             raise written.refusal
 
@@ -92,19 +132,82 @@ class BulkWrite(Generic[Row]):
                 return _Written(position, error)  # The rows before it are committed.
         return _Written(len(rows), None)
 
-    @contextmanager
-    def reporting(self, commits: bool) -> Iterator[None]:
-        """Let errors tell which rows are stored. `commits`: False in a transaction, whose end decides that."""
+    def _report(self, done: int, uncertain: int) -> str:
+        rest = f"perhaps the next {uncertain}" if uncertain else "no others"
+        return f"put_many has stored the first {done} rows, and {rest}"
+
+
+class BulkDelete(_Bulk):
+    """One call of `delete_many`. `scan` begins to read `ranges`, which have rows, or the entries of `index`.
+
+    The rows are chosen at one revision. So the call ends although other programs add rows, and it misses no row that
+    moves within the selection. Each transaction reads only its own rows, so new rows cause no conflicts.
+    """
+
+    _error = PartlyDeleted
+
+    def __init__(
+        self,
+        indexes: Indexes,
+        change: Change,
+        commits: bool,
+        index: IndexSchema | None,
+        ranges: Ranges,
+        scan: Callable[[int], Awaitable[PairScan]],
+    ) -> None:
+        super().__init__(indexes, change, commits)
+        self._index: Final = index
+        self._ranges: Final = ranges
+        self._scan: Final = scan
+
+    async def run(self) -> None:
+        """Delete the selected rows."""
+        while True:
+            before = self.done
+            try:
+                return await self._delete_scanned(await self._scan(BATCH_READS))
+            except SnapshotCompacted:  # A new scan finds only the rows that are left.
+                if not self._commits or self.done == before:
+                    raise
+
+    async def _delete_scanned(self, scan: PairScan) -> None:
+        prefix = self._indexes.row_prefix
+        while pairs := await scan.take(BATCH_READS):
+            keys = [pair.key.removeprefix(prefix) if self._index is None else pair.value for pair in pairs]
+            await self._in_parts(self._delete, keys)
+
+    async def _delete(self, keys: Sequence[bytes]) -> None:
+        self._taken = self.done + len(keys)
         try:
-            yield
-        except BaseException as error:
-            if not commits:
-                raise
-            stored = self.stored
-            uncertain = self._taken - stored
-            rest = f"perhaps the next {uncertain}" if uncertain else "no others"
-            summary = f"put_many has stored the first {stored} rows, and {rest}"
-            if isinstance(error, Exception):
-                raise PartlyStored(f"{summary}: {type(error).__name__}: {error}", stored, uncertain) from error
-            error.add_note(summary)  # An interrupt or a cancellation must keep its class.
+            self.done += await self._change(partial(self._write, keys), [(key, None) for key in keys])
+        except (NotExecuted, ValueError):
+            self._taken = self.done
             raise
+        self._taken = self.done
+
+    async def _write(self, keys: Sequence[bytes], t: AsyncTransaction) -> int:
+        schema = await self._indexes.checked_schema(t)
+        index = self._index and schema.indexes.get(self._index.name, self._index)
+        deleted = 0
+        for key in keys:
+            if await self._is_selected(t, index, key):
+                await self._indexes.write_row(t, key, None, schema)
+                deleted += 1
+        return deleted
+
+    async def _is_selected(self, t: AsyncTransaction, index: IndexSchema | None, key: bytes) -> bool:
+        """True if a row exists in this transaction, and belongs to the selection. It need not fit the class."""
+        stored_key = self._indexes.row_prefix + key
+        row = await t._value(stored_key)
+        if row is None or index is None:
+            return row is not None
+        if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
+            row = await self._indexes.complete_row(t, stored_key) or row
+        try:
+            return self._indexes.entry(index, key, row) in self._ranges
+        except ValueError:  # A plain put has replaced the row, and left its entry.
+            return False
+
+    def _report(self, done: int, uncertain: int) -> str:
+        rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
+        return f"delete_many has deleted {done} rows, and {rest}"

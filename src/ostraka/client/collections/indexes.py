@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -55,6 +55,19 @@ class Schema(msgspec.Struct, forbid_unknown_fields=True):
         return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
 
 
+class CheckedSchema(NamedTuple):
+    """A schema for which a class may write rows, as long as these pairs are unchanged."""
+
+    schema: Schema
+    pairs: Mapping[bytes, KeyValue]
+
+
+class Values(Protocol):
+    """The stored values on which the writes of a row depend. Usually, a transaction reads them."""
+
+    async def _value(self, key: bytes) -> bytes | None: ...
+
+
 class IndexEntries:
     """The entries that the rows of one collection need. They follow from a row's JSON, without its class."""
 
@@ -71,7 +84,7 @@ class IndexEntries:
         return f"{self._name}/@incomplete/{index.name}/".encode()
 
     async def changed_entries(
-        self, t: AsyncTransaction, index: IndexSchema, key: bytes, row: bytes | None
+        self, t: Values, index: IndexSchema, key: bytes, row: bytes | None
     ) -> dict[bytes, bytes | None]:
         old, new = None, None if row is None else self.entry(index, key, row)
         if (before := await t._value(self.row_prefix + key)) is not None:
@@ -99,7 +112,7 @@ class IndexEntries:
             raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
         return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
 
-    async def _require_unused(self, t: AsyncTransaction, index: IndexSchema, entry: bytes, key: bytes) -> None:
+    async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
         if index.unique and (owner := await t._value(entry)) not in (None, key):
             fields = " and ".join(field.name for field in index.fields)
             raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self._name} can't have the same {fields}")
@@ -148,8 +161,8 @@ class Indexes(IndexEntries):
     async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
         """Raise Refused if the class serializes the key or these fields in another way than the first rows."""
         await self.schema(t)
-        revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
-        names = [field.name for field in (*self._key, *fields) if self._checked.get(field.name) != revision]
+        revision = t._revision_of(self._schema_key)
+        names = self._unchecked(t, fields)
         if names and revision:
             # In the program's transaction, this read would cause conflicts.
             async with self._client.transaction() as own:
@@ -158,6 +171,11 @@ class Indexes(IndexEntries):
             for name in names:
                 if (self._type.check_form(name, rows) or not is_last) and revision != UNCOMMITTED:
                     self._checked[name] = revision
+
+    def _unchecked(self, t: AsyncTransaction, fields: Sequence[KeyField]) -> list[str]:
+        """The names of those among the key's fields and these whose form is not known to be right."""
+        revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
+        return [field.name for field in (*self._key, *fields) if self._checked.get(field.name) != revision]
 
     async def is_validated(self, revision: int) -> bool:
         """True if a row of this revision was validated before it was stored. All clients that do so create `@forms`."""
@@ -220,12 +238,26 @@ class Indexes(IndexEntries):
         await self.check_forms(t, schema.indexed)
         return schema
 
+    def lasting(self, t: AsyncTransaction, schema: Schema) -> CheckedSchema | None:
+        """The result of `checked_schema`, for later writes. None: it is new, or they must check its forms again."""
+        pairs = {}
+        for key in (self._schema_key, self._forms_key):
+            if key in t._writes or (pair := t._pairs.get(key)) is None:
+                return None
+            pairs[key] = pair
+        return None if self._unchecked(t, schema.indexed) else CheckedSchema(schema, pairs)
+
     async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None, schema: Schema | None = None) -> None:
         """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes.
 
         `schema`: the result of `checked_schema`, if the caller has it.
         """
-        schema = schema or await self.checked_schema(t)
+        writes = await self.writes_of(t, schema or await self.checked_schema(t), key, row)
+        for name, value in writes.items():
+            t._set(name, value)
+
+    async def writes_of(self, t: Values, schema: Schema, key: bytes, row: bytes | None) -> dict[bytes, bytes | None]:
+        """The writes that put or delete (None) a row. Raises AlreadyExists or ValueError."""
         writes = {self.row_prefix + key: row}
         if await t._value(self._forms_key) is None:
             writes[self._forms_key] = b"{}"
@@ -234,8 +266,7 @@ class Indexes(IndexEntries):
         for index in schema.indexes.values():
             if index.state != "dropping":
                 writes |= await self.changed_entries(t, index, key, row)
-        for name, value in writes.items():
-            t._set(name, value)
+        return writes
 
     async def decode(self, t: AsyncTransaction, key: bytes, data: bytes, revision: int) -> tuple[Any, bytes]:
         """See `RowType.decode`. `revision`: that of the row's last change."""

@@ -108,6 +108,14 @@ class SearchField:
             return bound.replace("-", "").ljust(32, "0") if re.fullmatch("[0-9a-f-]*", bound) else bound
         return bound
 
+    def is_comparable(self, bound: Any) -> bool:
+        """True if a bound can be converted to the field's type. Others may be before or after all values."""
+        try:
+            self._typed(self.rounded_up(bound))
+        except ValueError:
+            return False
+        return bound is not None
+
     def _typed(self, value: Any) -> Any:
         """A search value with the declared type. Validators and constraints don't apply: `start=0` is always valid."""
         if type(value) in self._classes or Any in self._classes:

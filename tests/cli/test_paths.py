@@ -16,7 +16,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.paths import require_local
 
 URL = "s3://name:secret@company/prod"
-FLAGS = ("data-dir", "wal-dir", "log-outputs", "config-file", "cert-file", "peer-key-file", "node-key")
+FLAGS = ("data-dir", "wal-dir", "log-outputs", "audit-log", "config-file", "cert-file", "peer-key-file", "node-key")
 COMMANDS = (
     *("snapshot save", "snapshot status", "bucket save cart", "bucket restore cart", "keyspace restore orders"),
     *("keys init", "recover", "recover old --save-keyspaces", "demo --data-dir", "demo --record", "get k --cacert"),

@@ -55,6 +55,7 @@ ELSEWHERE = (
     r"backup: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
     r"backup: (backup (restore|verify) \S+json|bucket restore) ",  # tests/backup/test_newest_data.py
     r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
+    r"audit-log: ",  # tests/server/audit/test_manual.py
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
     r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
     r"cluster: backup (restore --newest|start-empty)$",  # tests/clusters/test_empty_nodes.py

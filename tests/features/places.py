@@ -55,7 +55,7 @@ def run_command(words, stdin=""):
     output = io.TextIOWrapper(io.BytesIO(), write_through=True)
     given = patch.object(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin.encode())))
     # A client would repeat a learner's refusal until its timeout, since the learner may become a voter.
-    at_once = patch.dict(outcomes._BY_TEXT, {NOT_FOR_LEARNERS[1]: Refused})
+    at_once = patch.dict(outcomes.BY_TEXT, {NOT_FOR_LEARNERS[1]: Refused})
     with given, at_once, redirect_stdout(output), redirect_stderr(output):
         try:
             code = main(words)

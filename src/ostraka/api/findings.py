@@ -33,6 +33,7 @@ KINDS: Final = {
     "old_history": "old history takes far more space than the present values",
     "short_history": "history was compacted early for lack of space",
     "data_dir": "a node's data is not in its configured directory",
+    "audit_log": "a node's audit log drops lines",
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",
     "backup_damaged": "a file of the incremental backups is damaged or missing",

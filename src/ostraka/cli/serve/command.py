@@ -229,6 +229,7 @@ def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> 
         log_level=LOG_LEVELS[_one_of(settings, "log-level", tuple(LOG_LEVELS), "info")],
         log_format=_one_of(settings, "log-format", logs.FORMATS, default.log_format),
         log_outputs=_list(settings, "log-outputs") or default.log_outputs,
+        audit_log=_path(settings, "audit-log"),
     )
 
 

@@ -161,6 +161,12 @@ _MONITORING = (
         "default",
         "Outputs of the log, comma-separated: stderr, stdout, paths of files, or default, which is stderr.",
     ),
+    Flag(
+        "audit-log",
+        T,
+        "",
+        "File that gets a line of JSON for each change, login and denied call, with its user; -: the standard output.",
+    ),
     Flag("listen-metrics-urls", T, "", "Additional URLs for /metrics, /health, /livez and /readyz only."),
     Flag("metrics", T, "basic", "extensive: also show the durations of all gRPC calls (grpc_server_handling_seconds)."),
 )

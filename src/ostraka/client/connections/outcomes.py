@@ -14,40 +14,11 @@ from typing import TYPE_CHECKING, Final
 from ostraka import errors
 from ostraka.client.connections.shared_member import describe_process
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused, Unavailable
-from ostraka.transport.http2.errors import TOO_MUCH_INCOMPLETE, Status
+from ostraka.translation.error_classes import BY_PART, BY_STATUS, BY_TEXT
+from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
     from ostraka.transport.http2.client import Outcome
-
-_BY_TEXT: Final[dict[str, type[OstrakaError]]] = {
-    # The request was refused before it was proposed.
-    "etcdserver: no leader": NotLeader,
-    "etcdserver: leader changed": NotExecuted,
-    "etcdserver: unhealthy cluster": NotExecuted,
-    "etcdserver: not leader": NotLeader,
-    "etcdserver: rpc not supported for learner": NotLeader,
-    "etcdserver: mvcc: required revision has been compacted": errors.Compacted,
-    "etcdserver: mvcc: required revision is a future revision": errors.FutureRevision,
-    "etcdserver: key not found": errors.KeyNotFound,
-    "etcdserver: duplicate key given in txn request": errors.DuplicateKey,
-    "etcdserver: too many operations in txn request": errors.TooManyOperations,
-    "etcdserver: request is too large": errors.TooLarge,
-    "etcdserver: requested lease not found": errors.LeaseNotFound,
-    "etcdserver: lease already exists": errors.LeaseExists,
-    "etcdserver: permission denied": errors.PermissionDenied,
-    "etcdserver: user name is empty": errors.Unauthenticated,
-    "etcdserver: invalid auth token": errors.Unauthenticated,
-    "etcdserver: revision of auth store is old": errors.Unauthenticated,
-    "auth: revision in header is old": errors.Unauthenticated,  # The same in etcd 3.5.1. (etcd#13300)
-    "etcdserver: authentication failed, invalid user ID or password": errors.Unauthenticated,
-    "auth: authentication failed, password was given for no password user": errors.Unauthenticated,
-    # etcd executes the write that exceeds the quota, but answers it like the refused writes after it.
-    "etcdserver: mvcc: database space exceeded": errors.NoSpace,
-    "ostraka: no such session, or it was evicted: the request may have been executed before; begin a new session": (
-        errors.SessionExpired
-    ),
-    "ostraka: the reply to this request is no longer kept: it may have been executed before": errors.SessionExpired,
-}
 
 _CAUSES: Final = {
     "etcdserver: no leader": "an election is under way, or this member can't reach a majority or the leader",
@@ -60,34 +31,8 @@ _CAUSES: Final = {
 }
 """Explanations for those of etcd's messages that depend on the state of the members."""
 
-_BY_PART: Final[dict[str, type[OstrakaError]]] = {
-    " larger than max ": errors.TooLarge,
-    "HTTP status 413": errors.TooLarge,
-    "grpc: error unmarshalling request": Refused,
-    TOO_MUCH_INCOMPLETE: Overloaded,
-    "ostraka: not executed: ": NotExecuted,
-    "this node has suspended its service": NotExecuted,
-    "this member can't get a newer state": errors.Outdated,
-    "messages in the making take over": Overloaded,  # The same refusal by servers of commit 5ef2a39.
-}
-"""Errors by a part of their message. Servers and proxies send these messages before a request is executed."""
-
 _NOT_PRIMARY: Final = ("lease: not a primary lessor", "etcdserver: not a primary lessor")
 """etcd's messages if a member loses its leadership during a renewal. They have no specific status code."""
-
-_REFUSALS: Final[dict[int, type[NotExecuted]]] = {
-    Status.INVALID_ARGUMENT: Refused,
-    Status.NOT_FOUND: Refused,
-    Status.ALREADY_EXISTS: Refused,
-    Status.FAILED_PRECONDITION: Refused,
-    Status.OUT_OF_RANGE: Refused,
-    Status.DATA_LOSS: Refused,  # "corrupt cluster": refused because of its alarm.
-    Status.PERMISSION_DENIED: errors.PermissionDenied,
-    Status.UNAUTHENTICATED: errors.Unauthenticated,
-    Status.UNIMPLEMENTED: errors.NotSupported,
-    Status.ABORTED: errors.Conflict,
-}
-"""Errors by their status code. With these codes, the request was not executed."""
 
 _RETRYABLE: Final = (
     NotExecuted,
@@ -148,18 +93,18 @@ def error_of(endpoint: str, outcome: Outcome, writes: bool, size: int | None = N
         text += f" ({detail})"
     if not outcome.answered:
         return _unanswered(endpoint, text, outcome, writes)
-    if _BY_TEXT.get(message) is errors.LeaseNotFound:
+    if BY_TEXT.get(message) is errors.LeaseNotFound:
         text += ": it has ended, or its `with` block has not begun; for a key that expires, use put(…, ttl=60)"
     named = getattr(errors, outcome.trailers.get("ostraka-error", ""), None)
     if isinstance(named, type) and issubclass(named, OstrakaError):
         return named(text)
-    kind = _BY_TEXT.get(message)
+    kind = BY_TEXT.get(message)
     if kind is not None and message in _CAUSES:
         return kind(f"{text}: {_CAUSES[message]}; see `ostraka status`")
     if kind is None:
         if outcome.status == Status.RESOURCE_EXHAUSTED and message == "etcdserver: too many requests":
             return Overloaded(f"{text}: try again later")
-        kind = _by_part(outcome, size) or _REFUSALS.get(outcome.status)
+        kind = _by_part(outcome, size) or BY_STATUS.get(outcome.status)
     if kind is not None and (writes or not issubclass(kind, (OutcomeUnknown, errors.Conflict))):
         return kind(text)
     if not writes or outcome.refused:
@@ -173,13 +118,13 @@ def _by_part(outcome: Outcome, size: int | None) -> type[OstrakaError] | None:
     message = outcome.message
     if " larger than max (" in message and size is not None and f"max ({size} " not in message and not outcome.refused:
         return None  # A proxy has refused the reply, not the request.
-    return next((kind for part, kind in _BY_PART.items() if part in message), None)
+    return next((kind for part, kind in BY_PART.items() if part in message), None)
 
 
 def refusal_of(endpoint: str, reason: str) -> OstrakaError:
     """The error for a watch that the server has cancelled with this reason."""
     text = reason.rpartition(" desc = ")[2]  # Go's notation: "rpc error: code = … desc = …".
-    kind = _BY_TEXT.get(text) or (errors.PermissionDenied if "permission denied" in text else Refused)
+    kind = BY_TEXT.get(text) or (errors.PermissionDenied if "permission denied" in text else Refused)
     return kind(f"{endpoint}: {text}")
 
 

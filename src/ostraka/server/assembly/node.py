@@ -242,6 +242,7 @@ class ServerNode:
         self.member.gates.large_requests.scale = platform.scale
         self.member.page_cache_bytes = platform.page_cache_bytes
         self._configure_logins()
+        self._open_audit_log()
         self._restore = None if platform.lost_backup is None else AutoRestore(self.member, platform.lost_backup)
         self.monitor = Monitor(
             self.member,
@@ -258,6 +259,14 @@ class ServerNode:
         self.router.on_error = self.member.internal_errors.report
         if isinstance(self.group.engine, CatalogFollower):
             self.router = self._forwarding(self.router, self.group.engine)
+
+    def _open_audit_log(self) -> None:
+        platform = self._platform
+        if platform.audit_file is not None:
+            from ostraka.server.audit.log import AuditLog  # Imported late to save memory.
+
+            self.member.audit = AuditLog(self.member, self.config.name, platform.audit_file, platform.wall_clock)
+            self._closers.insert(0, self.member.audit.close)  # The last one, since the others end calls.
 
     def _pass_on(self, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
         from ostraka.server.data_nodes.forwarding import pass_on  # Most members never need it.
@@ -311,6 +320,8 @@ class ServerNode:
         config, member, platform = self.config, self.member, self._platform
         self.host.start(self._directory)
         self.monitor.start(config.name)
+        if member.audit is not None:
+            member.audit.start()
         spawn(self.host, mark_times(member, platform.wall_clock))
         member.awaited_copies.is_newcomer = platform.is_newcomer
         spawn(self.host, member.awaited_copies.follow(platform.record_readiness))

@@ -18,6 +18,7 @@ from ostraka.node.clock import Clock
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.signing import Signer
+from ostraka.server.audit.file import AuditFile
 from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.backup.auto_restore import Founding, Restorer
 from ostraka.server.backup.series_writer import BackupSaver
@@ -51,6 +52,7 @@ class Platform:
         self.reserves = Reserves()
         self.vitals = Vitals()
         self.event_file: EventFile | None = None
+        self.audit_file: AuditFile | None = None
         self.start_backup: StartBackup | None = None
         self.log_scale = 1.0  # The factor for the size of the log on a small volume.
         self.page_cache_bytes = 0  # See `Member`.

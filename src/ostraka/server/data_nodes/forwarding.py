@@ -233,6 +233,9 @@ class _Relay:
         self.rpc: Final = rpc
         self.upstream: Final = upstream
         upstream.add(self)
+        rpc.ask = request
+        if rpc.member.audit is not None:
+            rpc.member.audit.forget(call)
         metadata = {**call.metadata, **dict(added)}.items()
         clock = rpc.member.host.clock
         self.outgoing: ClientCall = upstream.connection.stream(
@@ -302,6 +305,8 @@ class _Replies:
             return
         problem = f"this node forwards to node {upstream.target:x}: {outcome.message}"
         if outcome.refused or upstream.transport is None:
+            if rpc.member.audit is not None:  # No other node has seen the call.
+                rpc.member.audit.begin(rpc)
             rpc.refuse(NO_LEADER, f"nothing was done: {problem}")
         else:
             rpc.refuse(CONNECTION_LOST, problem)

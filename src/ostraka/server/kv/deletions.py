@@ -53,6 +53,7 @@ ROWS_PER_TURN = 250
 def when_counted(rpc: Rpc, reply: Deleting) -> Steps[Any]:
     """The complete result of a large deletion. The timeout applies to each step, not to all of them."""
     member, clock = rpc.member, rpc.member.host.clock
+    rpc.note_result(reply)
     applied = deadline = -1
     while not rpc.call.over:
         done = member.query(reply)

@@ -161,6 +161,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     log_level: str = "info"
     log_format: str = "console"  # One of `logs.FORMATS`.
     log_outputs: tuple[str, ...] = ("default",)
+    audit_log: Path | None = None  # See `server.audit`. `-`: the standard output.
     repair_after: Duration = REPAIR_AFTER
 
     def member_ids(self) -> dict[str, NodeId]:

@@ -200,6 +200,8 @@ class NodeCollector(Collector):
         yield _labelled(GaugeMetricFamily, "ostraka_findings", "Problems of the cluster.", ["kind", "level"], counts)
         yield _gauge("ostraka_retained_log_bytes", "Log kept for lagging peers.", member.host.log.wal.retained_size())
         yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
+        dropped = 0 if member.audit is None else member.audit.dropped
+        yield _counter("ostraka_audit_lines_dropped_total", "Lines that are missing in the audit log.", dropped)
         ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]
         yield _labelled(GaugeMetricFamily, "ostraka_certificate_end_seconds", "Time of expiry.", ["flag"], ends)
         lag = GaugeMetricFamily("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.")

@@ -27,6 +27,8 @@ from ostraka.model.requests import Members as Configuration
 from ostraka.node.flush_policy import SEGMENTS_PER_VOLUME, small_volume_policy, staggered_policy
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.assembly.platform import Platform
+from ostraka.server.audit.file import AuditFile
+from ostraka.server.audit.lines import gap_line
 from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.backup.process import start_export
 from ostraka.server.monitoring.event_file import EventFile
@@ -104,6 +106,11 @@ class ServerPlatform(Platform):
         self.vitals = Vitals(time.process_time, resident_bytes, volume)
         self.is_newcomer = (config.data_dir / NEWCOMER_FILE).exists()
         self.event_file = EventFile(config.data_dir, self.data_disk.run_later)
+        if config.audit_log is not None:
+            self.audit_file = AuditFile(config.audit_log, lambda count: gap_line(self.wall_clock(), config.name, count))
+            closers.append(self.audit_file.close)
+            if config.process == 1:  # A further process may be restarted at any time, and then only reports the error.
+                self.audit_file.require_usable()
         self.start_backup = partial(start_export, self._table)
         thread = PasswordThread(loop.call_soon_threadsafe)
         closers.append(thread.close)

@@ -137,6 +137,8 @@ class Rpc:
         self.flow.account.calls += 1
         self.flow.account.received += size
         tally.started += 1
+        if member.audit is not None:
+            member.audit.begin(self)
 
     @property
     def sharded(self) -> OpenKeyspace:
@@ -175,6 +177,8 @@ class Rpc:
     def reply(self, message: bytes, now: Instant = 0) -> None:
         """End the call with its reply. `now`: the time, if the caller has just read the clock."""
         call, tally, size, unread = self.call, self.tally, len(message), self.member.unread
+        if self.member.audit is not None:
+            self.member.audit.replied(call, message)
         if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size, self.is_long_read):
             if not self.writes:
                 self.refuse(TOO_MANY_REQUESTS)
@@ -203,13 +207,17 @@ class Rpc:
         if self.writes:
             self._settle(now)
         self._end(refusal[0], now - self.call.started)
-        self.count_denial(refusal, self.ask)
+        self.report_refusal(refusal, self.ask, error)
         refuse(self.call, self.tally, refusal, detail, error)
 
-    def count_denial(self, refusal: Refusal, ask: Any) -> None:
-        """Report a refused request to the operator, if it lacks a permission: see `DenialLog`."""
-        if self.member.denials is not None:
-            self.member.denials.add(self.call, self.tally.path, refusal, ask)
+    def report_refusal(self, refusal: Refusal, ask: Any, error: str = "") -> None:
+        """See `Member.report_refusal`."""
+        self.member.report_refusal(self.call, self.tally.path, refusal, ask, error)
+
+    def note_result(self, result: object) -> None:
+        """See `AuditLog.note_result`."""
+        if self.member.audit is not None:
+            self.member.audit.note_result(self.call, result)
 
     def refuse_for_shortage(self, reason: str) -> None:
         """End a call that has waited at a gate in vain."""

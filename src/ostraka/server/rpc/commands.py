@@ -40,6 +40,7 @@ def command_handler(
         done = yield from rpc.keyspace.execute(rpc, command)
         if isinstance(done, Failure):
             return refused_as or done.code, done.message
+        rpc.note_result(done)
         return pack(rpc.keyspace.packer, done, command)
 
     return handle

@@ -41,6 +41,7 @@ from ostraka.transport.http2.server import ServerCall
 if TYPE_CHECKING:
     from ostraka.node.buckets import Buckets
     from ostraka.node.sharding.keyspaces import Keyspaces
+    from ostraka.server.audit.log import AuditLog
     from ostraka.server.monitoring.denials import DenialLog
     from ostraka.server.services.cluster.snapshot import StartBackup
     from ostraka.server.services.watch.service import Watch
@@ -82,6 +83,7 @@ class Member:
     # Gets each unary call that took at least that time, with its gRPC status and its duration.
     on_slow_call: Callable[[Rpc, int, Duration], None] | None = None
     denials: DenialLog | None = None  # None: this member has no monitor.
+    audit: AuditLog | None = None  # None: without --audit-log.
 
     call_object: Callable[..., object] | None = None  # Set by a program that embeds this member.
 
@@ -338,6 +340,13 @@ class Member:
     def refusal(self, error: OstrakaError) -> Refusal:
         """The refusal that etcd gives for this error."""
         return refusal_for_error(error, self.failed)
+
+    def report_refusal(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, error: str = "") -> None:
+        """Report a refused call, or a refused request on a stream, to the `DenialLog` and the `AuditLog`."""
+        if self.denials is not None:
+            self.denials.add(call, path, refusal, ask)
+        if self.audit is not None:
+            self.audit.refused(call, path, refusal, ask, error)
 
     def watch_held_writes(self, until: Instant) -> None:
         """Set a timer for each held write whose caller gives up before this time, so that it learns the outcome."""

@@ -189,6 +189,8 @@ class _Stream:
         if self._source is not None:
             self._source.stop()
         if refusal is None:
+            if (audit := self._snapshots.member.audit) is not None:
+                audit.replied(self._call, b"")
             self._snapshots.tally.handled[0] += 1
             self._call.finish(trailers=self._left_out)
         else:

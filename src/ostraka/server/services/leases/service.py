@@ -114,7 +114,7 @@ class KeepAlives:
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            self.rpc.count_denial(refusal, None)
+            self.rpc.report_refusal(refusal, None)
             refuse(self._call, self.rpc.tally, refusal)
             self._close()
 

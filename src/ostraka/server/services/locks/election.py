@@ -169,7 +169,7 @@ class Observer:
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            self._rpc.count_denial(refusal, etcd.LeaderRequest(name=self._name))
+            self._rpc.report_refusal(refusal, etcd.LeaderRequest(name=self._name))
             refuse(self.call, self._service.member.tally(OBSERVE), refusal)
             self._close()
 

@@ -82,7 +82,10 @@ class LockCall:
             self._rpc.refuse(TIMED_OUT, "the alarm CORRUPT was raised meanwhile: the key stays until its lease ends")
         elif result is None:
             self._rpc.tally.handled[Status.OK] += 1
-            self.call.send(self._pack(self._rpc.keyspace.packer, self.waiter))
+            reply, audit = self._pack(self._rpc.keyspace.packer, self.waiter), self._rpc.member.audit
+            if audit is not None:
+                audit.replied(self.call, reply, self.waiter.token)
+            self.call.send(reply)
             self.call.finish(trailers=((FENCING_TOKEN, str(self.waiter.token)),))
         elif isinstance(result, Failure):
             self._rpc.refuse((Status.UNKNOWN, result.message))

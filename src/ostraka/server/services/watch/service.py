@@ -354,8 +354,7 @@ class WatchStream:
         if isinstance(user, Caller):
             user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._keyspace.name) or user
         if not isinstance(user, Caller):
-            if self._member.denials is not None:
-                self._member.denials.add(self.call, self.call.head.path, user, ask)
+            self._member.report_refusal(self.call, self.call.head.path, user, ask)
             self._refuse(cancel_reason(user))
             return
         objection = watch_error(ask, self.watches)

@@ -1,0 +1,116 @@
+"""The keys in the lines of the audit log: those that a call has written, or else those that it has tried to write.
+
+Evidence: tests/server/audit/test_calls.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from ostraka.api import etcd
+from ostraka.database.commands import (
+    Add,
+    CommitTransaction,
+    DeleteDone,
+    DeleteRange,
+    Deleting,
+    Put,
+    PutDone,
+    Txn,
+    TxnDone,
+)
+from ostraka.server.audit.lines import MAX_LISTED_KEYS, Fields, Line, add_key
+from ostraka.server.audit.methods import id_text
+from ostraka.server.monitoring.call_texts import named_ranges
+from ostraka.translation.locks import queue_key
+from ostraka.translation.operations import delete_of, put_of, txn_of
+from ostraka.translation.transactions import commit_of
+
+Write = Put | DeleteRange | Add
+
+
+def command_of(ask: Any, response: Any) -> Any:
+    """A command with the writes of a request. `response`: None if the call has failed."""
+    if isinstance(ask, etcd.PutRequest):
+        return put_of(ask)
+    if isinstance(ask, etcd.DeleteRangeRequest):
+        return delete_of(ask)
+    if isinstance(ask, etcd.TxnRequest):
+        return txn_of(ask)
+    if isinstance(ask, etcd.CommitRequest):
+        return commit_of(ask)
+    if isinstance(ask, etcd.BucketChangeRequest):
+        return DeleteRange(ask.key) if ask.operation.delete else Put(ask.key)
+    if isinstance(ask, etcd.LockRequest):
+        return Put(response.key if response else queue_key(ask.name, ask.lease), lease=ask.lease)
+    if isinstance(ask, etcd.CampaignRequest):
+        return Put(response.leader.key if response else queue_key(ask.name, ask.lease), lease=ask.lease)
+    if isinstance(ask, etcd.ProclaimRequest):
+        return Put(ask.leader.key, lease=ask.leader.lease)
+    if isinstance(ask, etcd.ResignRequest):
+        return Txn(success=(DeleteRange(ask.leader.key),))
+    return DeleteRange(ask.key) if isinstance(ask, etcd.UnlockRequest) else ask
+
+
+def result_of(response: Any) -> Any:
+    """The branches and the counts of deleted keys in a response, in the form of a command's reply."""
+    if isinstance(response, etcd.DeleteRangeResponse):
+        return DeleteDone(0, response.deleted)
+    if isinstance(response, etcd.TxnResponse):
+        parts = [getattr(each, each.WhichOneof("response") or "response_put") for each in response.responses]
+        return TxnDone(0, response.succeeded, tuple([result_of(each) for each in parts]))
+    return PutDone(0)
+
+
+def writes_of(command: Any, result: Any = None, is_counted: bool = True) -> Iterator[Write]:
+    """The writes that a command has made with this result. Without a result, all that it could make."""
+    if isinstance(result, Deleting):
+        yield from writes_of(command, result.partial, is_counted=False)
+    elif isinstance(command, Txn) and isinstance(result, TxnDone):
+        branch = command.success if result.succeeded else command.failure
+        for operation, response in zip(branch, result.responses, strict=False):
+            yield from writes_of(operation, response, is_counted)
+    elif isinstance(command, Txn):
+        for operation in command.success + command.failure:
+            yield from writes_of(operation)
+    elif isinstance(command, CommitTransaction):
+        yield from command.writes
+    elif isinstance(command, Put):
+        yield command
+    elif isinstance(command, DeleteRange):
+        has_found_nothing = is_counted and isinstance(result, DeleteDone) and not result.deleted
+        if not has_found_nothing:
+            yield command
+
+
+def list_writes(line: Line, command: Any, result: Any) -> None:
+    writes = list(writes_of(command, result))
+    line.keys = [write_fields(each) for each in writes[:MAX_LISTED_KEYS]]
+    line.omitted_keys = len(writes) - len(line.keys)
+
+
+def list_reads(line: Line, path: str, ask: Any) -> None:
+    """Add the keys that a denied request would have read."""
+    reads = [each for each in named_ranges(path, ask) if not each.is_written]
+    listed = reads[: MAX_LISTED_KEYS - len(line.keys)]
+    line.keys += [_fields("read", each.key, each.end) for each in listed]
+    line.omitted_keys += len(reads) - len(listed)
+
+
+def write_fields(write: Write) -> Fields:
+    if isinstance(write, Put):
+        fields = {"op": "put"}
+        add_key(fields, "key", write.key)
+        if write.lease:
+            fields["lease"] = id_text(write.lease)
+        return fields
+    return _fields("add", write.key, b"") if isinstance(write, Add) else _fields("delete", write.key, write.range_end)
+
+
+def _fields(operation: str, key: bytes, end: bytes) -> Fields:
+    fields = {"op": operation}
+    add_key(fields, "key", key)
+    if end:
+        add_key(fields, "end", end)
+    return fields

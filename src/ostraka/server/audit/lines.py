@@ -1,0 +1,126 @@
+"""The lines of the audit log: their fields, and their encoding as JSON of a bounded length.
+
+Evidence: tests/server/audit/test_lines.py.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from ostraka.model.ids import MILLISECOND
+
+MAX_LINE_BYTES: Final = 4096  # With the newline. Linux never splits such a write to a pipe (PIPE_BUF).
+MAX_TEXT_BYTES: Final = 400  # One key or name, as JSON. A line without keys has too few of them to exceed its limit.
+MAX_LISTED_KEYS: Final = 200  # More can't fit into a line.
+
+EXECUTED: Final = "executed"
+NOT_EXECUTED: Final = "not executed"
+UNKNOWN: Final = "unknown"
+
+Fields = dict[str, Any]
+
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class Line(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
+    """One call. docs/operate/audit-log.md describes the fields. Texts from clients must have passed `bounded`."""
+
+    time: str
+    node: str
+    user: str
+    address: str
+    method: str
+    outcome: str
+    error: str = ""
+    revision: int = 0
+    keyspace: str = ""
+    bucket: str = ""
+    subject: Fields | None = None
+    request: str = ""
+    signer: str = ""
+    keys: list[Fields]
+    omitted_keys: int = 0
+
+
+def encode_line(line: Line) -> bytes:
+    """The line with its newline. Its last keys are omitted if it would be too long."""
+    encoded = _as_json(line)
+    if len(encoded) >= MAX_LINE_BYTES:
+        keys, total = line.keys, len(line.keys) + line.omitted_keys
+        line.keys, line.omitted_keys = [], total
+        room = MAX_LINE_BYTES - len(_as_json(line)) - 1
+        for key in keys:
+            room -= len(_as_json(key)) + 1
+            if room < 0:
+                break
+            line.keys.append(key)
+        line.omitted_keys = total - len(line.keys)
+        encoded = _as_json(line)
+    return encoded + b"\n"
+
+
+def gap_line(now: int, node: str, count: int) -> bytes:
+    """The line in the place of dropped ones. `now`: nanoseconds since 1970."""
+    return _as_json({"time": time_text(now), "node": bounded(node), "dropped": count}) + b"\n"
+
+
+def time_text(now: int) -> str:
+    """Nanoseconds since 1970 in the form of RFC 3339, with a fixed length so that the texts can be sorted."""
+    return _millisecond_text(max(now, 0) // MILLISECOND)
+
+
+@lru_cache(maxsize=1)
+def _millisecond_text(milliseconds: int) -> str:
+    seconds, fraction = divmod(milliseconds, 1000)
+    return f"{_second_text(seconds)}.{fraction:03}Z"
+
+
+@lru_cache(maxsize=1)
+def _second_text(seconds: int) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}"
+
+
+def bounded(text: str) -> str:
+    """A client's text, which ends with "..." if it was too long."""
+    if len(text) <= MAX_TEXT_BYTES // 6 and text.isascii():  # JSON has at most 6 bytes for each of these.
+        return text
+    whole = text[: MAX_TEXT_BYTES + 1].encode(errors="backslashreplace").decode()
+    start = _fitting_start(whole)
+    return whole if start == whole else f"{start}..."
+
+
+def add_key(fields: Fields, name: str, key: bytes) -> None:
+    """Add a key as text, or in hex if it is not UTF-8. The field `cut` says that it was too long."""
+    try:
+        text = key.decode()
+    except UnicodeDecodeError:
+        name, text = f"{name}_hex", key[:MAX_TEXT_BYTES].hex()
+    if len(text) > MAX_TEXT_BYTES // 12:  # JSON has at most 12 bytes for a character.
+        start = _fitting_start(text)
+        if start != text:
+            fields["cut"] = True
+        text = start
+    fields[name] = text
+
+
+def _fitting_start(text: str) -> str:
+    start = text[:MAX_TEXT_BYTES]
+    while (size := len(_as_json(start)) - len('""')) > MAX_TEXT_BYTES:
+        start = start[: len(start) * MAX_TEXT_BYTES // size]
+    return start
+
+
+def _as_json(value: object) -> bytes:
+    """JSON without characters that control a terminal, or that some programs take for the end of a line."""
+    encoded = _encode(value)
+    if encoded.isascii() and 0x7F not in encoded:
+        return encoded
+    text = encoded.decode()
+    if text.isprintable():
+        return encoded
+    return "".join([each if each.isprintable() else json.dumps(each)[1:-1] for each in text]).encode()

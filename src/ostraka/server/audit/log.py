@@ -1,0 +1,209 @@
+"""The audit log of one node. It follows each call of a listed method from its start to its end.
+
+Each call becomes an `Rpc`, which reports its start here, and usually its end. If a call ends in any other way, as after
+an internal error, `_end_abandoned` still gives it a line. Only reads are answered in batches without an `Rpc`.
+
+A forwarded call has its line at the node that executes it: the tunnel tells that node the caller.
+
+Evidence: tests/server/audit/test_calls.py.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, Final
+
+from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.database.access.users import Caller
+from ostraka.errors import Unauthenticated
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import Task
+from ostraka.server.audit.calls import ErrorClass, describe, describe_denial, error_for, is_denial, set_failure
+from ostraka.server.audit.file import AuditFile
+from ostraka.server.audit.lines import EXECUTED, UNKNOWN, Line, bounded, encode_line, time_text
+from ostraka.server.audit.methods import LISTED, method_of
+from ostraka.server.monitoring.call_texts import shown_address
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.options import DEFAULT, SHARDED_METHODS
+from ostraka.translation.refusals import Refusal
+from ostraka.transport.http2.server import ServerCall
+
+FLUSH_DELAY: Final[Duration] = 20 * MILLISECOND  # Lines are collected for this time, since waking a thread is costly.
+HUNG_TIME: Final[Duration] = 5 * SECOND  # A write that takes longer is reported.
+REPORT_TIME: Final[Duration] = 600 * SECOND  # A gap is reported for this time after its end.
+
+_METHODS: Final = {path: method_of(path) for path in METHODS if method_of(path) in LISTED}
+_IN_KEYSPACES: Final = SHARDED_METHODS | {path for path in METHODS if path.endswith("Permission")}
+_SETTING_WRITES: Final = ("KV/", "Transactions/", "Buckets/Change")  # They change nothing before `Rpc.writes` is set.
+
+log = logging.getLogger("ostraka.server")
+
+
+class AuditLog:
+    """Makes the lines of one node, and reports those that its file has dropped."""
+
+    def __init__(self, member: Member, name: str, file: AuditFile, wall_clock: Callable[[], int]) -> None:
+        """`name`: that of the node."""
+        self._member: Final = member
+        self._access: Final = member.access
+        self._clock: Final = member.host.clock
+        self._name: Final = bounded(name)
+        self._file: Final = file
+        self._wall_clock: Final = wall_clock
+        self._open: Final[dict[ServerCall, tuple[Rpc, str]]] = {}  # The calls without a line yet, with their users.
+        self._results: Final[dict[ServerCall, Any]] = {}
+        self._lines: list[bytes] = []
+        self._has_failed = False
+        self._progress: tuple[int, Instant] = (0, self._clock.now())  # The file's finished batches, and since when.
+        self._gap: tuple[int, Instant] = (0, 0)  # The file's dropped lines, and since when.
+
+    @property
+    def dropped(self) -> int:
+        """The lines that were dropped since the start."""
+        return self._file.dropped
+
+    def start(self) -> None:
+        Task(self._member.host, self._check, every=SECOND).start()
+
+    def close(self) -> None:
+        """Give the calls that are still open their lines, since the node stops."""
+        for call in list(self._open):
+            self._end(call, None, None)
+        self._flush()
+
+    # The events of a call.
+
+    def begin(self, rpc: Rpc) -> None:
+        """Follow a new call, if its method is listed. Its user is found now, since the call may end the token."""
+        if rpc.tally.path not in _METHODS:
+            return
+        call, access = rpc.call, self._access
+        if not (access.backup_token and access.is_own_backup(call.head)):
+            self._open[call] = rpc, self._user_of(call) if access.signed is None else ""
+
+    def forget(self, call: ServerCall) -> None:
+        """Leave the line of a call to the node to which it is forwarded."""
+        self._open.pop(call, None)
+
+    def note_result(self, call: ServerCall, result: Any) -> None:
+        """Keep the reply of a call's command, if the response does not tell what it has changed, or may never come."""
+        if call in self._open:
+            self._results[call] = result
+
+    def replied(self, call: ServerCall, reply: bytes, revision: int = 0) -> None:
+        """A call has succeeded, even if its caller has left. `revision`: that of its write, if not the reply's."""
+        if call in self._open:
+            self._end(call, reply, None, revision)
+
+    def refused(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, error_name: str = "") -> None:
+        """A call, or a request on a stream, has failed. `ask`: see `named_ranges`."""
+        error = error_for(refusal, error_name)
+        if call in self._open:
+            self._end(call, None, error)
+        elif path not in _METHODS and is_denial(error):
+            line = self._line_of(call, path, method_of(path), self._proven_user(call, error), call.client_address)
+            set_failure(line, error, may_have_written=False)
+            describe_denial(line, path, ask)
+            self._add(line)
+
+    # Lines.
+
+    def _end(self, call: ServerCall, reply: bytes | None, error: ErrorClass | None, revision: int = 0) -> None:
+        """Make the lines of a call. Without a reply or an error, its outcome is unknown."""
+        rpc, user = self._open.pop(call)
+        result = self._results.pop(call, None)
+        try:
+            if not user and self._access.enabled and rpc.ask is not None:  # This node may have learned of a new token.
+                user = self._proven_user(call, error)
+            path = rpc.tally.path
+            line = self._line_of(call, path, _METHODS[path], user, rpc.flow.address)
+            line.revision = revision
+            if reply is not None:
+                line.outcome = EXECUTED
+            elif error is not None:
+                set_failure(line, error, rpc.writes or not line.method.startswith(_SETTING_WRITES))
+            for each in describe(line, rpc, reply, result):
+                self._add(each)
+        except Exception:  # A fault here must neither fail an executed call, nor stop the member.
+            self._file.drop(1)
+            if not self._has_failed:
+                log.exception("a line of the audit log can't be made; please report it with the log")
+            self._has_failed = True
+
+    def _line_of(self, call: ServerCall, path: str, method: str, user: str, address: str) -> Line:
+        line = Line(
+            time=time_text(self._wall_clock()),
+            node=self._name,
+            user=user,
+            address=_address_text(address),
+            method=method,
+            outcome=UNKNOWN,
+            keys=[],
+        )
+        if path in _IN_KEYSPACES or method.startswith("Signed/"):
+            line.keyspace = DEFAULT
+        if call.head.has_options:
+            metadata = call.head.metadata
+            line.keyspace = line.keyspace and bounded(metadata.get(KEYSPACE, DEFAULT))
+            if "ostraka-client" in metadata:
+                line.request = bounded(f"{metadata['ostraka-client']}/{metadata.get('ostraka-request', '')}")
+        return line
+
+    def _user_of(self, call: ServerCall) -> str:
+        """The user of a token, or else the name in the certificate. That is known even while users are disabled."""
+        if not self._access.enabled:
+            name = call.server.client_name
+            return name and bounded(name)
+        caller = self._access.identify(call)
+        return bounded(caller.user) if isinstance(caller, Caller) else ""
+
+    def _proven_user(self, call: ServerCall, error: ErrorClass | None) -> str:
+        """With PBFT, a token that was refused can name the key of any user."""
+        is_forged = self._access.signed is not None and error is Unauthenticated
+        return "" if is_forged else self._user_of(call)
+
+    def _add(self, line: Line) -> None:
+        if not self._lines:
+            self._clock.call_at(self._clock.now() + FLUSH_DELAY, self._flush)
+        self._lines.append(encode_line(line))
+
+    def _flush(self) -> None:
+        lines, self._lines = self._lines, []
+        if lines:
+            self._file.append(lines)
+
+    # The checks of each second.
+
+    def _check(self) -> None:
+        self._end_abandoned()
+        self._member.host.report("audit_log", self._problem())
+
+    def _end_abandoned(self) -> None:
+        """End the calls that are over, unless a handler still waits for their outcome."""
+        waiting = {each.rpc.call for each in self._member.pending_calls}
+        for call in [each for each in self._open if each.over and each not in waiting]:
+            self._end(call, None, None)
+
+    def _problem(self) -> Problem | None:
+        file, now = self._file, self._clock.now()
+        if not file.is_busy or file.finished_batches != self._progress[0]:
+            self._progress = file.finished_batches, now
+        if file.dropped != self._gap[0]:
+            self._gap = file.dropped, now
+        if (error := file.error) is not None:
+            advice = "make room for the file of --audit-log, or repair its path; that needs no restart"
+            return Problem(f"its audit log can't be written, so lines are dropped: {error.strerror}", advice)
+        if now - self._progress[1] >= HUNG_TIME:
+            advice = "check the disk of --audit-log, or the program that reads it"
+            return Problem("its audit log hangs, so lines are dropped once its queue is full", advice)
+        if file.dropped and now - self._gap[1] < REPORT_TIME:
+            advice = 'the lines with the field "dropped" tell their number and time'
+            return Problem("its audit log has lately dropped lines", advice)
+        return None
+
+
+_address_text: Final = lru_cache(maxsize=1024)(shown_address)

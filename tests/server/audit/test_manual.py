@@ -1,0 +1,123 @@
+"""The steps of docs/operate/audit-log.md, on whole nodes."""
+
+import errno
+import json
+import os
+import re
+import subprocess
+import time
+
+import pytest
+
+from ostraka.cli.serve.command import configure
+from ostraka.server.audit.lines import Line
+from ostraka.server.audit.log import REPORT_TIME
+from tests.deploy.manual import PAGES
+from tests.virtual.cluster import until, virtual_cluster
+
+PAGE = (PAGES / "audit-log.md").read_text()
+BY_KEY, BY_LEASE, BY_REVISION = re.findall(r"(?s)```sh\n(.*?)```", PAGE)
+
+
+def search(command, folder, old, new):
+    assert old in command
+    found = subprocess.run(["sh", "-c", command.replace(old, new)], cwd=folder, capture_output=True, check=True)
+    return [json.loads(each) for each in found.stdout.splitlines()]
+
+
+def lines(path):
+    return [json.loads(each) for each in path.read_text().splitlines()]
+
+
+@pytest.mark.slow
+def test_the_manual_finds_who_has_changed_or_deleted_a_key(tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1, "--bcrypt-cost=4", f"--audit-log={tmp_path}/audit-n1.log")
+        data_node = cluster.join(f"--audit-log={tmp_path}/audit-n2.log")
+        for user in ("root", "ann", "bob"):
+            cluster.run("user", "add", f"{user}:p")
+            cluster.run("user", "grant-role", user, "root")
+        cluster.run("auth", "enable")
+
+        def run(user, command):
+            return cluster.run(*command.split(), f"--user={user}:p", f"--endpoints={data_node.endpoint}")
+
+        run("ann", "put /config/mode wrong")
+        changed = json.loads(run("root", "get /config/mode -o json"))["kvs"][0]["mod_revision"]
+        run("bob", "del /config/ --prefix")
+        watched = run("root", f"watch /config/mode --rev {int(changed) + 1} --count 1 -o json")
+        [deleted] = re.findall(r'"mod_revision": "(\d+)"', watched)
+        for key, ttl in (("revoked", 9000), ("expired", 5)):
+            lease = run("ann", f"lease grant {ttl}").split()[1]
+            run("ann", f"put {key} 1 --lease {lease}")
+            if key == "revoked":
+                run("bob", f"lease revoke {lease}")
+            until(lambda key=key: not run("root", f"get {key}").strip())
+        run("bob", f"snapshot save {tmp_path}/backup.db")
+        for node in reversed(cluster.nodes):
+            assert node.stop() == 0
+
+    def users(found, field):
+        assert {each["address"] for each in found} == {"192.0.2.254"}  # Not that of the data node.
+        return [(each["user"], each[field]) for each in found]
+
+    def end_of(key):
+        [last] = search(BY_KEY, tmp_path, "/config/mode", key)
+        return users(search(BY_LEASE, tmp_path, "5fb681a705cd3eaf", last["lease"]), "method")
+
+    assert users(search(BY_KEY, tmp_path, "/config/mode", "/config/mode"), "op") == [("ann", "put"), ("bob", "delete")]
+    assert users(search(BY_REVISION, tmp_path, "42", changed), "method") == [("ann", "KV/Put")]
+    assert users(search(BY_REVISION, tmp_path, "42", deleted), "method") == [("bob", "KV/DeleteRange")]
+    assert end_of("revoked") == [("ann", "Lease/LeaseGrant"), ("bob", "Lease/LeaseRevoke")]
+    assert end_of("expired") == [("ann", "Lease/LeaseGrant")]
+    downloads = [each for each in lines(tmp_path / "audit-n1.log") if each["method"] == "Maintenance/Snapshot"]
+    assert users(downloads, "outcome") == [("bob", "executed")]
+
+
+def test_the_manual_has_each_field():
+    cells = re.findall(r"(?m)^\| (`.*?) \|", PAGE)
+    assert sorted(re.findall(r"\w+", " ".join(cells))) == sorted([*Line.__struct_fields__, "dropped"])
+
+
+@pytest.mark.slow
+def test_doctor_reports_a_full_and_a_hung_disk_and_the_member_goes_on(tmp_path, monkeypatch):
+    def write(descriptor, data, write=os.write):
+        if data.startswith(b'{"time"') and state == "full":
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        while data.startswith(b'{"time"') and state == "hung":
+            time.sleep(1)
+        return write(descriptor, data)
+
+    def finding():
+        findings = json.loads(cluster.run("doctor", "-o", "json", code=None))["findings"]
+        time.sleep(1)
+        return " ".join(each["what"] for each in findings if each["kind"] == "audit_log")
+
+    state, path = "full", tmp_path / "audit.log"
+    monkeypatch.setattr(os, "write", write)
+    monkeypatch.setattr("ostraka.server.audit.log.REPORT_TIME", REPORT_TIME // 30)
+    with virtual_cluster(tmp_path) as cluster:
+        [node] = cluster.found(1, f"--audit-log={path}")
+        for _ in range(3):
+            cluster.run("put", "a", "1")
+        until(lambda: "lines are dropped: No space left" in finding())
+        state = "repaired"
+        until(lambda: "has lately dropped lines" in finding())
+        assert [each["dropped"] for each in lines(path)] == [3] == [node.server.member.audit.dropped]
+        until(lambda: not finding())
+        state = "hung"
+        cluster.run("put", "a", "2")
+        until(lambda: "hangs" in finding())
+        cluster.run("put", "a", "3")
+        assert node.stop() == 0 and "may lack its last 2 lines" in node.output()
+
+
+def test_the_setting_has_a_flag_a_variable_and_a_key(tmp_path):
+    (tmp_path / "ostraka.yaml").write_text('audit-log: "-"')
+    assert configure([], {})[0].audit_log is None
+    for words, variables in (
+        (["--audit-log", "-"], {}),
+        ([], {"OSTRAKA_AUDIT_LOG": "-"}),
+        ([f"--config-file={tmp_path}/ostraka.yaml"], {}),
+    ):
+        assert str(configure(words, variables)[0].audit_log) == "-"

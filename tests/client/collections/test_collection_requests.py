@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.client import AsyncClient, unique
 from ostraka.client.connections.calls import Calls
@@ -144,6 +145,20 @@ def test_an_insert_notices_that_its_collection_was_deleted_or_replaced(run):
         await client.collection("users", User, key="city").insert(User(0))
         with pytest.raises(Refused, match="has the key city"):
             await users.insert(User(1))
+
+
+def test_an_insert_notices_another_schema_with_the_same_revision(run):
+    """A restore from a backup can cause this."""
+
+    @run
+    async def _(client, users):
+        newer = users_of(client, "badge")
+        await newer.build_indexes()
+        pairs = users._new_rows.assumed.pairs
+        for key, pair in pairs.items():
+            pairs[key] = replace(pair, mod_revision=(await client.get(key)).mod_revision)
+        await users.insert(User(10, badge=10))
+        assert await newer.find(badge=10) == [User(10, badge=10)]
 
 
 def test_an_insert_within_a_transaction_waits_for_its_commit(run):

@@ -11,6 +11,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import partial
 from ipaddress import IPv4Address
+from random import Random
 from typing import Annotated
 from uuid import UUID, uuid4
 
@@ -24,7 +25,9 @@ from ostraka.errors import AlreadyExists, Conflict, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
 from tests.client.both_keyspaces import keyspace as keyspace
+from tests.client.proxy import Proxy
 from tests.client.typed_json.records import record
+from tests.timeouts import DURING_FAULTS
 
 pytestmark = ON_OSTRAKA
 
@@ -604,3 +607,16 @@ def test_rows_that_are_read_together_are_those_of_the_snapshot(client):
     with pytest.raises(Conflict), client.transaction() as t:
         t.put("count", str(len(orders.within(t).find(customer="ann"))))
         orders.put(Order(0, email="no entry changes"))
+
+
+@pytest.mark.cluster
+async def test_an_insert_whose_reply_is_lost_does_not_find_its_own_row(client, endpoint, keyspace):
+    async with (
+        Proxy(endpoint, Random(1), 8) as proxy,
+        AsyncClient(proxy.endpoint, keyspace=keyspace, timeout=DURING_FAULTS) as own,
+    ):
+        orders, added = orders_of(own, unique("email")), 0
+        while proxy.lost_answers < 10:
+            await orders.insert(Order(added, email=str(added)))
+            added += 1
+    assert orders_of(client, unique("email")).count(index="email") == added

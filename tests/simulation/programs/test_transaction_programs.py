@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
 from ostraka.client.collections import indexes
@@ -11,7 +13,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Crashes, Partitions, Pauses
 from ostraka.simulation.faults.link_faults import DelayedRequests
-from tests.seeds import IS_SOAK
+from tests.seeds import until_seen
 
 from .transaction_programs import Indexing, Inserting, Paying
 
@@ -46,10 +48,12 @@ def test_indexes_and_rows_agree(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 11 if IS_SOAK else 2))
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
-def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engine, nodes, seed):
+def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engine, nodes):
     monkeypatch.setattr(indexes, "STEP_ROWS", 2)
-    world = World(seed, workload=Inserting, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)
-    world.run(4 * SECOND)
-    assert len(world.workload.added) > 10 and world.workload.refused and world.counts["a deleted row"]
+    counts, wanted = Counter(), ("a deleted row", "an index that is building", "an index that is dropping")
+    for seed in until_seen(range(1, 4), counts, wanted):
+        world = World(seed, workload=Inserting, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)
+        world.run(4 * SECOND)
+        counts.update(world.counts)
+    assert all(counts[each] for each in wanted)

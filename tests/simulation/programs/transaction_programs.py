@@ -109,7 +109,8 @@ class Inserting(Indexing):
                 await users.insert(user)
             except AlreadyExists:
                 self.refused.add(user.id)
-                self.world.counts["a deleted row"] += await users.delete_many(index="email", start=user.email)
+                deleted = await users.delete_many(index="email", start=user.email)
+                self.world.counts["a deleted row"] += deleted
             except NotExecuted:
                 self.refused.add(user.id)
                 raise

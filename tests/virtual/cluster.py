@@ -89,6 +89,7 @@ class Node:
 
     def kill(self):
         self.stop(signal.SIGKILL)
+        self.cluster.kills.append(time.monotonic())
 
     def pause(self):
         self.process.send_signal(signal.SIGSTOP)
@@ -151,6 +152,7 @@ class Cluster:
         self.directory = directory
         self.platform = platform
         self.nodes = []
+        self.kills = []  # The times at which nodes were killed.
         self._node_numbers = itertools.count(1)
         self._command_numbers = itertools.count(1)
         self._opened = ExitStack()

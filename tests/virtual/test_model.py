@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.errors import Unavailable
+from tests.virtual.scenario.audit import counter_faults, keyspace_faults
 from tests.virtual.scenario.model import Attempt, Availability, Condition, Counter, Keyspace, Lock, Pair, Write
 
 FIRST, SECOND = Pair(b"1", 2, 2, 1), Pair(b"2", 2, 3, 2)
@@ -53,6 +54,42 @@ def test_a_wrong_history_fails(model, message):
     with pytest.raises(AssertionError, match=message):
         SPOILERS[message](model)
         model.check()
+
+
+def audit_line(outcome, revision=0, key="a", **fields):
+    return {"time": 0, "outcome": outcome, "revision": revision, "keys": [{"op": "put", "key": key}], **fields}
+
+
+EXECUTED = audit_line("executed", 2)
+WRONG_LINES = {
+    "no line has its revision": [audit_line("unknown", time=2)],
+    "its write is missing": [EXECUTED, audit_line("executed", 4)],
+    "has other keys": [audit_line("executed", 2, "b")],
+    "a second line": [EXECUTED, dict(EXECUTED)],
+}
+
+
+@pytest.mark.parametrize("message", WRONG_LINES)
+def test_a_wrong_audit_log_fails(model, message):
+    newest = audit_line("executed", 3)
+    assert not list(keyspace_faults(model, [EXECUTED, newest], lambda write: False))
+    assert message in next(keyspace_faults(model, [*WRONG_LINES[message], newest], lambda write: False))
+
+
+@pytest.mark.parametrize(
+    ("outcome", "was_killed", "faults"), [("unknown", False, 0), ("not executed", False, 1), ("not executed", True, 0)]
+)
+def test_an_audit_log_must_admit_a_write_whose_reply_was_lost(model, outcome, was_killed, faults):
+    model.writes[b"2"].revision = 0
+    assert len(list(keyspace_faults(model, [EXECUTED, audit_line(outcome, time=3)], lambda _: was_killed))) == faults
+
+
+@pytest.mark.parametrize(("lines", "faults"), [(0, 1), (1, 0), (2, 0), (3, 1)])
+def test_an_audit_log_has_the_additions_to_a_counter(lines, faults):
+    counter = Counter(ttl=8)
+    counter.additions = [Attempt(acknowledged=1), Attempt(), Attempt(is_refused=True)]
+    executed = [audit_line("executed") for _ in range(lines)]
+    assert len(list(counter_faults(counter, executed, lambda attempt: False))) == faults
 
 
 def test_a_restored_state_is_from_between_two_writes(model):

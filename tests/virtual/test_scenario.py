@@ -22,4 +22,4 @@ def test_a_cluster_keeps_its_promises_throughout_its_life(seed, tmp_path):
     with virtual_cluster(tmp_path, seed) as cluster:
         run_life(cluster, seed)
     steps = (tmp_path / "steps.log").read_text()
-    assert [each for each in STEPS[seed] if each not in steps] == []
+    assert [each for each in ("with audit logs", *STEPS[seed]) if each not in steps] == []

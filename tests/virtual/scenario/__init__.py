@@ -3,17 +3,26 @@
 - `life`          the order of the steps, and the faults;
 - `raft`, `pbft`  the operator's steps that depend on the engine;
 - `applications`  the clients that work meanwhile;
-- `model`         what they must see.
+- `model`         what they must see;
+- `audit`         what the nodes must log about their writes.
 """
 
 from random import Random
 
+from packaging.version import Version
+
+import ostraka
+
 from .pbft import PbftLife
 from .raft import RaftLife
+
+HAS_AUDIT_LOG = Version(ostraka.__version__) >= Version("0.9.0")  # With --release, the code may be older.
 
 
 def run_life(cluster, seed):
     random = Random(seed)
     engine = random.choice(["raft", "raft", "multipaxos", "pbft"])
     life = (PbftLife if engine == "pbft" else RaftLife)(cluster, engine, random)
+    if HAS_AUDIT_LOG and seed % 3:  # The other seeds keep the default.
+        life.use_audit_logs()
     life.run()

@@ -68,6 +68,7 @@ class Applications:
         for name, client in self._clients.items():
             found = until(lambda client=client: client.get_prefix(PREFIX))
             self.keyspaces[name] = Keyspace(pairs_of(found.kvs), found.revision)
+        self.began = time.monotonic()
 
     def __enter__(self):
         for name, model in self.keyspaces.items():

@@ -10,6 +10,7 @@ from tests.virtual.cluster import VirtualPlatform, until
 from tests.virtual.system.world import OWN_ADDRESS
 
 from .applications import Applications
+from .audit import AuditLogs
 
 MAX_WATCH_DELAY = 7  # Seconds from a write's reply to its event, while one member is faulty.
 MIN_LINK_DELAY = 0.001  # Seconds. With less, nearly all writes would end within the shortest timeout.
@@ -39,6 +40,7 @@ class Life(ABC):
         self.buckets = {}  # The TTL of each one, in seconds.
         self.client_options = {}
         self.applications = None
+        self.audit_logs = None
         self.saved_until = 0  # A restore must have each write that was acknowledged before this time.
         self.note(engine, f"with links of up to {self.max_link_delay} s, and syncs of {self.sync_time} s")
 
@@ -58,10 +60,15 @@ class Life(ABC):
     def restore(self):
         """Start a new cluster from the newest backup, and call `check_restore`."""
 
+    def use_audit_logs(self):
+        self.note("with audit logs")
+        self.audit_logs = AuditLogs(self.cluster, self.is_virtual)
+
     def run(self):
         random = self.random
         self.found()
-        with self.new_applications() as applications:
+        applications = self.new_applications()
+        with self.running_applications():
             with applications.without_faults():
                 applications.fill()
             others = [self.crash, self.crash_all, self.pause, self.restart_in_turn, self.lose_disk, self.cut_one_way]
@@ -73,10 +80,10 @@ class Life(ABC):
                 self.step(self.back_up)
         self.survive_disaster()
         if random.random() < 0.3:  # The next disaster comes after a few writes, mostly before the next backup.
-            with self.applications:
+            with self.running_applications():
                 self.wait(0.1)
             self.survive_disaster()
-        with self.applications:
+        with self.running_applications():
             self.survive(random.choice([self.crash, self.lose_disk]))
         for client in map(self.client, self.keyspaces):
             until(lambda client=client: not client.get_prefix("leased/").kvs)
@@ -121,6 +128,13 @@ class Life(ABC):
         )
         return self.applications
 
+    @contextmanager
+    def running_applications(self):
+        with self.applications:
+            yield
+        if self.audit_logs:
+            self.audit_logs.check(self.applications)
+
     # Machines.
 
     def add_node(self, *flags):
@@ -128,6 +142,8 @@ class Life(ABC):
         others = [OWN_ADDRESS, *(each.address for each in self.cluster.nodes)]
         delays = [self.random.uniform(MIN_LINK_DELAY, self.max_link_delay) for _ in others]
         node = self.cluster.add(self.engine_flag, *flags)
+        if self.audit_logs:
+            node.flags.append(self.audit_logs.flag_of(node))
         if self.is_virtual:
             node.machine.sync_time = self.sync_time
             for other, delay in zip(others, delays, strict=True):

@@ -26,6 +26,9 @@ class Connection(WaitingCalls):
     def until(self, condition, seconds=30):
         return until(lambda: self.deliver() or condition(), seconds)
 
+    def close(self):
+        self._socket.close()
+
 
 class Port(Connection):
     """A connection to a node of an `InspectedCluster`.

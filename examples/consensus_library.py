@@ -56,7 +56,7 @@ class ShoppingList:
 
 
 class Log:
-    """The engine's records, in a file. Each save is one line: a checksum, and the records as JSON."""
+    """The engine's records, in a file. Each line has a checksum, and then the log's owner or one save as JSON."""
 
     def __init__(self, path: Path, consensus: Consensus) -> None:
         self.path = path
@@ -67,28 +67,30 @@ class Log:
         except BlockingIOError:
             sys.exit(f"Another process uses {path}. Stop it, or start another member.")
 
-    def recover(self) -> list[effects.Record]:
-        """Return all records in their order, and remove a torn last line."""
+    def recover(self, owner: str) -> list[effects.Record]:
+        """Return all records in their order, and remove a torn last line. Refuse the log of another owner."""
         self.file.seek(0)
         lines = self.file.readlines()
         if lines and not self.is_whole(lines[-1]):
             # A crash has interrupted this save. So it was never synced, and no message has relied on it.
             lines.pop()
-        records = []
         for number, line in enumerate(lines, 1):
             if not self.is_whole(line):
                 sys.exit(f"Line {number} of {self.path} is damaged. Keep this member stopped: it may break a promise.")
-            try:
-                records += self.decoder.decode(line.partition(b" ")[2])
-            except msgspec.ValidationError:
-                sys.exit(f"Another engine has written {self.path}. Start this member with the same --engine as before.")
         self.file.truncate(sum(map(len, lines)))
+        if not lines:
+            lines.append(self.line_of(owner.encode()))
+            self.file.write(lines[0])
+            self.file.flush()
+        stored_owner, *saves = [self.data_of(line).decode() for line in lines]
+        if stored_owner != owner:
+            sys.exit(f"{self.path} belongs to {stored_owner}, not to {owner}. Check the id, --members and --engine.")
         # The engine takes these records for durable, but the last process may have died before its sync.
         os.fsync(self.file.fileno())
         directory = os.open(self.path.parent, os.O_RDONLY)
         os.fsync(directory)  # The name of a new file must be durable, too.
         os.close(directory)
-        return records
+        return [record for save in saves for record in self.decoder.decode(save)]
 
     def save(self, records: Sequence[effects.Record]) -> None:
         """Return when the records are durable. An error ends the process: a failed sync must not be repeated."""
@@ -99,8 +101,11 @@ class Log:
     def line_of(self, data: bytes) -> bytes:
         return b"%08x %s\n" % (crc32(data), data)
 
+    def data_of(self, line: bytes) -> bytes:
+        return line.partition(b" ")[2].removesuffix(b"\n")
+
     def is_whole(self, line: bytes) -> bool:
-        return line == self.line_of(line.partition(b" ")[2].removesuffix(b"\n"))
+        return line == self.line_of(self.data_of(line))
 
 
 def restore(consensus: Consensus, own_id: NodeId, voters: Sequence[NodeId], log: Log, now: Instant) -> Engine:
@@ -110,18 +115,18 @@ def restore(consensus: Consensus, own_id: NodeId, voters: Sequence[NodeId], log:
         settings=Settings(max_held=sys.maxsize),  # All entries stay in memory, so the engine never asks for a `Load`.
         dice=random.Random(),  # No fixed seed: the engine draws a number that tells this start from earlier ones.
         sign=lambda data: b"",  # Only PBFT signs.
-        records=log.recover(),
+        records=log.recover(owner=f"member {own_id} of {sorted(voters)} with {consensus.name}"),
         applied=genesis(Members(voters=tuple(voters))),  # The state machine is empty, and gets all entries again.
         now=now,
     )
 
 
 class Network:
-    """One connection to each peer, and one from it. Each message is a line of JSON, with the id of its sender."""
+    """One connection to each peer, and one from it. Each message is a line of JSON: sender, receiver and content."""
 
     def __init__(self, own_id: NodeId, consensus: Consensus, inbox: asyncio.Queue[events.Event]) -> None:
         self.own_id = own_id
-        self.decoder = msgspec.json.Decoder(tuple[NodeId, consensus.message])
+        self.decoder = msgspec.json.Decoder(tuple[NodeId, NodeId, consensus.message])
         self.inbox = inbox
         self.writers: dict[NodeId, asyncio.StreamWriter] = {}
 
@@ -129,7 +134,7 @@ class Network:
         """Never wait for a peer. If it is down or slow, drop the message: the engine expects losses."""
         writer = self.writers.get(peer)
         if writer and not writer.is_closing() and writer.transport.get_write_buffer_size() < MAX_UNSENT_BYTES:
-            writer.write(msgspec.json.encode((self.own_id, message)) + b"\n")
+            writer.write(msgspec.json.encode((self.own_id, peer, message)) + b"\n")
 
     async def keep_connected(self, peer: NodeId, address: Address) -> None:
         while True:
@@ -147,10 +152,12 @@ class Network:
         with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
             try:
                 while True:
-                    sender, message = self.decoder.decode(await reader.readuntil(b"\n"))
+                    sender, receiver, message = self.decoder.decode(await reader.readuntil(b"\n"))
+                    if receiver != self.own_id:
+                        raise ValueError(f"member {sender} takes this member for member {receiver}")
                     self.inbox.put_nowait(events.Receive(sender, message))
-            except (msgspec.DecodeError, asyncio.LimitOverrunError) as error:
-                print(f"Closed a connection that is not from a member with this engine: {error}", file=sys.stderr)
+            except (ValueError, msgspec.DecodeError, asyncio.LimitOverrunError) as error:
+                print(f"Closed a connection: {error}. Members need the same --members and --engine.", file=sys.stderr)
 
 
 class Driver:

@@ -14,10 +14,12 @@ import threading
 import time
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 import consensus_library as example
+from ostraka.consensus.raft.messages import Vote
 from ostraka.harness.cluster import free_ports
 from ostraka.model.events import Receive, Wake
 from ostraka.model.ids import MILLISECOND, SECOND
@@ -57,10 +59,10 @@ class Drivers:
         status = os.fstat(descriptor)
         self.synced[status.st_ino] = status.st_size
 
-    def start(self, node):
+    def start(self, node, voters=MEMBERS):
         log = example.Log(self.path(node), self.consensus)
         try:
-            engine = example.restore(self.consensus, node, MEMBERS, log, self.now)
+            engine = example.restore(self.consensus, node, voters, log, self.now)
         except SystemExit:
             log.file.close()
             raise
@@ -167,22 +169,75 @@ def test_a_last_line_that_is_torn_anywhere_is_removed(drivers):
         drivers.path(1).write_bytes(b"".join(earlier) + torn)
         log = example.Log(drivers.path(1), drivers.consensus)
         with log.file:
-            log.recover()
-            log.save(log.decoder.decode(last.partition(b" ")[2]))
+            log.recover(owner=log.data_of(earlier[0]).decode())
+            log.save(log.decoder.decode(log.data_of(last)))
         assert drivers.path(1).read_bytes() == b"".join([*earlier, last])
 
 
+def assert_refused_and_kept(drivers, error, node, voters=MEMBERS):
+    content = drivers.path(node).read_bytes()
+    with pytest.raises(SystemExit, match=error):
+        drivers.start(node, voters)
+    assert drivers.path(node).read_bytes() == content
+
+
 @both_engines
-def test_a_damaged_log_and_that_of_another_engine_are_refused_and_kept(drivers):
+def test_a_damaged_log_is_refused_and_kept(drivers):
     drivers.ask(1, "append milk")
     drivers.cut_power(1)
     whole = drivers.path(1).read_bytes()
-    [drivers.consensus] = [each for each in example.ENGINES.values() if each is not drivers.consensus]
-    for content, error in ((whole, "Another engine"), (whole.replace(b"[", b"{", 1), "Line 1 of .* is damaged")):
-        drivers.path(1).write_bytes(content)
-        with pytest.raises(SystemExit, match=error):
-            drivers.start(1)
-        assert drivers.path(1).read_bytes() == content
+    for line, damaged in ((1, whole.replace(b"member", b"nember")), (2, whole.replace(b"[[", b"[{", 1))):
+        drivers.path(1).write_bytes(damaged)
+        assert_refused_and_kept(drivers, f"Line {line} of .* is damaged", 1)
+
+
+@both_engines
+def test_a_start_with_other_voters_another_id_or_another_engine_is_refused(drivers, engine):
+    """With itself as the only voter, a member would commit commands that the others never get."""
+    drivers.ask(1, "append milk")
+    drivers.cut_power(1, 2)
+    error = re.escape(f"belongs to member 1 of [1, 2, 3] with {engine}, not to")
+    for voters in ((1,), (1, 2), (1, 2, 4), (1, 2, 3, 4, 5)):
+        assert_refused_and_kept(drivers, error, 1, voters)
+
+    drivers.path(2).write_bytes(drivers.path(1).read_bytes())
+    assert_refused_and_kept(drivers, error, 2)
+
+    [drivers.consensus] = [each for name, each in example.ENGINES.items() if name != engine]
+    assert_refused_and_kept(drivers, error, 1)
+
+
+@both_engines
+def test_the_first_start_that_is_not_interrupted_fixes_the_voters(drivers):
+    drivers.start(4, voters=(4,))
+    drivers.cut_power(4)
+    assert_refused_and_kept(drivers, "belongs to member 4", 4, voters=(4, 5))
+
+    drivers.path(4).write_bytes(drivers.path(4).read_bytes()[:20])
+    drivers.start(4, voters=(4, 5))
+    drivers.cut_power(4)
+    assert_refused_and_kept(drivers, "belongs to member 4", 4, voters=(4,))
+
+
+@pytest.mark.parametrize(("receiver", "is_delivered"), [(2, True), (3, False)])
+def test_only_the_member_that_a_message_is_for_takes_it(receiver, is_delivered, capsys):
+    """With --members in another order, a vote for one candidate would count for another one."""
+    vote = Vote(term=1, granted=True)
+    inbox = asyncio.Queue()
+
+    async def send_to_member_2():
+        reader = asyncio.StreamReader()
+        writer = Mock(write=reader.feed_data, is_closing=lambda: False)
+        writer.transport.get_write_buffer_size.return_value = 0
+        sender = example.Network(1, example.RAFT, asyncio.Queue())
+        sender.writers[2] = writer
+        sender.send(2, vote)
+        reader.feed_eof()
+        await example.Network(receiver, example.RAFT, inbox).receive(reader, writer)
+
+    asyncio.run(send_to_member_2())
+    assert [inbox.get_nowait() for _ in range(inbox.qsize())] == ([Receive(1, vote)] if is_delivered else [])
+    assert ("--members" in capsys.readouterr().err) != is_delivered
 
 
 # Real processes.

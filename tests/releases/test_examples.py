@@ -6,15 +6,18 @@ tests/client/manual/test_guide.py runs those that need only a server.
 import os
 import re
 import shlex
+import socket
 import subprocess
 import sys
 import textwrap
+import time
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.harness.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster, free_ports
 from tests.client.manual.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 from tests.seeds import IS_SOAK
@@ -24,6 +27,7 @@ PAGES_HERE = (
     "docs/operate/backup.md",
     "docs/use/buckets.md",
     "docs/use/changing-classes.md",
+    "docs/use/consensus-library.md",
     "docs/use/deploying.md",
     "docs/use/embedding.md",
     "docs/use/testing.md",
@@ -147,3 +151,31 @@ def test_the_program_that_saves_and_restores_runs(release, tmp_path, monkeypatch
             client.put("/config/a", "1")
             exec(example, {"client": client, "client_of_a_new_cluster": restored})
             assert restored.get("/config/a").value == b"1"
+
+
+def lists_nothing(port):
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 60) as connection:
+        connection.sendall(b"list\n")
+        with connection.makefile() as reader:
+            return reader.readline() == "applied: []\n"
+    return False
+
+
+@pytest.mark.slow
+def test_the_programs_with_a_driver_of_their_own_run(tmp_path):
+    page = "docs/use/consensus-library.md"
+    texts = [*(read(release, page) for release in RELEASES), (ROOT / page).read_text()]
+    programs = dict.fromkeys("\n\n".join(BLOCK.findall(text)) for text in texts if text)
+    for number, program in enumerate(programs):
+        (directory := tmp_path / str(number)).mkdir()
+        ports = free_ports(6)
+        with ExitStack() as stack:
+            for node, port in enumerate(ports[3:], 1):
+                arguments = map(str, [node, "--listen", port, "--members", *ports[:3]])
+                member = subprocess.Popen([sys.executable, "-c", program, *arguments], cwd=directory)
+                stack.enter_context(member)
+                stack.callback(member.kill)
+            end = time.monotonic() + 120
+            while not lists_nothing(ports[3]):
+                assert time.monotonic() < end
+                time.sleep(0.1)

@@ -88,7 +88,7 @@ def test_ten_times_the_data_cost_at_most_twice_the_work(work, keyspace):
 
 
 @pytest.mark.parametrize("keyspace", ["", "sharded"], ids=["default", "sharded"])
-def test_a_page_by_an_index_and_a_put_with_two_indexes_take_two_requests_each(monkeypatch, keyspace):
+def test_a_page_by_an_index_and_a_put_with_two_indexes_take_at_most_two_requests(monkeypatch, keyspace):
     paths, unary = [], Calls.unary
     monkeypatch.setattr(Calls, "unary", lambda calls, path, *a, **k: paths.append(path) or unary(calls, path, *a, **k))
 
@@ -108,7 +108,8 @@ def test_a_page_by_an_index_and_a_put_with_two_indexes_take_two_requests_each(mo
             for user in (User(1, "Bonn", "changed"), User(200, "Ulm", "new")):
                 assert await requests_of(users.put(user)) == (None, ["Txn", "Commit"])
             page, requests = await requests_of(users.page(100, index="city", prefix="Ulm"))
-            assert len(page.items) == 100 and page.cursor and requests == ["Range", "Txn"]
+            assert len(page.items) == 100 and page.cursor
+            assert requests == (["Range", "Txn"] if keyspace else ["Range"])
 
     simulate(program())
 

@@ -20,6 +20,7 @@ from operator import attrgetter
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar
 
 from ostraka.api import etcd
+from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.client import outside_writes
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
@@ -212,6 +213,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
         self._pairs: Final[dict[bytes, KeyValue | None]] = {}  # The results of `_value` from the snapshot.
         self._loaded: Final[dict[bytes, KeyValue | None]] = {}  # Pairs of the snapshot that are not yet read.
+        self._mapping: tuple[tuple[str, str], ...] = ()  # The metadata of `_load_with_first_read`.
         self._afterwards: Final[dict[bytes, Any]] = {}  # Writes of collections that follow a successful end, by key.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
@@ -372,6 +374,10 @@ class AsyncTransaction(AsyncBasicKV):
             pair = key_value(kvs[0]) if (kvs := response.response_range.kvs) else None
             if (reply.header.revision if pair is None else pair.mod_revision) <= self._snapshot:
                 self._loaded[key] = pair
+
+    def _load_with_first_read(self, prefix: bytes, further_key: bytes) -> None:
+        """Ask for the mapped keys of the first range: see `api.mapped_ranges`. `_load` skips those that have come."""
+        self._mapping = mapping_metadata(prefix, further_key)
 
     def _take_loaded(self, key: bytes) -> KeyValue | None:
         self._reads[key, b""] = None
@@ -598,14 +604,17 @@ class AsyncTransaction(AsyncBasicKV):
     async def _read_snapshot(self, query: etcd.RangeRequest, timeout: Seconds | None, is_page: bool = False) -> Any:
         if query.key in self._granted and query == etcd.RangeRequest(key=query.key):
             return etcd.RangeResponse(header={"revision": self._snapshot}, kvs=[self._granted[query.key]], count=1)
-        read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=UNCOUNTED if is_page else ())
+        metadata = UNCOUNTED if is_page else ()
+        read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=metadata)
         if not self._snapshot:
             # Inline, only a signal's handler can read meanwhile, and it would wait for the lock forever.
             async with nullcontext() if is_inline() else self._first_read:
-                reply: Any = None if self._snapshot else await read()
+                reply: Any = None if self._snapshot else await read(metadata=(*metadata, *self._mapping))
                 if not self._snapshot:
                     self._snapshot = reply.header.revision
                     self._attempts.first_revision = self._attempts.first_revision or self._snapshot
+                    if self._mapping:
+                        self._loaded.update({pair.key: key_value(pair) for pair in mapped_pairs(reply)})
                     return reply
         query.revision = self._snapshot
         try:

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from ostraka.api import etcd
+from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.client import AsyncClient
 from ostraka.database.commands import (
     Command,
@@ -82,6 +83,13 @@ async def test_a_call_with_trailers_gets_the_agreed_reply_and_no_trailers(tmp_pa
     async with Cluster(tmp_path, lying, correct, correct, correct) as client:
         reply, trailers = await client.call_with_trailers("/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"k"))
         assert [pair.value for pair in reply.kvs] == [b"true"] and trailers == {}
+
+
+async def test_a_mapped_range_gets_only_the_agreed_reply(tmp_path):
+    async with Cluster(tmp_path, lying, correct, correct, correct) as client:
+        metadata = mapping_metadata(b"", b"k")
+        reply = await client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"k"), metadata=metadata)
+        assert [pair.value for pair in reply.kvs] == [b"true"] and not mapped_pairs(reply)
 
 
 async def test_a_faulty_member_can_not_assign_another_clients_session(tmp_path):

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.api import etcd
+from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.database.commands import Put
 from ostraka.server.kv.ranges import SLICE_TIME
 from ostraka.storage.table import prefetch
@@ -68,6 +69,16 @@ def test_other_calls_pass_a_read_from_the_disk(world, usage, method, ask, loads,
         world.posted.get(timeout=60)()
     world.settle()
     assert value * 2000 in cold[0].body
+
+
+@pytest.mark.parametrize(("further_key", "mapped"), [(b"cold", []), (b"hot", [b"hot"])])
+def test_a_mapped_range_leaves_out_keys_from_the_disk(world, usage, further_key, mapped):
+    usage.ru_inblock += 1
+    empty = get(b"y", range_end=b"x")  # Any other range would load the block of `cold`.
+    outcomes = world.call(KV + "Range", empty, **dict(mapping_metadata(b"", further_key)))
+    world.settle()
+    assert outcomes[0].status == 0
+    assert [pair.key for pair in mapped_pairs(etcd.RangeResponse.FromString(outcomes[0].body))] == mapped
 
 
 def test_a_read_shows_the_state_after_its_wait(world, usage):

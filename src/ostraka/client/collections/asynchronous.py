@@ -373,10 +373,10 @@ class AsyncCollection(Generic[Row]):
         ranges = self._ranges(index, selection)
         reverse = selection.get("reverse", False)
         if index is not None and self._transaction is None:
-            # The index is usually ready, so this is checked afterwards, in the request that also reads the rows.
+            # The index is usually ready, so this is checked afterwards, with the schema that comes with the rows.
             t = await self._reader.transaction()
             entries = ranges.scan(t, after, reverse, page)
-            await self._indexes.load_for_lookup(t, await entries.peek(page))
+            await self._indexes.load_for_lookup(t, entries, page)
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index):
                 await self._indexes.check_forms(t, index.fields)
                 return _Selected(t, index, ranges, entries)

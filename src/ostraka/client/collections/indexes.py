@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
+from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
@@ -228,9 +229,11 @@ class Indexes(IndexEntries):
                 keys += [self.entry(index, key, row) for index in self.declared if index.unique and row is not None]
         await t._load([each for each in keys if each not in t._pairs and each not in t._writes])
 
-    async def load_for_lookup(self, t: AsyncTransaction, entries: Sequence[KeyValue]) -> None:
-        """Fetch the schema together with the rows of these entries."""
-        await t._load([self._schema_key, *(self.row_prefix + each.value for each in entries)])
+    async def load_for_lookup(self, t: AsyncTransaction, entries: PairScan, count: int) -> None:
+        """Fetch the first entries, their rows and the schema: with one request if the server maps ranges, or two."""
+        t._load_with_first_read(self.row_prefix, self._schema_key)
+        first = await entries.peek(count)
+        await t._load([self._schema_key, *(self.row_prefix + each.value for each in first)])
 
     async def checked_schema(self, t: AsyncTransaction) -> Schema:
         """The stored schema. Raises Refused unless this class may write rows for it."""

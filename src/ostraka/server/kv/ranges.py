@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from ostraka.api.mapped_ranges import MAPPING
 from ostraka.api.packing import pack_stream_part
 from ostraka.database import results
 from ostraka.database.commands import (
@@ -44,8 +45,9 @@ from ostraka.model.machine import TableView
 from ostraka.model.queue_items import COUNT_ITEMS
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
 from ostraka.server.auth.access import AccessControl, refusal_of
+from ostraka.server.kv.mapping import pack_mapped_keys
 from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
-from ostraka.server.rpc.backpressure import CLIENT_BYTES_PER_TURN, note_long_reply
+from ostraka.server.rpc.backpressure import CLIENT_BYTES_PER_TURN, LARGE_REPLY_BYTES, note_long_reply
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused
@@ -271,7 +273,12 @@ class _RangeRead:
                 released = size
                 release_unused_memory()
             yield
-        return pack_stream_part(listing.response) if self._is_stream else listing.response
+        if self._is_stream:
+            return pack_stream_part(listing.response)
+        if MAPPING in self.call.head.metadata and len(listing.response) <= LARGE_REPLY_BYTES:
+            revision = max(self._query.revision, 0) or listing.revision
+            return listing.response + pack_mapped_keys(self._rpc, listing.response, revision)
+        return listing.response
 
     def _list(self, pinned: TableView | None) -> Generator[None, None, Listing]:
         status = self._status()

@@ -184,7 +184,7 @@ $(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py $(shell find src -
 	@touch $@
 
 # `.venv/bin/python -m benchmarks` lists all rows. For example: make bench ROWS=etcd OPTIONS="--members 5"
-ROWS := etcd cores processes operations restore transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql scale-out watches tail pauses deletions sick neighbours
+ROWS := etcd cores processes operations restore transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql service scale-out watches tail pauses deletions sick neighbours
 
 bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)  ## compare the speed with a real etcd; needs Go
 	for row in $(ROWS); do $(COMPILED)/bin/python -m benchmarks $$row $(OPTIONS) || exit; done
@@ -194,7 +194,7 @@ figures: install $(COMPILED)/.figures $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd)
 	$(COMPILED)/bin/python -m benchmarks.figures $(if $(ONLY),--only $(ONLY))
 
 $(COMPILED)/.figures: $(COMPILED)/.installed
-	$(LOCKED) $(COMPILED)/bin/python -m pip install --quiet dbos 'psycopg[binary]'
+	$(LOCKED) $(COMPILED)/bin/python -m pip install --quiet dbos 'psycopg[binary,pool]'
 	@touch $@
 
 peers:  ## install ZooKeeper, NATS and dragonboat for the benchmarks; needs Go, Java and Maven

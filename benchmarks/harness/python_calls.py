@@ -19,7 +19,7 @@ from dataclasses import astuple, dataclass
 from functools import partial
 from typing import Any, Final
 
-from ostraka.client import AsyncClient, Client, Transaction, unique
+from ostraka.client import AsyncClient, Client, Transaction
 from ostraka.recipes import Saga
 
 ROWS: Final = 1000
@@ -27,8 +27,6 @@ PAGE: Final = 100
 STEPS: Final = 20
 THREADS: Final = 32
 VALUE: Final = bytes(256)
-UPSERT_USER: Final = """insert into users values (%s, %s, %s)
-    on conflict (id) do update set city = excluded.city, email = excluded.email"""
 UPSERT_PAIR: Final = "insert into pairs values (%s, %s) on conflict (key) do update set value = excluded.value"
 
 REPETITIONS: Final = {
@@ -37,8 +35,6 @@ REPETITIONS: Final = {
     "a transaction that reads and writes two keys": 100,
     "a transaction with 100 puts": 10,
     "a scan of 1,000 keys": 3,
-    "a put with two indexes": 100,
-    "a page of 100 rows by an index": 50,
     "a scan of 1,000 rows": 3,
     "a saga with one step": 10,
     "a saga with 21 steps": 5,
@@ -56,9 +52,7 @@ class User:
     email: str
 
 
-def changed_user() -> User:
-    number = next(numbers)
-    return User(number % ROWS, f"city {number % 7}", f"{number}@example.com")
+USERS: Final = [User(number, f"city {number % 7}", f"{number}@example.com") for number in range(ROWS)]
 
 
 def next_key() -> str:
@@ -82,7 +76,9 @@ def new_saga(steps: int) -> Saga:
 @contextmanager
 def with_ostraka(endpoint: str) -> Iterator[Operations]:
     client = Client(endpoint)
-    users = client.collection("users", User, key="id", indexes=["city", unique("email")])
+    users = client.collection("users", User, key="id")
+    for user in USERS:
+        users.put(user)
     short_saga = new_saga(1)
     long_saga = new_saga(STEPS + 1)
 
@@ -115,8 +111,6 @@ def with_ostraka(endpoint: str) -> Iterator[Operations]:
             "a transaction that reads and writes two keys": swap,
             "a transaction with 100 puts": put_many,
             "a scan of 1,000 keys": lambda: list(client.scan(prefix="pairs/")),
-            "a put with two indexes": lambda: users.put(changed_user()),
-            "a page of 100 rows by an index": lambda: users.page(PAGE, index="city", prefix="city 1"),
             "a scan of 1,000 rows": lambda: list(users.scan()),
             "a saga with one step": lambda: short_saga.run(client, str(next(numbers))),
             "a saga with 21 steps": lambda: long_saga.run(client, str(next(numbers))),
@@ -151,8 +145,8 @@ def with_dbos(url: str) -> Iterator[Callable[[int], None]]:
 def with_postgresql(url: str) -> Iterator[Operations]:
     connection = importlib.import_module("psycopg").connect(url, autocommit=True)
     connection.execute("create table pairs (key text primary key, value bytea)")
-    connection.execute("create table users (id bigint primary key, city text, email text unique)")
-    connection.execute("create index on users (city, id)")
+    connection.execute("create table users (id bigint primary key, city text, email text)")
+    connection.cursor().executemany("insert into users values (%s, %s, %s)", map(astuple, USERS))
 
     def get() -> Any:
         return connection.execute("select * from pairs where key = %s", (next_key(),)).fetchone()
@@ -168,9 +162,6 @@ def with_postgresql(url: str) -> Iterator[Operations]:
         with connection.transaction():
             connection.cursor().executemany(UPSERT_PAIR, [(next_key(), VALUE) for _ in range(PAGE)])
 
-    def users(selection: str, *values: object) -> list[User]:
-        return [User(*row) for row in connection.execute(f"select * from users {selection}", values)]
-
     with closing(connection), with_dbos(url) as workflow:
         yield {
             "a put": lambda: connection.execute(UPSERT_PAIR, (next_key(), VALUE)),
@@ -178,9 +169,9 @@ def with_postgresql(url: str) -> Iterator[Operations]:
             "a transaction that reads and writes two keys": swap,
             "a transaction with 100 puts": put_many,
             "a scan of 1,000 keys": lambda: connection.execute("select * from pairs order by key").fetchall(),
-            "a put with two indexes": lambda: connection.execute(UPSERT_USER, astuple(changed_user())),
-            "a page of 100 rows by an index": partial(users, "where city = %s order by id limit %s", "city 1", PAGE),
-            "a scan of 1,000 rows": partial(users, "order by id"),
+            "a scan of 1,000 rows": lambda: [
+                User(*row) for row in connection.execute("select * from users order by id")
+            ],
             "a saga with one step": partial(workflow, 1),
             "a saga with 21 steps": partial(workflow, STEPS + 1),
         }
@@ -195,8 +186,7 @@ def cpu_microseconds(operation: Callable[[], object], times: int) -> float:
 
 def main(system: str, address: str) -> None:
     with {"ostraka": with_ostraka, "postgresql": with_postgresql}[system](address) as operations:
-        for filling in ("a put", "a put with two indexes"):
-            cpu_microseconds(operations[filling], ROWS)
+        cpu_microseconds(operations["a put"], ROWS)  # Creates the keys.
         for name in map(str.strip, sys.stdin):
             print(cpu_microseconds(operations[name], REPETITIONS[name]) if name in operations else math.nan, flush=True)
 

@@ -1,4 +1,4 @@
-"""The command of the benchmarks. Nothing is measured here."""
+"""The command of the benchmarks. No figure is checked here."""
 
 import re
 import sys
@@ -56,11 +56,26 @@ def test_a_row_warns_only_of_programs_that_run_now(load_average, busy_percent, w
     assert ("Other programs" in capsys.readouterr().err) == warns
 
 
-def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other(monkeypatch, capsys):
-    row = command.module_of("postgresql")
-    monkeypatch.setattr(sys, "argv", ["benchmarks", "postgresql"])
+@pytest.mark.parametrize(("name", "package"), [("postgresql", "dbos"), ("service", "'psycopg")])
+def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other(name, package, monkeypatch, capsys):
+    row = command.module_of(name)
+    monkeypatch.setattr(sys, "argv", ["benchmarks", name])
     monkeypatch.setattr(command, "check_conditions", lambda: None)
     monkeypatch.setattr(row, "find_pg_ctl", lambda: None)
     monkeypatch.setattr(row, "find_spec", lambda _: None)
     assert command.main() is None
-    assert re.search(r"install postgresql.*\n.*-m pip install dbos", capsys.readouterr().out)
+    assert re.search(rf"install postgresql.*\n.*-m pip install {package}", capsys.readouterr().out)
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_service_answers_on_each_store_that_needs_no_server(monkeypatch, tmp_path, capsys):
+    row = command.module_of("service")
+    options = "--guests 2 --rounds 1 --workers 1 --callers 2 --stores none sqlite directory"
+    monkeypatch.setattr(sys, "argv", ["benchmarks", "service", *options.split()])
+    monkeypatch.setattr(command, "check_conditions", lambda: None)
+    monkeypatch.setattr(row, "DATA", tmp_path)
+    assert command.main() is None
+    measured = re.findall(r"^\| `(\w+)`.*?(?: \| [\d,]+){3} \|$", capsys.readouterr().out, re.MULTILINE)
+    assert measured == 2 * ["insert", "get", "find"]
+    assert not list(tmp_path.iterdir())

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from ostraka.model.ids import SECOND
-from ostraka.server.audit.lines import MAX_LINE_BYTES, Line, add_key, bounded, encode_line, time_text
+from ostraka.server.audit.lines import MAX_LINE_BYTES, Line, PutLines, add_key, bounded, encode_line, time_text
 from ostraka.server.audit.methods import LISTED, _without_secrets
 
 HOSTILE = [
@@ -43,6 +43,13 @@ def test_hostile_text_stays_text(text):
     assert encoded[:-1].isprintable() and encoded[-1] == "\n"
     line = json.loads(encoded)
     assert line["user"] == text and line["keys"] == [{"key": text}]
+
+
+@pytest.mark.parametrize("text", [*HOSTILE, '"time":""', '"revision":1', '"keys":[]'])
+def test_the_short_way_for_puts_gives_the_same_line(text):
+    line = line_with(text, [key_fields(text.encode())])
+    line.revision = 77
+    assert PutLines(line).encode(0, 77, line.keys[0]) == encode_line(line)
 
 
 def test_a_name_that_is_not_unicode_is_escaped():

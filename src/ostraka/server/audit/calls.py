@@ -31,7 +31,7 @@ from ostraka.errors import (
     Unauthenticated,
 )
 from ostraka.model.requests import KEY_BYTES, Request
-from ostraka.server.audit.keys import command_of, list_reads, list_writes, result_of, write_fields, writes_of
+from ostraka.server.audit.keys import command_of, list_reads, list_writes, result_of, writes_of
 from ostraka.server.audit.lines import EXECUTED, NOT_EXECUTED, UNKNOWN, Line, bounded
 from ostraka.server.audit.methods import LISTED, SIGNED, subject_of
 from ostraka.server.rpc.calls import Rpc
@@ -45,7 +45,6 @@ _DENIALS: Final = (PermissionDenied.__name__, Unauthenticated.__name__)
 _OF_UNKNOWN_OUTCOME: Final = frozenset(
     each.message for each in vars(error_messages).values() if isinstance(each, Failure) and each.outcome_unknown
 )
-_parse_put_response: Final = etcd.PutResponse.FromString
 
 
 class _ObjectCall(msgspec.Struct, array_like=True):
@@ -86,10 +85,6 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     A call that only reads has no line, and a batch of signed commands has several.
     """
     path = rpc.tally.path
-    if type(rpc.ask) is Put and reply is not None:  # A short way for the most frequent call.
-        line.revision = _parse_put_response(reply).header.revision
-        line.keys.append(write_fields(rpc.ask))
-        return [line]
     if path == SIGNED_EXECUTE and isinstance(rpc.ask, tuple):
         return _describe_signed(line, rpc, rpc.ask[0], reply)
 

@@ -64,6 +64,20 @@ def encode_line(line: Line) -> bytes:
     return encoded + b"\n"
 
 
+class PutLines:
+    """Encodes the executed puts of one caller. It gives the same bytes as `encode_line`, but is faster."""
+
+    def __init__(self, line: Line) -> None:
+        """`line`: that of any such put."""
+        gaps = msgspec.structs.replace(line, time="", outcome=EXECUTED, revision=1, keys=[])
+        text = _as_json(gaps).replace(b"%", b"%%").replace(b'"time":""', b'"time":"%b"')
+        text = text.replace(b'"revision":1', b'"revision":%d')  # Within texts, quotes are escaped.
+        self._format: Final = text.replace(b'"keys":[]', b'"keys":[%b]') + b"\n"
+
+    def encode(self, now: int, revision: int, key: Fields) -> bytes:
+        return self._format % (_millisecond_text(now // MILLISECOND), revision, _as_json(key))
+
+
 def gap_line(now: int, node: str, count: int) -> bytes:
     """The line in the place of dropped ones. `now`: nanoseconds since 1970."""
     return _as_json({"time": time_text(now), "node": bounded(node), "dropped": count}) + b"\n"
@@ -71,13 +85,13 @@ def gap_line(now: int, node: str, count: int) -> bytes:
 
 def time_text(now: int) -> str:
     """Nanoseconds since 1970 in the form of RFC 3339, with a fixed length so that the texts can be sorted."""
-    return _millisecond_text(max(now, 0) // MILLISECOND)
+    return _millisecond_text(now // MILLISECOND).decode()
 
 
 @lru_cache(maxsize=1)
-def _millisecond_text(milliseconds: int) -> str:
-    seconds, fraction = divmod(milliseconds, 1000)
-    return f"{_second_text(seconds)}.{fraction:03}Z"
+def _millisecond_text(milliseconds: int) -> bytes:
+    seconds, fraction = divmod(max(milliseconds, 0), 1000)
+    return f"{_second_text(seconds)}.{fraction:03}Z".encode()
 
 
 @lru_cache(maxsize=1)
@@ -100,7 +114,7 @@ def add_key(fields: Fields, name: str, key: bytes) -> None:
         text = key.decode()
     except UnicodeDecodeError:
         name, text = f"{name}_hex", key[:MAX_TEXT_BYTES].hex()
-    if len(text) > MAX_TEXT_BYTES // 12:  # JSON has at most 12 bytes for a character.
+    if len(key) > MAX_TEXT_BYTES // 2 or not text.isprintable():  # Quotes and backslashes double in JSON.
         start = _fitting_start(text)
         if start != text:
             fields["cut"] = True

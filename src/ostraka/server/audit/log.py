@@ -15,30 +15,42 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
+from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.access.users import Caller
+from ostraka.database.commands import Put
 from ostraka.errors import Unauthenticated
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task
 from ostraka.server.audit.calls import ErrorClass, describe, describe_denial, error_for, is_denial, set_failure
 from ostraka.server.audit.file import AuditFile
-from ostraka.server.audit.lines import EXECUTED, UNKNOWN, Line, bounded, encode_line, time_text
+from ostraka.server.audit.keys import write_fields
+from ostraka.server.audit.lines import EXECUTED, UNKNOWN, Line, PutLines, bounded, encode_line, time_text
 from ostraka.server.audit.methods import LISTED, method_of
 from ostraka.server.monitoring.call_texts import shown_address
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import DEFAULT, SHARDED_METHODS
 from ostraka.translation.refusals import Refusal
+from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 FLUSH_DELAY: Final[Duration] = 20 * MILLISECOND  # Lines are collected for this time, since waking a thread is costly.
 HUNG_TIME: Final[Duration] = 5 * SECOND  # A write that takes longer is reported.
 REPORT_TIME: Final[Duration] = 600 * SECOND  # A gap is reported for this time after its end.
+MAX_CALLERS: Final = 1024  # Callers whose parts of lines are cached.
 
+_Caller = tuple[RequestHead, str, str]  # With its user and its address.
+_ExecutedPut = tuple[int, _Caller, Put, bytes]
+"""A put with its time and its reply. Puts are so cheap that their lines must be made together, in one tight loop."""
+
+_PUT: Final = "/etcdserverpb.KV/Put"
 _METHODS: Final = {path: method_of(path) for path in METHODS if method_of(path) in LISTED}
 _IN_KEYSPACES: Final = SHARDED_METHODS | {path for path in METHODS if path.endswith("Permission")}
 _SETTING_WRITES: Final = ("KV/", "Transactions/", "Buckets/Change")  # They change nothing before `Rpc.writes` is set.
+_address_text: Final = lru_cache(MAX_CALLERS)(shown_address)
+_parse_put_response: Final = etcd.PutResponse.FromString
 
 log = logging.getLogger("ostraka.server")
 
@@ -56,7 +68,8 @@ class AuditLog:
         self._wall_clock: Final = wall_clock
         self._open: Final[dict[ServerCall, tuple[Rpc, str]]] = {}  # The calls without a line yet, with their users.
         self._results: Final[dict[ServerCall, Any]] = {}
-        self._lines: list[bytes] = []
+        self._put_lines: Final[dict[_Caller, PutLines]] = {}
+        self._lines: list[bytes | _ExecutedPut] = []
         self._has_failed = False
         self._progress: tuple[int, Instant] = (0, self._clock.now())  # The file's finished batches, and since when.
         self._gap: tuple[int, Instant] = (0, 0)  # The file's dropped lines, and since when.
@@ -96,7 +109,14 @@ class AuditLog:
 
     def replied(self, call: ServerCall, reply: bytes, revision: int = 0) -> None:
         """A call has succeeded, even if its caller has left. `revision`: that of its write, if not the reply's."""
-        if call in self._open:
+        opened = self._open.get(call)
+        if opened is None:
+            return
+        rpc, user = opened
+        if type(rpc.ask) is Put and (user or not self._access.enabled):
+            del self._open[call]
+            self._add((self._wall_clock(), (call.head, user, rpc.flow.address), rpc.ask, reply))
+        else:
             self._end(call, reply, None, revision)
 
     def refused(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, error_name: str = "") -> None:
@@ -105,10 +125,10 @@ class AuditLog:
         if call in self._open:
             self._end(call, None, error)
         elif path not in _METHODS and is_denial(error):
-            line = self._line_of(call, path, method_of(path), self._proven_user(call, error), call.client_address)
+            line = self._line_of(call.head, path, method_of(path), self._proven_user(call, error), call.client_address)
             set_failure(line, error, may_have_written=False)
             describe_denial(line, path, ask)
-            self._add(line)
+            self._add(encode_line(line))
 
     # Lines.
 
@@ -120,21 +140,21 @@ class AuditLog:
             if not user and self._access.enabled and rpc.ask is not None:  # This node may have learned of a new token.
                 user = self._proven_user(call, error)
             path = rpc.tally.path
-            line = self._line_of(call, path, _METHODS[path], user, rpc.flow.address)
+            line = self._line_of(call.head, path, _METHODS[path], user, rpc.flow.address)
             line.revision = revision
             if reply is not None:
                 line.outcome = EXECUTED
             elif error is not None:
                 set_failure(line, error, rpc.writes or not line.method.startswith(_SETTING_WRITES))
             for each in describe(line, rpc, reply, result):
-                self._add(each)
+                self._add(encode_line(each))
         except Exception:  # A fault here must neither fail an executed call, nor stop the member.
             self._file.drop(1)
             if not self._has_failed:
                 log.exception("a line of the audit log can't be made; please report it with the log")
             self._has_failed = True
 
-    def _line_of(self, call: ServerCall, path: str, method: str, user: str, address: str) -> Line:
+    def _line_of(self, head: RequestHead, path: str, method: str, user: str, address: str) -> Line:
         line = Line(
             time=time_text(self._wall_clock()),
             node=self._name,
@@ -146,8 +166,8 @@ class AuditLog:
         )
         if path in _IN_KEYSPACES or method.startswith("Signed/"):
             line.keyspace = DEFAULT
-        if call.head.has_options:
-            metadata = call.head.metadata
+        if head.has_options:
+            metadata = head.metadata
             line.keyspace = line.keyspace and bounded(metadata.get(KEYSPACE, DEFAULT))
             if "ostraka-client" in metadata:
                 line.request = bounded(f"{metadata['ostraka-client']}/{metadata.get('ostraka-request', '')}")
@@ -166,15 +186,24 @@ class AuditLog:
         is_forged = self._access.signed is not None and error is Unauthenticated
         return "" if is_forged else self._user_of(call)
 
-    def _add(self, line: Line) -> None:
+    def _add(self, line: bytes | _ExecutedPut) -> None:
         if not self._lines:
             self._clock.call_at(self._clock.now() + FLUSH_DELAY, self._flush)
-        self._lines.append(encode_line(line))
+        self._lines.append(line)
 
     def _flush(self) -> None:
         lines, self._lines = self._lines, []
         if lines:
-            self._file.append(lines)
+            self._file.append([each if isinstance(each, bytes) else self._encode_put(*each) for each in lines])
+
+    def _encode_put(self, time: int, caller: _Caller, put: Put, reply: bytes) -> bytes:
+        lines = self._put_lines.get(caller)
+        if lines is None:
+            if len(self._put_lines) >= MAX_CALLERS:
+                self._put_lines.clear()
+            head, user, address = caller
+            lines = self._put_lines[caller] = PutLines(self._line_of(head, _PUT, method_of(_PUT), user, address))
+        return lines.encode(time, _parse_put_response(reply).header.revision, write_fields(put))
 
     # The checks of each second.
 
@@ -204,6 +233,3 @@ class AuditLog:
             advice = 'the lines with the field "dropped" tell their number and time'
             return Problem("its audit log has lately dropped lines", advice)
         return None
-
-
-_address_text: Final = lru_cache(maxsize=1024)(shown_address)

@@ -115,7 +115,7 @@ class Dashboard:
                 if len(body) > MAX_REQUEST_BYTES:
                     return PlainTextResponse("the request is too large\n", status_code=413)
         token, keyspace = (request.headers.get(name, "") for name in ("authorization", f"grpc-metadata-{KEYSPACE}"))
-        tree = Tree(self._member, self._router, token, keyspace)
+        tree = Tree(self._member, self._router, token, keyspace, request.client.host if request.client else "")
         try:
             reply = msgspec.json.encode(await tree.level(msgspec.json.decode(body, type=LevelRequest)))
         except msgspec.DecodeError as error:

@@ -49,12 +49,16 @@ class Refused(Exception):
 class Tree:
     """The tree of keys, which one user reads through the services of this member."""
 
-    def __init__(self, member: Member, router: Router, token: str, keyspace: str = "") -> None:
-        """`token`: as in the header `authorization`; "": none. `keyspace`: "" is the default one."""
+    def __init__(self, member: Member, router: Router, token: str, keyspace: str = "", address: str = "") -> None:
+        """`token`: as in the header `authorization`; "": none. `keyspace`: "" is the default one.
+
+        `address`: that of the browser.
+        """
         self._member: Final = member
         self._token: Final = token
         self._keyspace: Final = keyspace
         self._connection: Final = InMemoryConnection(router, now, member.max_message_bytes)
+        self._connection.server.client_address = address
         self._is_current = False  # True after the first read. Later reads need not ask the leader.
 
     def close(self) -> None:

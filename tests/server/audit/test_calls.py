@@ -1,5 +1,7 @@
 """The lines of calls: their outcomes, keys and subjects."""
 
+import asyncio
+
 import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -7,6 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.client.connections.outcomes import error_of
+from ostraka.dashboard.tree import LevelRequest, Tree
 from ostraka.database import commands as c
 from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import CommandBatch, OpenSession
@@ -76,6 +79,13 @@ def test_a_put_has_a_line_and_reads_have_none(world, place):
         "keyspace": place[KEYSPACE],
         "keys": [{"op": "put", "key": "k"}],
     }
+
+
+def test_the_puts_of_several_callers_keep_their_order_among_other_lines(world):
+    for address, method in (("192.0.2.1", "KV/Put"), ("192.0.2.2", "KV/DeleteRange"), ("192.0.2.3", "KV/Put")):
+        world.server.client_address = address
+        world.send(method, key=b"k")
+    assert [(each["address"][-1], each["revision"]) for each in world.lines()] == [("1", 2), ("2", 3), ("3", 4)]
 
 
 def test_a_transaction_lists_only_the_writes_of_the_branches_that_ran(world, place):
@@ -181,11 +191,12 @@ def test_an_internal_error_leaves_a_line(world):
     assert world.line("KV/DeleteRange", key=b"k")["outcome"] == "unknown"
 
 
-def test_a_fault_of_the_log_is_counted_and_fails_no_call(world, monkeypatch):
+@pytest.mark.parametrize("method", ["KV/Put", "KV/DeleteRange"])
+def test_a_fault_of_the_log_is_counted_and_fails_no_call(world, monkeypatch, method):
     dropped = []
     world.file.drop = dropped.append
-    monkeypatch.setattr("ostraka.server.audit.log.describe", None)
-    assert world.send("KV/Put", key=b"k").outcome.status == 0 and dropped == [1]
+    monkeypatch.setattr("ostraka.server.audit.log.Line", None)
+    assert world.send(method, key=b"k").outcome.status == 0 and not world.lines() and dropped == [1]
 
 
 def test_the_attempts_of_a_write_share_their_request_and_revision(world):
@@ -233,6 +244,21 @@ def test_a_denied_call_has_one_line(world, method, fields, listed):
     line = world.line(method, {"token": log_in(world, "ann")}, **fields)
     assert (line["user"], line["outcome"], line["error"]) == ("ann", "not executed", "PermissionDenied")
     assert keys(line) == listed and line.get("bucket") == fields.get("bucket")
+
+
+@pytest.mark.anyio
+async def test_a_denied_listing_of_the_dashboard_has_the_address_of_the_browser():
+    world = AuditedWorld()
+    enable(world)
+    world.lines()
+    tree = Tree(world.member, world.router, "", address="192.0.2.7")
+    listing = asyncio.ensure_future(tree.level(LevelRequest()))
+    while not listing.done():
+        world.settle()
+        await asyncio.sleep(0)
+    tree.close()
+    [line] = world.lines()
+    assert listing.exception() and (line["address"], line["error"]) == ("192.0.2.7", "Unauthenticated")
 
 
 def test_a_login_names_only_a_user_that_exists(world):

@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+import ostraka
 from ostraka.cli.serve.command import configure
 from ostraka.server.audit.lines import Line
 from ostraka.server.audit.log import REPORT_TIME
@@ -121,3 +122,12 @@ def test_the_setting_has_a_flag_a_variable_and_a_key(tmp_path):
         ([f"--config-file={tmp_path}/ostraka.yaml"], {}),
     ):
         assert str(configure(words, variables)[0].audit_log) == "-"
+
+
+@pytest.mark.cluster
+@pytest.mark.anyio
+async def test_an_embedded_node_lists_the_writes_of_its_program(tmp_path):
+    async with ostraka.Node(data_dir=tmp_path / "data", audit_log=str(tmp_path / "audit.log")) as node:
+        await node.client().put("a", "1")
+    [line] = [each for each in lines(tmp_path / "audit.log") if each["keys"]]
+    assert (line["address"], line["outcome"], line["keys"]) == ("local", "executed", [{"op": "put", "key": "a"}])

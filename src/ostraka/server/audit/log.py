@@ -148,11 +148,15 @@ class AuditLog:
                 set_failure(line, error, rpc.writes or not line.method.startswith(_SETTING_WRITES))
             for each in describe(line, rpc, reply, result):
                 self._add(encode_line(each))
-        except Exception:  # A fault here must neither fail an executed call, nor stop the member.
-            self._file.drop(1)
-            if not self._has_failed:
-                log.exception("a line of the audit log can't be made; please report it with the log")
-            self._has_failed = True
+        except Exception as fault:  # noqa: BLE001
+            self._drop(1, fault)
+
+    def _drop(self, count: int, fault: Exception) -> None:
+        """Count lines that can't be made. Such a fault must neither fail an executed call, nor stop the member."""
+        self._file.drop(count)
+        if not self._has_failed:
+            log.error("a line of the audit log can't be made; please report it with the log", exc_info=fault)
+        self._has_failed = True
 
     def _line_of(self, head: RequestHead, path: str, method: str, user: str, address: str) -> Line:
         line = Line(
@@ -193,8 +197,11 @@ class AuditLog:
 
     def _flush(self) -> None:
         lines, self._lines = self._lines, []
-        if lines:
-            self._file.append([each if isinstance(each, bytes) else self._encode_put(*each) for each in lines])
+        try:
+            if lines:
+                self._file.append([each if isinstance(each, bytes) else self._encode_put(*each) for each in lines])
+        except Exception as fault:  # noqa: BLE001
+            self._drop(len(lines), fault)
 
     def _encode_put(self, time: int, caller: _Caller, put: Put, reply: bytes) -> bytes:
         lines = self._put_lines.get(caller)

@@ -341,8 +341,11 @@ class Member:
         """The refusal that etcd gives for this error."""
         return refusal_for_error(error, self.failed)
 
-    def report_refusal(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, error: str = "") -> None:
-        """Report a refused call, or a refused request on a stream, to the `DenialLog` and the `AuditLog`."""
+    def report_refusal(self, call: Any, path: str, refusal: Refusal, ask: Any, error: str = "") -> None:
+        """Report a refused call, or a refused request on a stream, to the `DenialLog` and the `AuditLog`.
+
+        `call`: a `ServerCall`, or the simulator's replacement for one.
+        """
         if self.denials is not None:
             self.denials.add(call, path, refusal, ask)
         if self.audit is not None:

@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import re
+import shutil
 import subprocess
 import time
 
@@ -31,6 +32,7 @@ def lines(path):
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")
 def test_the_manual_finds_who_has_changed_or_deleted_a_key(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         cluster.found(1, "--bcrypt-cost=4", f"--audit-log={tmp_path}/audit-n1.log")

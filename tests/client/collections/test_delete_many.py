@@ -105,7 +105,7 @@ def test_a_selection_that_looks_like_a_slip_is_refused(visits, caplog):
         ({**BY_USER, "prefix": 7, "start": (7, None)}, "without None"),
         ({"start": (), "end": 5}, "or omit start"),
         ({"index": "day", "end": timedelta(30)}, r"can't be compared with \(day\)"),
-        ({"index": "day", "start": 1_800_000_000}, "values of their types"),
+        ({"index": "day", "start": 1_800_000_000}, "values of their declared types"),
         ({**BY_USER, "prefix": 7, "end": 50}, r"write end=\(7, 50\)"),
         ({**BY_USER, "prefix": 7, "start": 7}, "selects all rows of prefix=7"),
     ):
@@ -168,6 +168,24 @@ def test_a_row_without_the_field_counts_with_the_value_that_readers_get(client, 
     before_commit(1, replace_by_older)
     assert newer.delete_many(index="owner", prefix=None) == 1
     assert list(newer.scan()) == [Newer(1), Newer(3)]
+
+
+def test_it_removes_the_entry_of_a_row_that_a_plain_delete_has_removed(client, visits, caplog):
+    client.delete(client.get_prefix("orders/@row/").kvs[0].key)
+    assert visits.delete_many(index="time", end=25) == 1
+    assert list(visits.scan(index="time", end=25)) == []
+    [warning] = caplog.messages
+    assert "drop_index()" in warning
+
+
+def test_it_keeps_an_entry_that_another_row_has_taken_meanwhile(visits, before_commit, caplog):
+    async def replace():
+        await visits._wrapped.delete(9)
+        await visits._wrapped.insert(Visit(99, time=90))
+
+    before_commit(1, replace)
+    assert visits.delete_many(index="time", end=95) == 8
+    assert visits.find(time=90) == [Visit(99, time=90)] and not caplog.messages
 
 
 @pytest.mark.parametrize(("error", "uncertain"), [(OutcomeUnknown, BATCH), (Unavailable, 0)])

@@ -216,10 +216,11 @@ class AsyncCollection(Generic[Row]):
         return await self._change(delete, [(spellings[0], None)])
 
     async def delete_many(self, **selection: Unpack[Selection]) -> int:
-        """Delete the rows of a `Selection`, in many small transactions and bounded memory. Returns their number.
+        """Delete the rows of a `Selection`, in many small transactions. Returns their number.
 
-        A row that leaves the selection meanwhile stays. Raises ValueError without `prefix`, `start` or `end`, and
-        PartlyDeleted, which tells how many rows are deleted. With `within`, it raises the errors of a transaction.
+        A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. Raises
+        ValueError without `prefix`, `start` or `end`, and PartlyDeleted, which tells how many rows are deleted.
+        With `within`, it raises the errors of a transaction.
         """
         bulk = self._bulk_delete(selection)
         with bulk.reporting():
@@ -509,7 +510,7 @@ def _refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchF
                 names = ", ".join(field.stored.name for field in fields)
                 raise ValueError(
                     f"nothing was deleted, since {name}={bound!r:.80} can't be compared with ({names}): "
-                    f"give values of their types, without None, or omit {name}"
+                    f"give values of their declared types, without None, or omit {name}"
                 )
     if not ranges.has_values:
         raise ValueError("nothing was deleted: delete_many needs a prefix, a start or an end")

@@ -143,10 +143,11 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         return self._thread.wait(self._wrapped.delete(key))
 
     def delete_many(self, **selection: Unpack[Selection]) -> int:
-        """Delete the rows of a `Selection`, in many small transactions and bounded memory. Returns their number.
+        """Delete the rows of a `Selection`, in many small transactions. Returns their number.
 
-        A row that leaves the selection meanwhile stays. Raises ValueError without `prefix`, `start` or `end`, and
-        PartlyDeleted, which tells how many rows are deleted. With `within`, it raises the errors of a transaction.
+        A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. Raises
+        ValueError without `prefix`, `start` or `end`, and PartlyDeleted, which tells how many rows are deleted.
+        With `within`, it raises the errors of a transaction.
         """
         bulk = self._wrapped._bulk_delete(selection)
         with bulk.reporting():

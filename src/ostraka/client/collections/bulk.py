@@ -7,6 +7,7 @@ Evidence: tests/client/collections/test_collection_bulk.py, tests/client/collect
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -16,8 +17,11 @@ from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
 from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.ranges import PairScan, Ranges
 from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
+
+log: Final = logging.getLogger("ostraka.client")
 
 BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, they fit the default of --max-txn-ops.
 
@@ -159,6 +163,7 @@ class BulkDelete(_Bulk):
         self._index: Final = index
         self._ranges: Final = ranges
         self._scan: Final = scan
+        self._has_warned = False
 
     async def run(self) -> None:
         """Delete the selected rows."""
@@ -171,42 +176,62 @@ class BulkDelete(_Bulk):
                     raise
 
     async def _delete_scanned(self, scan: PairScan) -> None:
-        prefix = self._indexes.row_prefix
         while pairs := await scan.take(BATCH_READS):
-            keys = [pair.key.removeprefix(prefix) if self._index is None else pair.value for pair in pairs]
-            await self._in_parts(self._delete, keys)
+            await self._in_parts(self._delete, pairs)
 
-    async def _delete(self, keys: Sequence[bytes]) -> None:
-        self._taken = self.done + len(keys)
+    def _key_of(self, pair: KeyValue) -> bytes:
+        """The encoded key of a scanned row, or of the row of a scanned entry."""
+        return pair.key.removeprefix(self._indexes.row_prefix) if self._index is None else pair.value
+
+    async def _delete(self, pairs: Sequence[KeyValue]) -> None:
+        self._taken = self.done + len(pairs)
         try:
-            self.done += await self._change(partial(self._write, keys), [(key, None) for key in keys])
+            self.done += await self._change(partial(self._write, pairs), [(self._key_of(pair), None) for pair in pairs])
         except (NotExecuted, ValueError):
             self._taken = self.done
             raise
         self._taken = self.done
 
-    async def _write(self, keys: Sequence[bytes], t: AsyncTransaction) -> int:
+    async def _write(self, pairs: Sequence[KeyValue], t: AsyncTransaction) -> int:
         schema = await self._indexes.checked_schema(t)
         index = self._index and schema.indexes.get(self._index.name, self._index)
+        if index is not None:
+            await self._remove_stale_entries(t, pairs)
         deleted = 0
-        for key in keys:
+        for key in map(self._key_of, pairs):
             if await self._is_selected(t, index, key):
                 await self._indexes.write_row(t, key, None, schema)
                 deleted += 1
         return deleted
 
+    async def _remove_stale_entries(self, t: AsyncTransaction, entries: Sequence[KeyValue]) -> None:
+        """Remove the entries that a plain delete of their rows has left. Otherwise each call would read them again."""
+        without_row = [entry for entry in entries if await t._value(self._indexes.row_prefix + entry.value) is None]
+        await t._load([entry.key for entry in without_row])
+        for entry in without_row:
+            # Usually the entry was deleted with its row after the scan. A unique one may belong to another row now.
+            if await t._value(entry.key) == entry.value:
+                t._set(entry.key, None)
+                if not self._has_warned:
+                    self._has_warned = True
+                    row_key = self._indexes.row_prefix + entry.value
+                    log.warning("the row %r was deleted without its indexes: rebuild them with drop_index()", row_key)
+
     async def _is_selected(self, t: AsyncTransaction, index: IndexSchema | None, key: bytes) -> bool:
         """True if a row exists in this transaction, and belongs to the selection. It need not fit the class."""
         stored_key = self._indexes.row_prefix + key
         row = await t._value(stored_key)
-        if row is None or index is None:
-            return row is not None
+        if row is None:
+            return False
+        if index is None:
+            return self._ranges.has_kinds_of_bounds(stored_key)
         if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
             row = await self._indexes.complete_row(t, stored_key) or row
         try:
-            return self._indexes.entry(index, key, row) in self._ranges
+            entry = self._indexes.entry(index, key, row)
         except ValueError:  # A plain put has replaced the row, and left its entry.
             return False
+        return entry in self._ranges and self._ranges.has_kinds_of_bounds(entry)
 
     def _report(self, done: int, uncertain: int) -> str:
         rest = f"perhaps up to {uncertain} others" if uncertain else "no others"

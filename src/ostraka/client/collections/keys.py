@@ -73,6 +73,11 @@ def in_order(encoded: bytes, parse: Callable[[str], Any]) -> bytes:
     return encoded
 
 
+def json_type(encoded: bytes) -> bytes:
+    """A letter for the type of an encoded value: null, bool, number, string or time."""
+    return b"n" if encoded.startswith((b"m", b"p")) else encoded[:1]
+
+
 def seconds_of(duration: str) -> Decimal:
     """The length of a duration in ISO 8601, as msgspec and pydantic write it. Raises ValueError."""
     if (found := _DURATION.fullmatch(duration)) is None:

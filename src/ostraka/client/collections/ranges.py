@@ -52,6 +52,8 @@ class Ranges:
         """`start` and `end` may be None. Raises ValueError."""
         fixed_count = len(_values_in(fields, prefix))
         self._base: Final = base
+        self._fields: Final = fields
+        self._bound_values: Sequence[list[bytes]] = ()  # The encoded values of `start`, and those of `end`.
         self._has_bounds: Final = start is not None or end is not None
         self._ranked: Final = {
             position: field.number_of
@@ -74,6 +76,7 @@ class Ranges:
         starts, ends = (
             encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
         )
+        self._bound_values = (starts, ends)
         self.has_values = bool(fixed or starts or ends)
         self.idle_bounds = [
             name
@@ -90,9 +93,10 @@ class Ranges:
         high = prefix_end(common) if end is None else min(prefix_end(common), base + b"".join(ends))
         ranges = []
         # None sorts first, but is not "before" a value. As in SQL, rows are left out where it would decide that.
+        # This also applies to a required field: another version of the class may have stored None, or omitted it.
         for count in range(len(ends)):
             nulls = base + b"".join(ends[:count]) + NULL
-            if fields[count].is_optional and ends[count] != NULL and not first.startswith(nulls):
+            if ends[count] != NULL and not first.startswith(nulls):
                 if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))
@@ -102,6 +106,22 @@ class Ranges:
     def __contains__(self, key: bytes) -> bool:
         rank = self._rank(key)
         return any(start <= rank < end for start, end in self._bounds)
+
+    def has_kinds_of_bounds(self, key: bytes) -> bool:
+        """False if a bound is compared with a value of another kind in this key, such as a date with a number.
+
+        The encoding gives them an order, but it has no meaning.
+        """
+        values = self._values(key)
+        ranks = self._ranks(values)
+        for bound in self._bound_values:
+            for position, (rank, bound_rank) in enumerate(zip(ranks, self._ranks(bound), strict=False)):
+                kind_of = self._fields[position].kind_of_value
+                if kind_of(values[position]) != kind_of(bound[position]):
+                    return False
+                if rank != bound_rank:
+                    break  # This field decides, so the later ones are not compared.
+        return True
 
     def _values(self, key: bytes) -> list[bytes]:
         return [each + b"#" for each in key.removeprefix(self._base).split(b"#")[:-1]]

@@ -7,16 +7,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import EnumType
+from enum import Enum, EnumType
 from fractions import Fraction
 from ipaddress import ip_address
+from numbers import Number
 from types import NoneType
 from typing import Any, Final, get_args
 from uuid import UUID
 
 import msgspec
 
-from ostraka.client.collections.keys import KeyField, Kind, encode_key, seconds_of
+from ostraka.client.collections.keys import KeyField, Kind, encode_key, in_order, json_type, seconds_of
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.frozen_dates import real_class, real_value
 from ostraka.client.typed_json.hooks import hooks_of
@@ -37,6 +38,12 @@ _NUMBERS_IN_TEXT: Final[dict[str, Callable[[str], Any]]] = {
     **dict.fromkeys(("IPv4Address", "IPv6Address", "IPvAnyAddress"), lambda text: int(ip_address(text))),
 }
 """Classes whose JSON has another order than their values, each with a function from that text to a number."""
+
+_ENCODED_FORMS: Final = {
+    real_class(date): re.compile(rb"s:\d{4}-\d\d-\d\d"),
+    UUID: re.compile(rb"s:[0-9a-f-]{32,36}#"),
+}
+"""Other classes that are stored as strings, each with a pattern that tells its values from other text."""
 
 
 class SearchField:
@@ -109,12 +116,25 @@ class SearchField:
         return bound
 
     def is_comparable(self, bound: Any) -> bool:
-        """True if a bound can be converted to the field's type. Others may be before or after all values."""
+        """True if a bound has the field's type, or is text for it, and the encoding keeps the order of this type."""
+        if bound is None:
+            return False
         try:
-            self._typed(self.rounded_up(bound))
+            typed = self._typed(self.rounded_up(bound))
         except ValueError:
             return False
-        return bound is not None
+        if Any in self._classes:  # All other values are stored as plain text.
+            return isinstance(typed, str | int | float)
+        if self.stored.kind == "json" and isinstance(typed, datetime | Decimal):  # The same holds in a union.
+            return False
+        return isinstance(bound, str) or _family(bound) is _family(typed)
+
+    def kind_of_value(self, encoded: bytes) -> tuple[bytes, bool]:
+        """The JSON type of an encoded value, and True if it is a string for the field's class, such as a date."""
+        if self.number_of:
+            return json_type(encoded), in_order(encoded, self.number_of) != encoded
+        patterns = (_ENCODED_FORMS[each] for each in self._classes if each in _ENCODED_FORMS)
+        return json_type(encoded), any(pattern.match(encoded) for pattern in patterns)
 
     def _typed(self, value: Any) -> Any:
         """A search value with the declared type. Validators and constraints don't apply: `start=0` is always valid."""
@@ -168,6 +188,12 @@ def _converted(value: Any, kind: Any) -> Any:
         number = Decimal(str(plain))
         return kind(number) if Decimal(str(kind(number))) == number else number  # 2.5 is a valid bound for integers.
     return msgspec.convert(plain, kind, strict=False, dec_hook=lambda custom, each: custom(each))
+
+
+def _family(value: Any) -> type:
+    """A common class for values that can be compared with each other, such as all numbers."""
+    plain = value.value if isinstance(value, Enum) else value
+    return next((each for each in (bool, Number, date, str) if isinstance(plain, each)), type(plain))
 
 
 def _plain(value: Any) -> Any:

@@ -6,15 +6,19 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import time
+from contextlib import suppress
 
 import pytest
 
 import ostraka
 from ostraka.cli.serve.command import configure
+from ostraka.client import Client
 from ostraka.server.audit.lines import Line
 from ostraka.server.audit.log import REPORT_TIME
 from tests.deploy.manual import PAGES
+from tests.timeouts import WHILE_STARTING
 from tests.virtual.cluster import until, virtual_cluster
 
 PAGE = (PAGES / "audit-log.md").read_text()
@@ -113,6 +117,28 @@ def test_doctor_reports_a_full_and_a_hung_disk_and_the_member_goes_on(tmp_path, 
         until(lambda: "hangs" in finding())
         cluster.run("put", "a", "3")
         assert node.stop() == 0 and "may lack its last 2 lines" in node.output()
+
+
+@pytest.mark.slow
+def test_a_member_serves_and_stops_although_both_logs_share_a_full_pipe(tmp_path, monkeypatch):
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with suppress(BlockingIOError):
+        while os.write(writer, b"x"):
+            pass
+    os.set_blocking(writer, True)
+    monkeypatch.chdir(tmp_path)
+    urls = [f"--{kind}-client-urls=unix://client:1" for kind in ("listen", "advertise")]
+    urls += [f"--{kind}-peer-urls=unix://peer:1" for kind in ("listen", "initial-advertise")]
+    command = [sys.executable, "-m", "ostraka.cli", "serve", "--audit-log=-", *urls]
+    with open(reader), open(writer, "w"), subprocess.Popen(command, stdout=writer, stderr=writer) as server:
+        try:
+            with Client("unix://client:1", timeout=WHILE_STARTING) as client:
+                until(lambda: client.put("a", "1"), WHILE_STARTING)
+            server.terminate()
+            assert server.wait(WHILE_STARTING) == 0
+        finally:
+            server.kill()
 
 
 def test_the_setting_has_a_flag_a_variable_and_a_key(tmp_path):

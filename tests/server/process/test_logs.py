@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
+import threading
 from collections.abc import Iterator
 
 import pytest
 
 from ostraka.errors import ConfigurationError
-from ostraka.server.process import logs
+from ostraka.server.process import log_queue, logs
+from tests.virtual.cluster import until
 
 log = logging.getLogger("ostraka.server")
 
@@ -71,3 +74,35 @@ def test_a_file_is_continued_by_the_next_start(tmp_path):
 def test_an_output_that_cannot_be_written_is_an_error(output, words):
     with pytest.raises(ConfigurationError, match=words):
         logs.start("info", "console", [output])
+
+
+def test_a_queued_log_counts_the_messages_that_a_hung_output_has_no_room_for(tmp_path, monkeypatch):
+    def write(descriptor, data, write=os.write):
+        if threading.current_thread().name == "ostraka-log":
+            hangs.set()
+            works.wait()
+        return write(descriptor, data[:20] if b"ostraka" in data else data)
+
+    path, hangs, works = tmp_path / "log", threading.Event(), threading.Event()
+    monkeypatch.setattr(os, "write", write)
+    monkeypatch.setattr(log_queue, "MAX_QUEUED_MESSAGES", 2)
+    monkeypatch.setattr(log_queue, "MAX_WAIT", 600)
+    logs.start("info", "json", [str(path)])
+    with log_queue.queued_log():
+        log.info("first")
+        hangs.wait()
+        for number in range(5):
+            log.info("%d", number)
+        works.set()
+        until(lambda: "dropped" in path.read_text())
+        log.info("last")
+    log.info("direct")
+    messages = [json.loads(each)["msg"] for each in path.read_text().splitlines()]
+    assert messages == [
+        "first",
+        "0",
+        "1",
+        "3 messages were dropped, since an output of this log hung",
+        "last",
+        "direct",
+    ]

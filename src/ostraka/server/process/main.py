@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import closing
+from contextlib import closing, nullcontext
 from typing import Any, Final
 
 from ostraka import is_compiled
@@ -29,6 +29,7 @@ from ostraka.errors import (
 )
 from ostraka.server.process.allocator import release_unused_memory
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.log_queue import queued_log
 from ostraka.server.process.membership import bootstrap
 from ostraka.server.process.membership.rejoining import set_aside_if_wanted_back
 from ostraka.server.process.server import MakeDashboard, Server, full_disk_advice, hello_of
@@ -62,6 +63,13 @@ def serve(
     if not __debug__:
         sys.stderr.write("ostraka serve: python -O removes checks that keep data safe: run it without -O\n")
         return 2
+    with nullcontext() if config.audit_log is None else queued_log():
+        return _serve_or_restart(config, warnings, make_dashboard, join)
+
+
+def _serve_or_restart(
+    config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None, join: Join | None
+) -> int:
     for warning in warnings:
         log.warning("%s", warning)
     sys.setswitchinterval(SWITCH_INTERVAL)

@@ -8,6 +8,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
+from ostraka.client.collections.indexes import IndexEntries, IndexSchema
+from ostraka.client.collections.keys import KeyField
 from ostraka.client.connections.outcomes import error_of
 from ostraka.dashboard.tree import LevelRequest, Tree
 from ostraka.database import commands as c
@@ -130,14 +132,36 @@ def test_leases_locks_and_elections_name_their_keys(world, place):
     assert world.line("Lease/LeaseRevoke", place, ID=number)["subject"] == {"lease": lease}
 
 
-def test_a_waiter_for_a_lock_has_its_line_when_it_leaves(world):
+@pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
+@pytest.mark.parametrize("lease", [2, 0])  # 0: the node grants one.
+@pytest.mark.parametrize("error", [None, "PermissionDenied"])
+def test_a_waiter_that_leaves_or_is_refused_has_written_its_key(world, method, lease, error):
+    root = {"token": enable(world)}
+    for number in (1, 2):
+        world.send("Lease/LeaseGrant", root, ID=number, TTL=9000)
+    assert "subject" not in world.line(method, root, name=b"a", lease=1)
+    waiter = world.send(method, {"token": log_in(world, "ann")}, name=b"a", lease=lease)
+    assert method not in [each["method"] for each in world.lines()]
+    pair = max(world.member.read(c.Range(b"a/", b"a0")).kvs, key=lambda each: each.create_revision)
+    if error:
+        world.send("Auth/UserRevokeRole", root, name="ann", role="ab")
+    else:
+        waiter.call.cancel()
+        world.deliver()
+    [line] = [each for each in world.lines() if each["method"] == method]
+    assert (line["outcome"], line.get("error"), line["subject"]) == ("executed", error, {"held": False})
+    assert (line["revision"], keys(line)) == (pair.create_revision, [f"put {pair.key.decode()} {pair.lease:x}"])
+
+
+def test_a_waiter_whose_lease_ends_has_written_its_key_and_one_without_a_lease_has_not(world, place):
     for lease in (1, 2):
-        world.send("Lease/LeaseGrant", ID=lease, TTL=9000)
-        waiter = world.send("Lock/Lock", name=b"a", lease=lease)
-    assert len(world.lines()) == 3
-    waiter.call.cancel()
-    world.deliver()
-    assert outcomes(world) == [("unknown", None, ["put a/2 2"])]
+        world.send("Lease/LeaseGrant", place, ID=lease, TTL=9000)
+        world.send("Lock/Lock", place, name=b"a", lease=lease)
+    for lease in (2, 1):
+        world.send("Lease/LeaseRevoke", place, ID=lease)
+    world.send("Lock/Lock", place, name=b"a", lease=3)
+    found = [(each["outcome"], each.get("subject")) for each in world.lines() if each["method"] == "Lock/Lock"]
+    assert found == [("executed", None), ("executed", {"held": False}), ("not executed", None)]
 
 
 def test_a_refused_write_is_not_executed(world, place):
@@ -244,6 +268,44 @@ def test_a_denied_call_has_one_line(world, method, fields, listed):
     line = world.line(method, {"token": log_in(world, "ann")}, **fields)
     assert (line["user"], line["outcome"], line["error"]) == ("ann", "not executed", "PermissionDenied")
     assert keys(line) == listed and line.get("bucket") == fields.get("bucket")
+
+
+@pytest.mark.parametrize(("method", "fields"), [("LeaseKeepAlive", {}), ("LeaseTimeToLive", {"keys": True})])
+def test_a_denied_call_about_a_lease_names_it(world, method, fields):
+    root = {"token": enable(world)}
+    world.send("Lease/LeaseGrant", root, ID=0xAB, TTL=9000)
+    world.send("KV/Put", root, key=b"x", lease=0xAB)
+    assert world.line(f"Lease/{method}", {"token": log_in(world, "ann")}, ID=0xAB, **fields)["subject"] == {
+        "lease": "ab"
+    }
+
+
+def test_a_watch_that_loses_its_permission_has_a_line(world):
+    root = {"token": enable(world)}
+    world.send("Watch/Watch", {"token": log_in(world, "ann")}, create_request={"key": b"a", "range_end": b"b"})
+    world.send("Auth/UserRevokeRole", root, name="ann", role="ab")
+    [line] = [each for each in world.lines() if each["method"] == "Watch/Watch"]
+    assert (line["user"], line["error"], keys(line)) == ("ann", "PermissionDenied", ["read a b"])
+
+
+def test_the_values_in_the_entries_of_an_index_are_cut_off(world):
+    index = IndexSchema((KeyField("token"),), unique=False)
+    entries = IndexEntries("users")
+    entry = entries.entry(index, b"1", b'{"token": "SECRET"}')
+    assert b"SECRET" in entry
+    root = {"token": enable(world)}
+    world.send("KV/Put", root, key=entry)
+    world.send("KV/Txn", root, success=[put(b"tenant/" + entry + b"\xff"), delete(entry)])
+    world.send("KV/Range", {"token": log_in(world, "ann")}, key=entry, range_end=entry + b"z")
+    world.send("Keyspaces/Split", root, name="orders", key=entry)
+    lines, prefix = world.lines(), entries.prefix_of(index).decode()
+    assert [each for line in lines for each in line["keys"]] == [
+        {"op": "put", "key": prefix, "cut": True},
+        {"op": "put", "key": f"tenant/{prefix}", "cut": True},
+        {"op": "delete", "key": prefix, "cut": True},
+        {"op": "read", "key": prefix, "end": prefix, "cut": True},
+    ]
+    assert lines[-1]["subject"] == {"keyspace": "orders", "key": prefix, "cut": True}
 
 
 @pytest.mark.anyio

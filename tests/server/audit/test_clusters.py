@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from ostraka.admin.backup import certified
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.client import Put
@@ -235,13 +236,25 @@ def test_a_caller_that_leaves_a_sharded_transaction_at_any_moment_leaves_a_true_
 
 
 @pytest.mark.slow
-def test_with_pbft_a_signed_write_has_lines_with_its_signer(cluster):
+def test_with_pbft_a_signed_write_has_lines_with_its_signer_and_a_backup_for_its_parts(cluster, monkeypatch):
+    async def ask(download, index, after, ask=certified._Download._ask):
+        reply = await ask(download, index, after)
+        parts.append(reply.rows)
+        return reply
+
+    parts = []
+    monkeypatch.setattr(certified._Download, "_ask", ask)
     keys = cluster.directory / "keys"
     cluster.run("keys", "init", keys, "n1", "n2", "n3", "n4")
     keys_flag = f"--cluster-keys={keys}/cluster.pub"
     members = found(cluster, 4, lambda name: ("--consensus=pbft", keys_flag, f"--node-key={keys}/{name}.key"))
     plain = cluster.client(members[1]).put("plain", "1").revision
     assert_lines(cluster, {"plain": {"node": "n2", "user": "", "revision": plain}})
+
+    cluster.run("backup", "save", cluster.directory / "backup", keys_flag)
+    time.sleep(1)
+    downloads = "".join(path.read_text() for path in cluster.directory.glob("*.audit")).count("Signed/Checkpoint")
+    assert downloads == len(parts) - parts.count(b"") > 0
 
     public = cluster.run("keys", "new", keys, "bob").split()[1]
     steps = f"user add bob --public-key={public}", "role add app", "role grant-permission app write signed"

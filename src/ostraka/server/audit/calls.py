@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka import errors
 from ostraka.api import etcd
-from ostraka.api.services import METHODS, SIGNED_EXECUTE
+from ostraka.api.services import METHODS, SIGNED_CHECKPOINT, SIGNED_EXECUTE
 from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import is_read
 from ostraka.database.commands import BatchDone, CommitTransaction, Deleting, Failure, Put, decode_reply
@@ -33,7 +33,7 @@ from ostraka.errors import (
 from ostraka.model.requests import KEY_BYTES, Request
 from ostraka.server.audit.keys import command_of, list_reads, list_writes, result_of, writes_of
 from ostraka.server.audit.lines import EXECUTED, NOT_EXECUTED, UNKNOWN, Line, bounded
-from ostraka.server.audit.methods import LISTED, SIGNED, subject_of
+from ostraka.server.audit.methods import LISTED, SIGNED, id_text, subject_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.error_classes import BY_PART, BY_STATUS, BY_TEXT
 from ostraka.translation.refusals import DEPARTING, STALLED, TOO_MANY_REQUESTS, Refusal
@@ -87,16 +87,20 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     path = rpc.tally.path
     if path == SIGNED_EXECUTE and isinstance(rpc.ask, tuple):
         return _describe_signed(line, rpc, rpc.ask[0], reply)
-
+    if path == SIGNED_CHECKPOINT and reply == b"":  # The caller has got nothing, and must ask again.
+        return []
     ask = _request_of(path, rpc.ask)
+    if isinstance(ask, etcd.LockRequest | etcd.CampaignRequest) and result is not None and result.token:
+        return [_describe_waiter(line, result, is_held=reply is not None)]
+
     response = None if reply is None else METHODS[path].response.FromString(reply)
-    command = command_of(ask, response)
+    command = command_of(ask)
     if _only_reads(command) and line.error not in _DENIALS:
         return []
     if isinstance(result, Deleting):  # Only its keys were not counted when the call ended.
         line.outcome, line.error, line.revision = EXECUTED, "", result.revision
     elif response is not None and hasattr(response, "header"):
-        line.revision = line.revision or response.header.revision
+        line.revision = response.header.revision
     if response is not None and (result is None or isinstance(result, Deleting)):
         result = result_of(response)
     list_writes(line, command, result if line.outcome == EXECUTED else None)
@@ -111,7 +115,18 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
 def describe_denial(line: Line, path: str, ask: Any) -> None:
     """Complete the line of a denied read."""
     list_reads(line, path, ask)
-    line.bucket = bounded(getattr(_request_of(path, ask), "bucket", ""))
+    request = _request_of(path, ask)
+    line.bucket = bounded(getattr(request, "bucket", ""))
+    if isinstance(request, etcd.LeaseKeepAliveRequest | etcd.LeaseTimeToLiveRequest):
+        line.subject = {"lease": id_text(request.ID)}
+
+
+def _describe_waiter(line: Line, waiter: Any, is_held: bool) -> Line:
+    """Complete the line of a `LockWaiter` that has put its key. A later refusal does not undo that revision."""
+    line.outcome, line.revision = EXECUTED, waiter.token
+    line.subject = None if is_held else {"held": False}
+    list_writes(line, Put(waiter.key, lease=waiter.lease), None)
+    return line
 
 
 def _request_of(path: str, ask: Any) -> Any:

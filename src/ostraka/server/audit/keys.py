@@ -30,8 +30,8 @@ from ostraka.translation.transactions import commit_of
 Write = Put | DeleteRange | Add
 
 
-def command_of(ask: Any, response: Any) -> Any:
-    """A command with the writes of a request. `response`: None if the call has failed."""
+def command_of(ask: Any) -> Any:
+    """A command with the writes of a request."""
     if isinstance(ask, etcd.PutRequest):
         return put_of(ask)
     if isinstance(ask, etcd.DeleteRangeRequest):
@@ -42,10 +42,8 @@ def command_of(ask: Any, response: Any) -> Any:
         return commit_of(ask)
     if isinstance(ask, etcd.BucketChangeRequest):
         return DeleteRange(ask.key) if ask.operation.delete else Put(ask.key)
-    if isinstance(ask, etcd.LockRequest):
-        return Put(response.key if response else queue_key(ask.name, ask.lease), lease=ask.lease)
-    if isinstance(ask, etcd.CampaignRequest):
-        return Put(response.leader.key if response else queue_key(ask.name, ask.lease), lease=ask.lease)
+    if isinstance(ask, etcd.LockRequest | etcd.CampaignRequest):
+        return Put(queue_key(ask.name, ask.lease), lease=ask.lease)
     if isinstance(ask, etcd.ProclaimRequest):
         return Put(ask.leader.key, lease=ask.leader.lease)
     if isinstance(ask, etcd.ResignRequest):

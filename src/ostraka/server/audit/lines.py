@@ -6,6 +6,7 @@ Evidence: tests/server/audit/test_lines.py.
 from __future__ import annotations
 
 import json
+import re
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final
@@ -25,6 +26,8 @@ UNKNOWN: Final = "unknown"
 Fields = dict[str, Any]
 
 _encode: Final = msgspec.json.Encoder().encode
+# The key of an entry in a collection's index has values of its row: see `client.collections.indexes`.
+_find_index_values: Final = re.compile(rb"/@index/[^/]*/(?P<values>.)", re.DOTALL).search
 
 
 class Line(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
@@ -109,7 +112,9 @@ def bounded(text: str) -> str:
 
 
 def add_key(fields: Fields, name: str, key: bytes) -> None:
-    """Add a key as text, or in hex if it is not UTF-8. The field `cut` says that it was too long."""
+    """Add a key as text, or in hex if it is not UTF-8. The field `cut` says that it was too long, or had values."""
+    if (entry := _find_index_values(key)) is not None:
+        key, fields["cut"] = key[: entry.start("values")], True
     try:
         text = key.decode()
     except UnicodeDecodeError:

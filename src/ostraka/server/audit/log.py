@@ -107,8 +107,8 @@ class AuditLog:
         if call in self._open:
             self._results[call] = result
 
-    def replied(self, call: ServerCall, reply: bytes, revision: int = 0) -> None:
-        """A call has succeeded, even if its caller has left. `revision`: that of its write, if not the reply's."""
+    def replied(self, call: ServerCall, reply: bytes) -> None:
+        """A call has succeeded, even if its caller has left."""
         opened = self._open.get(call)
         if opened is None:
             return
@@ -117,7 +117,7 @@ class AuditLog:
             del self._open[call]
             self._add((self._wall_clock(), (call.head, user, rpc.flow.address), rpc.ask, reply))
         else:
-            self._end(call, reply, None, revision)
+            self._end(call, reply, None)
 
     def refused(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, error_name: str = "") -> None:
         """A call, or a request on a stream, has failed. `ask`: see `named_ranges`."""
@@ -132,7 +132,7 @@ class AuditLog:
 
     # Lines.
 
-    def _end(self, call: ServerCall, reply: bytes | None, error: ErrorClass | None, revision: int = 0) -> None:
+    def _end(self, call: ServerCall, reply: bytes | None, error: ErrorClass | None) -> None:
         """Make the lines of a call. Without a reply or an error, its outcome is unknown."""
         rpc, user = self._open.pop(call)
         result = self._results.pop(call, None)
@@ -141,7 +141,6 @@ class AuditLog:
                 user = self._proven_user(call, error)
             path = rpc.tally.path
             line = self._line_of(call.head, path, _METHODS[path], user, rpc.flow.address)
-            line.revision = revision
             if reply is not None:
                 line.outcome = EXECUTED
             elif error is not None:

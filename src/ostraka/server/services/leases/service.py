@@ -111,10 +111,10 @@ class KeepAlives:
         """Read further keep-alives, since the client has read all answers."""
         self._go_on()
 
-    def end(self, refusal: Refusal) -> None:
-        """End the stream with this error."""
+    def end(self, refusal: Refusal, lease: LeaseId = 0) -> None:
+        """End the stream with this error. `lease`: the one whose renewal was denied."""
         if not self._ended:
-            self.rpc.report_refusal(refusal, None)
+            self.rpc.report_refusal(refusal, etcd.LeaseKeepAliveRequest(ID=lease) if lease else None)
             refuse(self._call, self.rpc.tally, refusal)
             self._close()
 
@@ -122,7 +122,7 @@ class KeepAlives:
         """Renew a lease if that is permitted. `is_current`: this node has just asked the members for their users."""
         access, keyspace = self._member.access, self.rpc.keyspace
         if (refusal := access.command_refusal(self._call, LeaseRevoke(lease), keyspace.name)) is not None:
-            self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
+            self.end(refusal, lease)  # As in etcd, renewing a lease needs the same permission as revoking it.
         elif not keyspace.knows_permissions():
             if is_current:
                 self.end(NO_LEADER)
@@ -139,7 +139,7 @@ class KeepAlives:
         elif error is not None:
             self.end(self._member.refusal(error))
         elif refused is not None:
-            self.end((refused.code, refused.message))
+            self.end((refused.code, refused.message), lease)
         else:
             if len(self._permitted) >= MAX_PERMITTED_LEASES:
                 self._permitted.clear()

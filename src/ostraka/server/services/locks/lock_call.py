@@ -45,6 +45,7 @@ class LockCall:
         self.waiter = self._rpc.keyspace.waiter(self._rpc, place)
         if not self._queue.reserve(self.call, len(name) + len(value)):
             raise CallRefused(TOO_MANY_REQUESTS)
+        self._rpc.note_result(self.waiter)
         self._queue.calls[self] = None
         self._rpc.keyspace.lock_calls[self.call] = self.abandon
         self.call.on_cancel = self._cancelled
@@ -84,7 +85,7 @@ class LockCall:
             self._rpc.tally.handled[Status.OK] += 1
             reply, audit = self._pack(self._rpc.keyspace.packer, self.waiter), self._rpc.member.audit
             if audit is not None:
-                audit.replied(self.call, reply, self.waiter.token)
+                audit.replied(self.call, reply)
             self.call.send(reply)
             self.call.finish(trailers=((FENCING_TOKEN, str(self.waiter.token)),))
         elif isinstance(result, Failure):

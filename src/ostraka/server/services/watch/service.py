@@ -402,6 +402,8 @@ class WatchStream:
             end = OPEN_END if stop is None else stop
             refusal = None if watch.ended else refusal_now(watch.user, start, end, self._keyspace.name)
             if refusal is not None:
+                ask = etcd.WatchCreateRequest(key=start, range_end=b"" if end == start + b"\0" else end)
+                self._member.report_refusal(self.call, self.call.head.path, refusal, ask)
                 self._cancel_with(watch, cancel_reason(refusal))
 
     def _cancel_with(self, watch: StreamWatch, reason: str) -> None:

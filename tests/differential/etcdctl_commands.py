@@ -132,30 +132,32 @@ KEYS = [
     Command("watch k/a --rev=2"),
 ]
 
-LEASES = [
-    *lines(
-        """
-        lease grant 500
-        put k/lease 1 --lease={lease}
-        put k/lease --ignore-lease 2
-        lease list
-        lease timetolive {lease}
-        lease timetolive {lease} --keys
-        lease keep-alive {lease} --once
-        lease revoke {lease}
-        lease revoke {lease}
-        lease timetolive {lease}
-        lease keep-alive {lease} --once
-        lease keep-alive {lease}
-        lease grant 0
-        lease list
-        """
-    ),
+LEASES = lines(
+    """
+    lease grant 500
+    put k/lease 1 --lease={lease}
+    put k/lease --ignore-lease 2
+    lease list
+    lease timetolive {lease}
+    lease timetolive {lease} --keys
+    lease keep-alive {lease} --once
+    lease revoke {lease}
+    lease revoke {lease}
+    lease timetolive {lease}
+    lease keep-alive {lease} --once
+    lease keep-alive {lease}
+    lease list
+    """
+)
+
+SHORT_LEASES = [
+    Command("lease grant 0"),
     Command("lock k/lock echo locked"),
     Command("lock k/lock --ttl=20 false"),
     Command("lock k/lock", until="k/lock"),
     Command("elect k/leader me", until="me"),
 ]
+"""These leave leases that expire during the test, and not at the same moment in both servers. So no list follows."""
 
 ADMINISTRATION = lines(
     """
@@ -237,13 +239,16 @@ LIMITED = [
     Command("txn", stdin="\nput other 1\n\n\n", user="ann:pass"),
     Command("watch h", user="ann:pass"),
     Command("watch k/ --prefix --rev=6", user="ann:pass", until="k/"),
-    Command("lock k/lock echo locked", user="ann:pass"),
-    Command("lock other echo locked", user="ann:pass"),
     Command("get k/a", user="ann:wrong"),
     Command("get k/a", user="none:p"),
     Command("get k/a", user="cert:"),
     Command("get k/a", user=""),
     Command("user list", user=""),
+]
+
+LIMITED_LOCKS = [
+    Command("lock k/lock echo locked", user="ann:pass"),
+    Command("lock other echo locked", user="ann:pass"),
 ]
 
 CLEAN_UP_USERS = [
@@ -336,13 +341,13 @@ OPTIONS = [
         compaction 0
         lease grant x
         lease grant 9999999999999 -w json
-        lease grant -- -5
         lease grant 100 -w json
         lease revoke zz
         lease revoke 1
         lease timetolive 1 -w json
         lease timetolive 1 --keys -w table
         lease list -w json
+        lease grant -- -5
         lease keep-alive 1 --once -w json
         lock
         lock a -- sh -c 'exit 7'
@@ -436,5 +441,6 @@ def script(authenticates: bool, with_options: bool) -> list[Command]:
     """All commands, in the order in which they run."""
     data, options = [*KEYS, *LEASES, *ADMINISTRATION, *NEW_IN_37], OPTIONS if with_options else []
     if not authenticates:
-        return [*PREPARE_USERS, *data, *options, NEW_VOTER]
-    return [*PREPARE_USERS, *ENABLE_USERS, *data, *LIMITED, *options, *CLEAN_UP_USERS, NEW_VOTER]
+        return [*PREPARE_USERS, *data, *options, *SHORT_LEASES, NEW_VOTER]
+    with_users = [*data, *LIMITED, *options, *SHORT_LEASES, *LIMITED_LOCKS]
+    return [*PREPARE_USERS, *ENABLE_USERS, *with_users, *CLEAN_UP_USERS, NEW_VOTER]

@@ -82,6 +82,12 @@ class ClusterSession:
             self.end_request(number)
 
 
+class PerSession(NamedTuple):
+    """A request that depends on the session in which it is sent. `make` gets that session's id, for each attempt."""
+
+    make: Callable[[int], Any]
+
+
 class _Registration(NamedTuple):
     """A call that registers a session. Other writes of the session wait for it."""
 
@@ -199,6 +205,7 @@ class AsyncSession(AsyncKV):
                 await session.wait_for_room()
                 deadline = loop_time() + timeout  # A burst that is larger than the window must not time out for that.
             seconds = max(deadline - loop_time(), FIRST_RETRY_PAUSE)
+            message = request.make(session.client) if isinstance(request, PerSession) else request
             number, acked = session.begin_request()
             try:
                 metadata = (
@@ -207,10 +214,10 @@ class AsyncSession(AsyncKV):
                     ("ostraka-acked", str(acked)),
                 )
                 reply = await self._calls.unary(
-                    path, request, seconds, repeatable=True, metadata=metadata, retries_overloaded=False
+                    path, message, seconds, repeatable=True, metadata=metadata, retries_overloaded=False
                 )
                 if reply.ByteSize() > LARGE_REPLY_BYTES:
-                    session.key_of_large_reply = next(_written_keys(request), b"")
+                    session.key_of_large_reply = next(_written_keys(message), b"")
                 return self._record(reply)
             except SessionExpired as error:
                 if error.__cause__ is not None:

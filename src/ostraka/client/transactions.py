@@ -31,7 +31,7 @@ from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
-from ostraka.client.session import AsyncSession, InlineSession
+from ostraka.client.session import AsyncSession, InlineSession, PerSession
 from ostraka.client.tracing import NO_SPAN
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
@@ -163,11 +163,14 @@ class CommitSessions:
             return await self._reserved._write(COMMIT, request, None)
         return await self._unreserved.write(COMMIT, request, None)
 
-    async def txn(self, request: etcd.TxnRequest) -> Any:
-        """Send a `TxnRequest` until its outcome is known. It has no id, so it needs a session in each keyspace."""
+    async def txn(self, make: Callable[[int], etcd.TxnRequest]) -> Any:
+        """Send a `TxnRequest` until its outcome is known. It has no id, so it needs a session in each keyspace.
+
+        `make` gets the id of that session, or 0 if it is not known.
+        """
         if self._calls.has_session:
-            return await self._calls.unary(TXN, request, repeatable=True)
-        return await self._unreserved.write(TXN, request, None)
+            return await self._calls.unary(TXN, make(0), repeatable=True)
+        return await self._unreserved.write(TXN, PerSession(make), None)
 
 
 class Ownership(Protocol):

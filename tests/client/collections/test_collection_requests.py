@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
-from msgspec.structs import replace
 
 from ostraka.client import AsyncClient, unique
 from ostraka.client.connections.calls import Calls
@@ -21,6 +20,7 @@ from ostraka.errors import (
 )
 from tests.costs.one_member import simulate
 from tests.costs.requests import Data
+from tests.virtual.cluster import virtual_cluster
 
 pytestmark = pytest.mark.cluster
 
@@ -147,18 +147,40 @@ def test_an_insert_notices_that_its_collection_was_deleted_or_replaced(run):
             await users.insert(User(1))
 
 
-def test_an_insert_notices_another_schema_with_the_same_revision(run):
-    """A restore from a backup can cause this."""
+def test_an_insert_notices_another_schema_with_the_same_revision(tmp_path):
+    """The database is replaced while a program runs, and another program creates the collection in the new one."""
+
+    def fill(client, index):
+        users = client.collection("users", User, key="id", indexes=[index], values="exact")
+        for number in range(10):
+            users.insert(User(number))
+        return users, [client.get(f"users/{name}").mod_revision for name in ("@schema", "@forms")]
+
+    with virtual_cluster(tmp_path) as cluster:
+        [member] = cluster.found(1)
+        users, revisions = fill(cluster.client(), "city")
+        member.lose_disk()
+        cluster.start()
+        newer, newer_revisions = fill(cluster.client(), "badge")
+        assert newer_revisions == revisions
+        users.insert(User(10, badge=10))
+        assert newer.find(badge=10) == [User(10, badge=10)]
+
+
+def test_later_inserts_of_a_session_do_not_repeat_the_schema(run, monkeypatch):
+    sent, unary = [], Calls.unary
+
+    def record(calls, path, request, *arguments, **options):
+        sent.append(request.SerializeToString())
+        return unary(calls, path, request, *arguments, **options)
 
     @run
     async def _(client, users):
-        newer = users_of(client, "badge")
-        await newer.build_indexes()
-        pairs = users._new_rows.assumed.pairs
-        for key, pair in pairs.items():
-            pairs[key] = replace(pair, mod_revision=(await client.get(key)).mod_revision)
-        await users.insert(User(10, badge=10))
-        assert await newer.find(badge=10) == [User(10, badge=10)]
+        schema = await client.get("users/@schema")
+        monkeypatch.setattr(Calls, "unary", record)
+        await users.insert(User(10))
+        [request] = sent
+        assert schema.key in request and schema.value not in request
 
 
 def test_an_insert_within_a_transaction_waits_for_its_commit(run):

@@ -4,6 +4,9 @@ The schema hardly ever changes, and a new row's key and unique values are nearly
 that instead of reading it, and sends a `Txn` that compares each key which a transaction would have read. If the cluster
 refuses it, nothing has happened, and an ordinary transaction finds the reason.
 
+A database that replaces another one may have another schema at the same revision. But it knows none of the earlier
+sessions. So only the first insert of each session compares the schema's value, which would double the size of the log.
+
 Evidence: tests/client/collections/test_collection_requests.py.
 """
 
@@ -31,12 +34,12 @@ class _Assumptions:
         self._read[key] = None
         return self._pairs[key].value if key in self._pairs else None
 
-    def add_comparisons(self, request: etcd.TxnRequest) -> None:
+    def add_comparisons(self, request: etcd.TxnRequest, with_values: bool) -> None:
         """Let a request succeed only if all answers were right."""
         for key in self._read:
             pair = self._pairs.get(key)
             request.compare.add(key=key, target="MOD", mod_revision=0 if pair is None else pair.mod_revision)
-            if pair is not None:  # After a restore, the same revision may have another value.
+            if pair is not None and with_values:
                 request.compare.add(key=key, target="VALUE", value=pair.value)
 
 
@@ -48,6 +51,7 @@ class NewRows:
         self._indexes: Final = indexes
         self.assumed: CheckedSchema | None = None
         """The schema of the last successful insert. A failure clears it, so repeated failures cost no extra request."""
+        self._compared: Final[dict[int, CheckedSchema]] = {}  # For each session, the schema whose values it has found.
 
     async def try_insert(self, key: bytes, row: bytes) -> bool:
         """Add a row with one request. False: it was not added, and never will be by this call."""
@@ -63,6 +67,7 @@ class NewRows:
         finally:
             if not is_added:
                 self.assumed = None
+                self._compared.clear()
         return is_added
 
     async def _insert(self, checked: CheckedSchema, key: bytes, row: bytes) -> bool:
@@ -72,14 +77,21 @@ class NewRows:
             writes = await self._indexes.writes_of(assumptions, checked.schema, key, row)
         except ValueError:  # The index that refuses this row may be gone.
             return False
-        request = etcd.TxnRequest()
-        assumptions.add_comparisons(request)
-        for name, value in writes.items():
-            assert value is not None, "a new row replaces no entries"
-            put = request.success.add().request_put
-            put.key = name
-            put.value = value
-        reply = await self._client._commit_sessions.txn(request)
+        sessions: list[int] = []
+
+        def request_in(session: int) -> etcd.TxnRequest:
+            sessions.append(session)
+            request = etcd.TxnRequest()
+            assumptions.add_comparisons(request, with_values=not session or self._compared.get(session) is not checked)
+            for name, value in writes.items():
+                assert value is not None, "a new row replaces no entries"
+                put = request.success.add().request_put
+                put.key = name
+                put.value = value
+            return request
+
+        reply = await self._client._commit_sessions.txn(request_in)
         if reply.succeeded:
+            self._compared[sessions[-1]] = checked
             outside_writes.record(self._client._calls, writes, reply.header.revision)
         return bool(reply.succeeded)

@@ -169,6 +169,11 @@ def test_a_failed_start_keeps_the_files_that_a_shortened_manifest_does_not_list(
     root, expected, _ = member
     old = shutil.copytree(root / "crashed", tmp_path / "old")
     shutil.copy(*root.glob("after flush 2/table/MANIFEST-*"), old / "table")
+    # How many flushed entries the log still has depends on its batches. With all of them, it would mend the table.
+    first_needed = max(root.glob("after flush 5/wal-*")).name
+    for path in old.glob("wal-*"):
+        if path.name < first_needed:
+            path.unlink()
     with pytest.raises(Corruption, match="has lost its end"), ostraka.connect(old) as client:
         client.get("leased")
     assert recovered(old, tmp_path, capsys).content.default == expected.default

@@ -1,6 +1,6 @@
 """A bound deletes only values of its own kind, whichever version of the class has stored them."""
 
-from dataclasses import make_dataclass
+from dataclasses import field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import IntEnum
@@ -85,6 +85,21 @@ def test_values_of_another_kind_stay(version, kind, low, high, others, fields, i
     assert rows.delete_many(index=fields, end=bound) == 1
     assert rows.delete_many(index=fields, start=bound) == 1
     assert [each.t for each in untyped.scan()] == others
+
+
+def test_none_stays_in_a_field_with_a_varying_default(client):
+    def version(*rank):
+        row = make_dataclass("Row", [("id", int), *rank])
+        return client.collection("ranks", row, key="id", indexes=["rank"] if rank else [], values="exact"), row
+
+    varying, row = version(("rank", int, field(default_factory=lambda: 1)))
+    optional, optional_row = version(("rank", int | None))
+    older, older_row = version()
+    varying.put_many([row(1, 1), row(2, 9)])
+    optional.put(optional_row(3, None))
+    older.put(older_row(4))
+    assert varying.delete_many(index="rank", end=2) == 2
+    assert [each.id for each in older.scan()] == [2, 3]
 
 
 def test_only_the_fields_that_decide_must_have_the_kind_of_the_bound(version):

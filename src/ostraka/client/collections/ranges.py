@@ -93,10 +93,9 @@ class Ranges:
         high = prefix_end(common) if end is None else min(prefix_end(common), base + b"".join(ends))
         ranges = []
         # None sorts first, but is not "before" a value. As in SQL, rows are left out where it would decide that.
-        # This also applies to a required field: another version of the class may have stored None, or omitted it.
         for count in range(len(ends)):
             nulls = base + b"".join(ends[:count]) + NULL
-            if ends[count] != NULL and not first.startswith(nulls):
+            if fields[count].null_means_none and ends[count] != NULL and not first.startswith(nulls):
                 if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))

@@ -103,8 +103,14 @@ class RowReader(Generic[Row]):
             t._set(self._indexes.marks_of(index) + key, None)
 
         if self._own is None:
-            with suppress(PermissionDenied):  # The default may be right for this row, and then nothing must be stored.
+            try:
                 await self._client.transactional(complete)()
+            except PermissionDenied:  # The default may be right for this row, so the read does not fail.
+                names = ", ".join(each.name for each in index.fields)
+                warn_once(
+                    f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without "
+                    "an indexed field, since this user may not store its default: call rewrite() as a user who may"
+                )
             return
         row_key = self._indexes.row_prefix + key
         async with self._own._exclusive:  # The lookup must find the row in this transaction's snapshot.

@@ -69,6 +69,9 @@ class SearchField:
         self.is_optional: Final = NoneType in classes or Any in classes
         # For a row that lacks this field, the class may compute another value than the default.
         self.may_be_computed: Final = declared.has_factory or _has_hooks(row_class, name)
+        # Even a required field can be None, through another version of the class. But if the class computes it, null
+        # in an entry stands for a value that no reader has stored yet.
+        self.null_means_none: Final = self.is_optional or not self.may_be_computed
 
     def encode(self, value: Any, is_bound: bool = False) -> bytes:
         """A search value as a part of a key. `is_bound`: it is the start or end of a range. Raises ValueError."""

@@ -1,0 +1,63 @@
+"""A user who may only read looks up rows that lack a field with a varying default. It can't store that default."""
+
+from dataclasses import dataclass, field
+
+import pytest
+
+from ostraka.client.typed_json.advice import warn_once
+from tests.virtual.cluster import virtual_cluster
+
+pytestmark = pytest.mark.cluster
+
+
+@dataclass
+class OldTask:
+    id: int
+
+
+@dataclass
+class Task:
+    id: int
+    rank: int = field(default_factory=lambda: 5)
+
+
+def tasks_of(client):
+    return client.collection("tasks", Task, key="id", indexes=["rank"], values="exact")
+
+
+@pytest.fixture
+def users(tmp_path):
+    """The tasks as a writer and a reader see them. Task 1 was stored without its rank."""
+    with virtual_cluster(tmp_path, seed=1) as cluster:
+        cluster.found(1)
+        admin = cluster.client()
+        tasks_of(admin).put_many([Task(2, 3), Task(3, 9)])
+        admin.collection("tasks", OldTask, key="id", values="exact").put(OldTask(1))
+        for command in (
+            "user add root:secret",
+            "user grant-role root root",
+            "role add reader",
+            "role grant-permission reader read tasks/ --prefix",
+            "user add ann:secret",
+            "user grant-role ann reader",
+            "auth enable",
+        ):
+            cluster.run(*command.split())
+        warn_once.cache_clear()
+        yield [tasks_of(cluster.client(user=name, password="secret")) for name in ("root", "ann")]
+
+
+def test_an_end_does_not_take_a_varying_default_for_none(users):
+    _, reader = users
+    assert {each.id for each in reader.scan(index="rank", end=6)} == {1, 2}
+    assert {each.id for each in reader.scan(index="rank", end=4)} == {2}
+
+
+def test_a_reader_learns_that_its_lookups_can_miss_rows(users, caplog):
+    writer, reader = users
+    reader.find(rank=5)
+    assert "a lookup by rank can miss" in caplog.text and "rewrite()" in caplog.text
+    writer.rewrite("ranks")
+    warn_once.cache_clear()
+    caplog.clear()
+    assert reader.find(rank=5) == [Task(1, 5)] and "can miss" not in caplog.text

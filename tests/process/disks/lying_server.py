@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from ostraka.cli.__main__ import main
-from ostraka.model.ids import MILLISECOND
+from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node import flush_policy
 from ostraka.server.process import main as program
 from ostraka.server.process.config import ServerConfig
@@ -18,9 +18,12 @@ from ostraka.storage.disk import ThreadDisk, _ThreadFile
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.rocks_store import RocksStore
 
+SERVER = (sys.executable, "-P", __file__, "serve")
 LEFT_OUT = "OSTRAKA_TEST_LEFT_OUT"
 COMPACTS = "OSTRAKA_TEST_COMPACTS"
 BEGINS_INDEX = "OSTRAKA_TEST_BEGINS_INDEX"
+NO_MAINTENANCE = "OSTRAKA_TEST_NO_MAINTENANCE"
+"""The member neither flushes its table nor notes the end of its log, however long it runs before a crash."""
 SEGMENT_SIZE = 16 << 10
 
 
@@ -51,9 +54,11 @@ def leave_out(skipped: str) -> None:
 def shrink(compacts: bool) -> None:
     """Make log segments small, and if `compacts` also keep few entries in the log."""
     serve: Any = program.serve
-    often = {"flush_interval": 50 * MILLISECOND, "check_interval": 20 * MILLISECOND} if compacts else {}
+    intervals = {"flush_interval": 50 * MILLISECOND, "check_interval": 20 * MILLISECOND} if compacts else {}
+    if NO_MAINTENANCE in os.environ:
+        intervals = {"check_interval": 3600 * SECOND}
     patched: Any = flush_policy
-    patched.FlushPolicy = partial(flush_policy.FlushPolicy, segment_size=SEGMENT_SIZE, log_per_snapshot=0, **often)
+    patched.FlushPolicy = partial(flush_policy.FlushPolicy, segment_size=SEGMENT_SIZE, log_per_snapshot=0, **intervals)
 
     def serve_small(config: ServerConfig, *arguments: Any) -> Any:
         settings = config.settings

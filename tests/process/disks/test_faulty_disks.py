@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import FAST, Start
 from tests.process.disks.damage import SEGMENT, flip, log_after_failure
-from tests.process.disks.lying_server import COMPACTS
+from tests.process.disks.lying_server import COMPACTS, SERVER
 from tests.process.recorder import Recorder, fetch, leader, put, settled, until, verify
 
 pytestmark = pytest.mark.cluster
@@ -25,7 +24,6 @@ RECOVERED = "it votes and serves again"
 NEEDS_LOG_RECOVERY = pytest.mark.skipif(
     not ENGINES[CONSENSUS].can_recover_log, reason=f"{CONSENSUS} has no log recovery"
 )
-SERVER = (sys.executable, "-P", str(Path(__file__).with_name("lying_server.py")), "serve")
 
 
 def flip_a_bit(node: MemberProcess) -> int:

@@ -8,7 +8,6 @@ too: tests/simulation/judges/test_the_world_finds_bugs.py.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -20,13 +19,12 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import Cluster, ClusterFailed, MemberProcess
 from tests.conftest import CONSENSUS
 from tests.process.conftest import FAST
-from tests.process.disks.lying_server import COMPACTS, LEFT_OUT
+from tests.process.disks.lying_server import COMPACTS, LEFT_OUT, NO_MAINTENANCE, SERVER
 from tests.process.recorder import until
 
 pytestmark = pytest.mark.cluster
 
 
-SERVER = (sys.executable, "-P", str(Path(__file__).with_name("lying_server.py")), "serve")
 KEYS = 60
 VALUE = b"v" * 1000  # Large enough for several log segments.
 
@@ -104,6 +102,8 @@ def test_data_are_lost_without_each_sync(
         monkeypatch.setenv(COMPACTS, "yes")
         if ENGINES[CONSENSUS].signs:
             loss = "did not serve within"  # The member waits for another one with the certified state.
+    if run is serve_and_crash:
+        monkeypatch.setenv(NO_MAINTENANCE, "yes")  # A flush after the last write would save all keys without the log.
     monkeypatch.setenv(LEFT_OUT, point)
     with Cluster(tmp_path / "lying", size, command=SERVER, flags=FAST) as cluster:
         run(cluster)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import signal
 import struct
 import subprocess
 from collections.abc import Callable
@@ -26,9 +25,10 @@ from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.wal import Wal
 from ostraka.storage.table.rocks_store import _FORMAT_KEY, RocksStore
-from tests.conftest import CONSENSUS
-from tests.process.conftest import Start
+from tests.conftest import CONSENSUS, size
+from tests.process.conftest import FAST, Start
 from tests.process.disks.damage import SEGMENT, bytes_of, flip, log_after_failure
+from tests.process.disks.lying_server import NO_MAINTENANCE, SERVER
 from tests.process.recorder import fetch, leader_of, put, until
 from tests.timeouts import WHILE_STARTING
 
@@ -230,19 +230,20 @@ def test_a_damaged_table_never_serves_wrong_data(start: Start) -> None:
     assert "damaged" in said and "table" in said, said
 
 
-def test_a_half_written_batch_is_cut_off(start: Start) -> None:
+def test_a_half_written_batch_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A power cut may leave half of the last batch. That batch was never acknowledged, so it is cut off."""
-    cluster = start(1)
-    node = cluster.nodes[0]
-    put(cluster.endpoints, b"first", b"1")
-    put(cluster.endpoints, b"last", b"unmistakable")
-    node.signal(signal.SIGKILL)
-    node.kill()
-    path = node.data / SEGMENT
-    content = path.read_bytes()
-    middle = content.index(b"unmistakable") + 4
-    path.write_bytes(content[:middle] + bytes(len(content) - middle))
-    cluster.launch(node)
-    cluster.await_ready()
-    assert fetch(cluster.endpoints, key=b"first").kvs[0].value == b"1"
-    assert put(cluster.endpoints, b"next", b"3") > 0
+    monkeypatch.setenv(NO_MAINTENANCE, "yes")  # Otherwise the member might note that the batch was durable.
+    with Cluster(tmp_path / "cluster", size(1), command=SERVER, flags=FAST) as cluster:
+        cluster.start()
+        node = cluster.nodes[0]
+        put(cluster.endpoints, b"first", b"1")
+        put(cluster.endpoints, b"last", b"unmistakable")
+        node.kill()
+        path = node.data / SEGMENT
+        content = path.read_bytes()
+        middle = content.index(b"unmistakable") + 4
+        path.write_bytes(content[:middle] + bytes(len(content) - middle))
+        cluster.launch(node)
+        cluster.await_ready()
+        assert fetch(cluster.endpoints, key=b"first").kvs[0].value == b"1"
+        assert put(cluster.endpoints, b"next", b"3") > 0

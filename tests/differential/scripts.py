@@ -61,7 +61,8 @@ class Session:
 
 
 def leases(s: Session) -> None:
-    for ttl, lease in ((0, 0), (-5, -3), (9_000_000_001, 4), (9_000_000_000, 5), (10, 5), (9_000_000_001, 5), (100, 7)):
+    longest = 9_000_000_000
+    for ttl, lease in ((1000, 0), (2000, -3), (longest + 1, 4), (longest, 5), (10, 5), (longest + 1, 5), (100, 7)):
         s.ask(LEASE + "LeaseGrant", TTL=ttl, ID=lease)
     for lease in (7, 99, 0):
         s.ask(LEASE + "LeaseTimeToLive", ID=lease, keys=True)
@@ -79,6 +80,8 @@ def leases(s: Session) -> None:
     s.ask(LEASE + "LeaseTimeToLive", ID=7, keys=True)
     s.ask(LEASE + "LeaseRevoke", ID=7)
     s.ask(KV + "Range", key=b"\0", range_end=b"\0")
+    for ttl, lease in ((0, 0), (-5, -4)):  # These leases expire within seconds, so no list may follow.
+        s.ask(LEASE + "LeaseGrant", TTL=ttl, ID=lease)
 
 
 def elections(s: Session) -> None:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import queue
 import random
 import re
-import socket
 import subprocess
 import sys
 import urllib.request
@@ -21,7 +19,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import NotSupported
-from ostraka.harness.cluster import HOST, Cluster, MemberProcess, free_ports
+from ostraka.harness.cluster import HOST, Cluster, MemberProcess, _reserve, free_ports
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.certificates import Authority
 from tests.preloaded import run
@@ -107,19 +105,18 @@ def test_a_gateway_with_the_keys_of_another_cluster_reports_it(start, tmp_path: 
 
 
 def free_port_prefix() -> str:
-    """The first digits of five free ports, as 2379 stands for 23790 to 23794."""
+    """The first digits of five reserved ports, as 2379 stands for 23790 to 23794."""
     while True:
         digits = random.randrange(1100, 3200)
-        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
-            for last in range(5):
-                held.enter_context(socket.socket()).bind((HOST, 10 * digits + last))
+        if all(_reserve(10 * digits + last) for last in range(5)):
             return str(digits)
 
 
 def test_the_commands_of_the_documentation_work(tmp_path: Path) -> None:
     """The commands of the page run on other ports, and are repeated until the cluster is ready."""
     said = PAGE.read_text().split("## To begin\n\n")[1].split("\n\n")[0]
-    said = said.replace("2379", free_port_prefix()).replace("2380", free_port_prefix())
+    prefixes = {"2379": free_port_prefix(), "2380": free_port_prefix()}
+    said = re.sub("2379|2380", lambda match: prefixes[match[0]], said)
     said = re.sub(" +# .*", "", said)
     said = re.sub("^ +(ostraka put .*|etcdctl .*)", r"until \1; do sleep 0.5; done", said, flags=re.MULTILINE)
     path = f"{Path(sys.executable).parent}:{ETCDCTL.parent}:{os.environ['PATH']}"

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.harness.cluster import free_ports
 from tests.conftest import CONSENSUS
-from tests.embed.addresses import free_addresses
 from tests.embed.readme_service import GROWTH, README, SERVICE
 
 pytestmark = [
@@ -101,7 +101,7 @@ def script(network, directory):
 @pytest.mark.parametrize("directory", ["default.ostraka", "shop"])
 def test_the_bookings_of_the_readme_survive_the_loss_of_their_first_disk(directory, tmp_path):
     network = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}."  # Tests run in parallel, on the same ports.
-    clients, peers = free_addresses(2)
+    clients, peers = (f"127.0.0.1:{port}" for port in free_ports(2))
     variables = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "PYTHONPATH": os.environ.get("PYTHONPATH", ""),

@@ -26,8 +26,8 @@ from ostraka.simulation.tools.trace import Link, Note, Sink
 from ostraka.testing.cluster import ClusterUnderTest
 
 TIMEOUT: Final = 10.0  # Seconds until a client stops waiting for an answer. A busy disk can take several.
-CUT_OFF_TIMEOUT: Final = 1.5  # The same at a member that is cut off, where some answers never come.
-MERGE_TIMEOUT: Final = 30.0  # Seconds.
+CUT_OFF_TIMEOUT: Final = 1.5  # The same if a call needs a majority at a member that is cut off.
+WAIT_TIMEOUT: Final = 30.0  # Seconds for an election or a merge that the lesson needs.
 ACTION_TIME: Final = 2.0  # Seconds for an election or a merge after a learner's action.
 GILBERT_LYNCH: Final = "Gilbert and Lynch, Brewer's Conjecture, §3"
 
@@ -88,14 +88,14 @@ class RealCluster:
     def _down(self) -> list[NodeId]:
         return [node for node in self.nodes if self._members.nodes[node - 1].pid is None]
 
-    def ask(self, node: NodeId, asks: str, call: Callable[[Client], Any]) -> str:
+    def ask(self, node: NodeId, asks: str, call: Callable[[Client], Any], needs_majority: bool = False) -> str:
         """Let a client ask one member. Returns the answer, or the name of the error."""
         is_alone = all(other == node or other in self._down() or (node, other) in self._cut for other in self.nodes)
         name = f"client at n{node}"
         self._scenes.delivered(name, f"n{node}", Label(asks))
         self._capture()
         endpoint = self._members.nodes[node - 1].endpoint
-        with Client([endpoint], timeout=CUT_OFF_TIMEOUT if is_alone else TIMEOUT) as client:
+        with Client([endpoint], timeout=CUT_OFF_TIMEOUT if is_alone and needs_majority else TIMEOUT) as client:
             self._recorder.observe(client, name)
             try:
                 answer, ok = _words(call(client)), True
@@ -138,7 +138,7 @@ class RealCluster:
         self._answers.clear()
         for node in action.nodes if action.verb == "read at" else self.nodes:
             if node not in self._down():
-                self.ask(node, "get stock", _get_stock)
+                self.ask(node, "get stock", _get_stock, needs_majority=True)
                 self.ask(node, "get cart", _read_cart)
 
     def explain(
@@ -197,11 +197,12 @@ def play(sink: Sink) -> Iterator[Step]:
 
 def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
     """The answers for both kinds of data during a partition."""
-    answers = [
-        (cluster.ask(node, "put stock=0", partial(_put_stock, "0")), cluster.ask(node, "get stock", _get_stock))
-        for node in (near, alone)
-    ]
-    assert answers[0] == ("done", "0") and "done" not in answers[1] and answers[1][1] not in ("0", "1"), answers
+    sell_out = partial(_put_stock, "0")
+    _await_equal(cluster, (near,), "put stock=0", sell_out, wanted="done")  # This side may need an election first.
+    _await_equal(cluster, (near,), "get stock", _get_stock, wanted="0")
+    written = cluster.ask(alone, "put stock=0", sell_out, needs_majority=True)
+    read = cluster.ask(alone, "get stock", _get_stock, needs_majority=True)
+    assert written != "done" and read not in ("0", "1"), (written, read)
     yield cluster.explain(
         f"A network partition separates n{alone} from the two others. Clients write and read the stock on each side. "
         f"The side with the majority answers. n{alone} does not know the writes of the other side, so its answers "
@@ -248,13 +249,13 @@ def _await_equal(
     cluster: RealCluster, nodes: Sequence[NodeId], asks: str, call: Callable[[Client], Any], wanted: str | None = None
 ) -> str:
     """Ask these members until they give the same answer: the wanted one, or any but "nothing"."""
-    deadline = time.monotonic() + MERGE_TIMEOUT
+    deadline = time.monotonic() + WAIT_TIMEOUT
     while True:
         answer, *others = {cluster.ask(node, asks, call) for node in nodes}
         if not others and answer != "nothing" and wanted in (None, answer):
             return answer
         if time.monotonic() > deadline:
-            raise TimeoutError(f"the members did not merge their data within {MERGE_TIMEOUT:.0f} s: run the lab again")
+            raise TimeoutError(f"`{asks}` did not get the expected answer in {WAIT_TIMEOUT:.0f} s: run the lab again")
         time.sleep(0.2)
 
 

@@ -106,7 +106,9 @@ class Member:
 
     def copy(self, target, only=None):
         """Copy the directory, or those of the files `only` that still exist."""
-        self.node._server.host.store._flusher.submit(lambda: None).result()  # A running flush replaces files.
+        host = self.node._server.host
+        host.store._flusher.submit(lambda: None).result()  # A running flush replaces files.
+        host.disk.run(lambda: None)  # This thread may be renaming a segment. Only the event loop gives it more work.
         root = self.node.data_dir
         for path in root.rglob("*") if only is None else only:
             if path.is_file() and path.name != "reserve":

@@ -102,7 +102,10 @@ class Member:
 
     async def merge(self):
         """Merge the files as RocksDB does by itself, which leaves those of the history alone."""
-        await asyncio.to_thread(self.node._server.host.store._families.common.compact_range, None, None)
+        common, table = self.node._server.host.store._families.common, self.node.data_dir / "table"
+        await asyncio.to_thread(common.compact_range, None, None)
+        # If a scan was still reading the replaced files, another thread deletes them later.
+        await until(lambda: len([*table.glob("*.sst")]) == len(common.live_files()))
 
     def copy(self, target, only=None):
         """Copy the directory, or those of the files `only` that still exist."""

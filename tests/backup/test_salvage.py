@@ -19,6 +19,7 @@ from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import APPLIED, Descriptor
+from ostraka.storage.log.segment import read_undamaged
 from ostraka.storage.salvage.manifest import read_versions
 from ostraka.storage.table.damage import mark_damaged
 from ostraka.storage.table.rocks_store import RocksStore
@@ -116,9 +117,14 @@ def shorten_manifest(old, root, dice):
 
 
 def lose_last_write(old, root, dice):
-    path = max(old.glob("wal-*"))
-    content = path.read_bytes()
-    path.write_bytes(content[: content.rindex(b"key")])
+    """The newest segment may have no write yet. If its file is reused, old writes follow its end."""
+    for path in sorted(old.glob("wal-*"), reverse=True):
+        content = path.read_bytes()
+        records = content[: read_undamaged(path.name, content).end]
+        if b"key" in records:
+            path.write_bytes(records[: records.rindex(b"key")])
+            return
+        path.unlink()
 
 
 def lose_last_flush_and_log_end(old, root, dice):

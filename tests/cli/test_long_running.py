@@ -41,6 +41,11 @@ class RunningCommand:
         assert self.process.stdout is not None
         return [self.process.stdout.readline().rstrip("\n") for _ in range(count)]
 
+    def error_line(self) -> str:
+        """The next line of standard error."""
+        assert self.process.stderr is not None
+        return self.process.stderr.readline().rstrip("\n")
+
     def stop(self, number: signal.Signals = signal.SIGINT) -> tuple[int, str]:
         """Send a signal, and return the exit code and the rest of the output."""
         self.process.send_signal(number)
@@ -256,6 +261,7 @@ def test_waiting_for_a_lock_can_be_interrupted(node: str, client: Client) -> Non
 
 def test_elect_campaigns_and_observes_an_election(node: str, client: Client) -> None:
     listener = RunningCommand(node, "elect", "--listen", "office")
+    assert listener.error_line() == "ostraka: there is no leader"
     first = RunningCommand(node, "elect", "office", "one")
     key, value, token = first.lines(3)
     assert key.startswith("office/") and value == "one" and token == f"token {client.get(key).create_revision}"
@@ -269,8 +275,8 @@ def test_elect_campaigns_and_observes_an_election(node: str, client: Client) -> 
     client.delete(won["key"])
     code, output = second.end()
     assert code == 1 and "office is lost: its key was deleted by another client" in output
-    code, output = listener.stop()
-    assert code == INTERRUPTED and "there is no leader" in output
+    assert listener.error_line() == "ostraka: there is no leader"
+    assert listener.stop()[0] == INTERRUPTED
 
 
 def test_long_running_commands_report_an_unreachable_server(unreachable: str, capsys) -> None:

@@ -28,6 +28,11 @@ def visits(client, caplog):
     return visits
 
 
+def client_warnings(caplog):
+    """The member runs in this process, too. On a busy machine, it warns of slow requests and of its disk."""
+    return [each.getMessage() for each in caplog.records if each.name == "ostraka.client"]
+
+
 BY_TIME = {"index": ("user", "time")}
 
 
@@ -51,7 +56,7 @@ def test_a_bound_without_its_prefix_is_logged_once(visits, caplog, method, selec
         "page": lambda: len(visits.page(10, **selection).items),
     }[method]
     assert read() == read() == count
-    [warning] = caplog.messages
+    [warning] = client_warnings(caplog)
     assert warning.startswith("visits: ") and warning.endswith(advice)
 
 
@@ -59,4 +64,4 @@ def test_bounds_that_can_narrow_are_not_logged(visits, caplog):
     assert visits.count(**BY_TIME, prefix=7, end=(7, 150)) == 1
     assert visits.count(**BY_TIME, prefix="7", start=(7, 150), end=None) == 1
     assert visits.count(**BY_TIME, prefix=(), start=8) == visits.count(end=8) == 2
-    assert not caplog.messages
+    assert not client_warnings(caplog)

@@ -11,6 +11,7 @@ from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES, Event, Load, S
 from ostraka.client import AsyncClient
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.server.monitoring import records
+from ostraka.server.monitoring.denials import SECRET_KEYS_TIME
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.ranges import Ranges, range_changes
 from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
@@ -83,7 +84,7 @@ def test_names_and_keys_are_only_for_root(path, needs_root):
 @in_loop
 async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, caplog):
     caplog.set_level(logging.INFO, "ostraka.events")
-    config = configuration(tmp_path, bcrypt_cost=4)
+    config = configuration(tmp_path, bcrypt_cost=4, slow_call_time=SECRET_KEYS_TIME)  # Slow calls show their keys.
     async with Run(config) as run, AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING) as client:
         await run.server.serves_clients.wait()
         await client.call(

@@ -19,11 +19,13 @@ from ostraka.server.monitoring.sampling import Sampler, Threshold
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.sharding.commands import OwnedRange
 from ostraka.transport.peers import wire
+from tests.server.machines import until
 from tests.server.ports import in_loop
 from tests.server.running import Run, configuration
 from tests.server.scripted import World
 from tests.server.users import enable, log_in
 from tests.timeouts import WHILE_STARTING
+from tests.virtual.coroutines import run_virtually
 
 
 def event(time, text="text"):
@@ -130,16 +132,19 @@ async def check_measurements(server, config):
     assert busy.p99 >= busy.latency and idle.p99 is None and busy.free > 0
 
 
-@in_loop
-async def test_an_idle_member_logs_nothing(tmp_path, caplog):
-    async with Run(configuration(tmp_path)) as run:
-        await run.server.serves_clients.wait()
-        run.server.node.monitor.check()
-        caplog.set_level(logging.INFO)
-        caplog.clear()
-        for _ in range(20):
-            run.server.node.monitor._tick()
-        assert not caplog.messages
+@pytest.mark.cluster
+def test_an_idle_member_logs_nothing(tmp_path, caplog):
+    """In real time, the member would rightly warn of a busy machine or disk."""
+
+    async def scene():
+        async with Run(configuration(tmp_path)) as run:
+            await until(lambda: any(each.kind == "upgrade" for each in run.server.member.records.events()))
+            caplog.set_level(logging.INFO)
+            caplog.clear()
+            await asyncio.sleep(20)
+            assert not caplog.messages
+
+    run_virtually(scene())
 
 
 MALFORMED = {

@@ -27,6 +27,7 @@ from tests.server.machines import until
 from tests.server.ports import in_loop
 from tests.server.running import Run, configuration
 from tests.timeouts import WHILE_STARTING
+from tests.virtual.coroutines import run_virtually
 
 pytestmark = pytest.mark.cluster
 
@@ -109,15 +110,19 @@ async def test_a_silent_location_is_reported_and_does_not_keep_the_process(confi
     await until(lambda: not searches.last().failure)
 
 
-@in_loop
-async def test_grpc_is_answered_only_if_no_other_member_can_serve(config):
-    with closing(WaitingPorts(config)) as waiting:
-        await waiting.show(waits_for("an operator", "decide", outage=True))
-        async with AsyncClient(config.listen_client_urls) as client:
-            with pytest.raises(NotExecuted, match="waits for an operator"):
-                await client.put("key", "value")
-        await waiting.show(waits_for("a join", "wait"))
-        assert await send(config, PREFACE + frames.settings({})) == b""
+def test_grpc_is_answered_only_if_no_other_member_can_serve(config):
+    """The put is repeated until its timeout. In real time, a stall could make the last outcome unknown."""
+
+    async def scene():
+        with closing(WaitingPorts(config)) as waiting:
+            await waiting.show(waits_for("an operator", "decide", outage=True))
+            async with AsyncClient(config.listen_client_urls) as client:
+                with pytest.raises(NotExecuted, match="waits for an operator"):
+                    await client.put("key", "value")
+            await waiting.show(waits_for("a join", "wait"))
+            assert await send(config, PREFACE + frames.settings({})) == b""
+
+    run_virtually(scene())
 
 
 @in_loop

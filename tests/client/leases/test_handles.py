@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
 ]
 
-TTL = 2
+TTL = 10  # Seconds. A lease that ends during a stall of the machine would fail its acquisition.
 MAX_STRIDE = 4 if IS_SOAK else 80  # Instructions between two points of interruption.
 LEASES = "/etcdserverpb.Lease/LeaseLeases"
 

@@ -175,7 +175,7 @@ def test_a_failed_start_keeps_the_files_that_a_shortened_manifest_does_not_list(
     root, expected, _ = member
     old = shutil.copytree(root / "crashed", tmp_path / "old")
     shutil.copy(*root.glob("after flush 2/table/MANIFEST-*"), old / "table")
-    # How many flushed entries the log still has depends on its batches. With all of them, it would mend the table.
+    # The log may still have the writes of the unlisted files. Then the member would start, so old segments must go.
     first_needed = max(root.glob("after flush 5/wal-*")).name
     for path in old.glob("wal-*"):
         if path.name < first_needed:

@@ -9,6 +9,7 @@
 - `server`   the server of these clusters
 - `program`  runs a user's program as a member
 - `engine_contract`  the tests that every consensus engine must pass, on the in-memory `engine_cluster`
+- `directed_runs`  the contract's runs that provoke classic mistakes
 
 `ostraka.harness.proxies` cuts the connections between members.
 

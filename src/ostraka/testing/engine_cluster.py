@@ -22,7 +22,7 @@ from ostraka.consensus.raft import invariants as of_raft
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import MILLISECOND, Dice, Index, Instant, NodeId, Token
+from ostraka.model.ids import MILLISECOND, Dice, Duration, Index, Instant, NodeId, Token
 from ostraka.model.requests import Entry, Members, Request, SnapshotMeta, genesis, unpack
 from ostraka.simulation.cluster.keys import is_valid, sign_as, with_keys
 
@@ -259,15 +259,22 @@ class EngineCluster:
     def transmit(self, member: EngineMember, send: effects.Send) -> None:
         data = self.encode(send.message)
         for to in send.to:
-            for _ in range(2 if self.random.random() < self.faults.doubling else 1):
-                if self.random.random() >= self.faults.loss:
-                    delay = self.random.randint(0, self.faults.slowest * MILLISECOND)
-                    self.later(delay, lambda to=to: self.arrive(member.id, to, data))  # type: ignore[misc]
+            for delay in self.draw_delays():
+                self.later(delay, partial(self.arrive, member.id, to, data))
+
+    def draw_delays(self) -> list[Duration]:
+        """The delay of each copy of a message that the network does not lose."""
+        copies = 2 if self.random.random() < self.faults.doubling else 1
+        slowest = self.faults.slowest * MILLISECOND
+        return [self.random.randint(0, slowest) for _ in range(copies) if self.random.random() >= self.faults.loss]
 
     def arrive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
         if (sender, to) not in self.cut:
-            member = self.members[to]
-            self.happens(member, member.life, events.Receive(sender, self.message(data)))
+            self.receive(sender, to, data)
+
+    def receive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
+        member = self.members[to]
+        self.happens(member, member.life, events.Receive(sender, self.message(data)))
 
     def apply(self, member: EngineMember, commit: effects.Commit) -> None:
         meta, executed = member.state

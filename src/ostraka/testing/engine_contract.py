@@ -11,6 +11,11 @@ from ostraka.consensus.engines import find_engine
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Members
+from ostraka.testing.directed_runs import (
+    DirectedCluster,
+    replace_entries_of_an_old_term,
+    restart_between_two_candidates,
+)
 from ostraka.testing.engine_cluster import EngineCluster, FaultRates
 
 
@@ -163,6 +168,27 @@ def test_a_quorum_that_is_back_after_a_power_cut_goes_on(engine: Consensus, gap:
         leader = cluster.leader() or 0
         cluster.crash(leader)
         cluster.start(leader)
+
+
+def test_a_member_remembers_its_vote_after_a_crash(engine: Consensus, seed: int) -> None:
+    cluster = DirectedCluster(engine, seed)
+    if not restart_between_two_candidates(cluster):
+        pytest.skip("this test is for engines that elect their first leader among candidates")
+    check_agreement(cluster)
+
+
+def test_a_later_leader_replaces_no_committed_entry_of_an_old_term(engine: Consensus, seed: int) -> None:
+    cluster = DirectedCluster(engine, seed)
+    if not replace_entries_of_an_old_term(cluster):
+        pytest.skip("this test is for engines that replace a leader which is cut off")
+    check_agreement(cluster)
+
+
+def check_agreement(cluster: EngineCluster) -> None:
+    """End the faults, and let the members catch up. The cluster compares each commit with those of the others."""
+    cluster.heal()
+    cluster.run(3000)
+    assert len(set(cluster.executed)) == len(cluster.executed), "a request was executed twice"
 
 
 def tight_settings(cluster: EngineCluster) -> Settings:

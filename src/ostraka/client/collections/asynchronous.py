@@ -378,7 +378,7 @@ class AsyncCollection(Generic[Row]):
             t = await self._reader.transaction()
             entries = ranges.scan(t, after, reverse, page)
             await self._indexes.load_for_lookup(t, entries, page)
-            if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index):
+            if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index, ranges):
                 await self._indexes.check_forms(t, index.fields)
                 return _Selected(t, index, ranges, entries)
         return await self._select_checked(index, ranges, after, reverse, page)
@@ -397,7 +397,7 @@ class AsyncCollection(Generic[Row]):
     async def _checked_transaction(self, index: IndexSchema | None, ranges: Ranges) -> AsyncTransaction | None:
         """A transaction in which these ranges have all selected rows. None: the collection is empty."""
         t = await self._reading_transaction(index)
-        if t is not None and index is not None and await self._reader.complete_index(t, index):
+        if t is not None and index is not None and await self._reader.complete_index(t, index, ranges):
             t = await self._reading_transaction(index)
         if t is not None and (index is not None or (ranges.has_values and not self._indexes.is_key_checked)):
             await self._indexes.check_forms(t, () if index is None else index.fields)

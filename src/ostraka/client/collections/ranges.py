@@ -53,6 +53,10 @@ class Ranges:
         fixed_count = len(_values_in(fields, prefix))
         self._base: Final = base
         self._fields: Final = fields
+        self._prefix: Final = prefix
+        self._start: Final = start
+        self._end: Final = end
+        self._unstored_defaults: Final[set[int]] = set()  # The positions of `assume_default`.
         self._bound_values: Sequence[list[bytes]] = ()  # The encoded values of `start`, and those of `end`.
         self._has_bounds: Final = start is not None or end is not None
         self._ranked: Final = {
@@ -66,13 +70,15 @@ class Ranges:
         self.idle_bounds: list[str] = []
         """The bounds that can't narrow the prefix: they leave all of its keys, or none."""
         if self._has_bounds or self._ranked:
-            self._set_bounds(fields, prefix, start, end)
+            self._set_bounds()
         else:
             self._bounds = sorted((base + each, prefix_end(base + each)) for each in spellings(fields, prefix))
 
-    def _set_bounds(self, fields: Sequence[SearchField], prefix: Any, start: Any, end: Any) -> None:
+    def _set_bounds(self) -> None:
         base = self._base
-        fixed = encode_values(fields, prefix)
+        fields = self._fields
+        start, end = self._start, self._end
+        fixed = encode_values(fields, self._prefix)
         starts, ends = (
             encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
         )
@@ -95,12 +101,31 @@ class Ranges:
         # None sorts first, but is not "before" a value. As in SQL, rows are left out where it would decide that.
         for count in range(len(ends)):
             nulls = base + b"".join(ends[:count]) + NULL
-            if fields[count].null_means_none and ends[count] != NULL and not first.startswith(nulls):
+            if not self._may_null_precede(count, ends[count]) and ends[count] != NULL and not first.startswith(nulls):
                 if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))
         ranges.append((low, high))
         self._bounds = [(one, other) for one, other in ranges if one < other]
+
+    def _may_null_precede(self, position: int, end: bytes) -> bool:
+        """True if null in this field may stand for a value before this rank."""
+        field = self._fields[position]
+        if field.null_means_none and position in self._unstored_defaults:
+            return self._rank_at(position, encode_key([field.stored], [field.stored.default])) < end
+        return not field.null_means_none
+
+    def null_prefixes(self, position: int) -> list[bytes]:
+        """The prefixes of the keys that have null in this field, where the selection compares it or begins with it."""
+        given = (encode_values(self._fields, self._prefix), *self._bound_values)
+        earlier = {b"".join(values[:position]) for values in given if position < max(len(values), 1)}
+        return [self._base + each + NULL for each in sorted(earlier)]
+
+    def assume_default(self, position: int) -> None:
+        """Let `end` take null in this field for the field's default, which the program can't store."""
+        self._unstored_defaults.add(position)
+        if self._end is not None:
+            self._set_bounds()
 
     def __contains__(self, key: bytes) -> bool:
         rank = self._rank(key)
@@ -126,7 +151,10 @@ class Ranges:
         return [each + b"#" for each in key.removeprefix(self._base).split(b"#")[:-1]]
 
     def _ranks(self, values: Sequence[bytes]) -> list[bytes]:
-        return [in_order(each, self._ranked[at]) if at in self._ranked else each for at, each in enumerate(values)]
+        return [self._rank_at(position, each) for position, each in enumerate(values)]
+
+    def _rank_at(self, position: int, value: bytes) -> bytes:
+        return in_order(value, self._ranked[position]) if position in self._ranked else value
 
     def _rank(self, key: bytes) -> bytes:
         return self._base + b"".join(self._ranks(self._values(key))) if self._ranked else key

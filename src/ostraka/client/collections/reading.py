@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 import msgspec
 
 from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
-from ostraka.client.collections.keys import NULL
+from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
-from ostraka.errors import OstrakaError, PermissionDenied
+from ostraka.errors import NoSpace, OstrakaError, PermissionDenied
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
@@ -77,45 +77,60 @@ class RowReader(Generic[Row]):
     async def _complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
         return await self._client.transactional(self._indexes.complete_row)(key, chosen)
 
-    async def complete_index(self, t: AsyncTransaction, index: IndexSchema) -> bool:
-        """Complete the rows that an index has under a wrong default. Returns True if it has found any."""
+    async def complete_index(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> bool:
+        """Complete the rows that a lookup would miss, since the index has them under a wrong default.
+
+        Returns True if it has found any.
+        """
         stored = await self._indexes.stored(t, index)
         fields = [self._type.searched[each.name] for each in index.fields]
-        prefixes = []
+        places: dict[bytes, int | None] = {}  # Prefixes whose values are keys of rows, with the field that is null.
         if stored.fields != index.fields or any(each.may_be_computed for each in fields):
-            prefixes.append(self._indexes.marks_of(index))
-        if stored.fields[0].default is None and fields[0].has_default and not fields[0].is_optional:
-            prefixes.append(self._indexes.prefix_of(index) + NULL)  # Older clients write no marks.
+            places[self._indexes.marks_of(index)] = None
+        for position, field in enumerate(fields):
+            if stored.fields[position].default is None and field.has_default and not field.is_optional:
+                # Older clients and the build of an index write no marks.
+                places |= dict.fromkeys(ranges.null_prefixes(position), position)
         has_found = False
-        for prefix in prefixes:
+        for prefix, null_position in places.items():
             after, is_last = None, False
             while not is_last:
                 pairs, is_last = await next_step(t, prefix, after)
                 if pairs:
                     await to_loop()
-                    await asyncio.gather(*(self._complete_marked(index, pair.value) for pair in pairs))
+                    completed = await asyncio.gather(*(self._complete_indexed(index, pair.value) for pair in pairs))
+                    if null_position is not None and not all(completed):
+                        ranges.assume_default(null_position)
                     after, has_found = pairs[-1].key, True
         return has_found
 
-    async def _complete_marked(self, index: IndexSchema, key: bytes) -> None:
-        async def complete(t: AsyncTransaction) -> None:
-            await self._indexes.complete_row(t, self._indexes.row_prefix + key)
-            t._set(self._indexes.marks_of(index) + key, None)
-
-        if self._own is None:
-            try:
-                await self._client.transactional(complete)()
-            except PermissionDenied:  # The default may be right for this row, so the read does not fail.
-                names = ", ".join(each.name for each in index.fields)
-                warn_once(
-                    f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without "
-                    "an indexed field, since this user may not store its default: call rewrite() as a user who may"
-                )
-            return
+    async def _complete_indexed(self, index: IndexSchema, key: bytes) -> bool:
+        """Store a row's defaults, and remove its mark. Returns False if the cluster refuses that."""
         row_key = self._indexes.row_prefix + key
-        async with self._own._exclusive:  # The lookup must find the row in this transaction's snapshot.
-            seen = self._own._afterwards.get(row_key)
-            await self._indexes.complete_row(self._own, row_key, seen.chosen if seen else {})
+        mark = self._indexes.marks_of(index) + key
+
+        async def complete(t: AsyncTransaction) -> None:
+            await t._load([row_key, mark])
+            await self._indexes.complete_row(t, row_key)
+            if await t._value(mark) is not None:
+                t._set(mark, None)
+
+        if self._own is not None:
+            async with self._own._exclusive:  # The lookup must find the row in this transaction's snapshot.
+                seen = self._own._afterwards.get(row_key)
+                await self._indexes.complete_row(self._own, row_key, seen.chosen if seen else {})
+            return True
+        try:
+            await self._client.transactional(complete)()
+        except (PermissionDenied, NoSpace) as error:  # The default may be right for this row, so the read goes on.
+            names = ", ".join(each.name for each in index.fields)
+            warn_once(
+                f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without an "
+                f"indexed field, since storing its default raises {type(error).__name__}: call rewrite() as a user "
+                "who can write"
+            )
+            return False
+        return True
 
 
 def _as_stored(read: Any, completed: Any, stored: Any) -> Any:

@@ -7,6 +7,7 @@
 - `bulk`          writes and deletions of many rows;
 - `rewrite`       the online rewrite of all rows;
 - `ranges`        the keys that a selection covers; `search_fields` converts its values;
+- `slips`         selections that look like mistakes;
 - `row_types`     dataclasses, msgspec's Structs and pydantic's models as JSON;
 - `keys`          an encoding of values that keeps their order.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import logging
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -20,8 +20,8 @@ from ostraka.client.collections.new_rows import NewRows
 from ostraka.client.collections.ranges import PairScan, Ranges, spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
-from ostraka.client.collections.row_types import Names, Row, RowType
-from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.row_types import Names, Row, RowType, as_tuple
+from ostraka.client.collections.slips import advice_on_bound, advice_on_names, compared_fields, refuse_wide_deletion
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
@@ -122,7 +122,7 @@ class AsyncCollection(Generic[Row]):
         self._indexes: Final = Indexes(client, name, self._type, declared)
         self._new_rows: Final = NewRows(client, self._indexes)
         self._building = asyncio.Lock()
-        self._warned: Final[set[tuple[bytes, str]]] = set()  # A bound gets one warning for each index.
+        self._warned: Final[set[tuple[bytes, str]]] = set()  # A slip gets one warning for each index.
         self._transaction: AsyncTransaction | None = None
         self._reader = self._reader_in(None)
         forks.register(self)
@@ -218,6 +218,7 @@ class AsyncCollection(Generic[Row]):
     async def delete_many(self, **selection: Unpack[Selection]) -> int:
         """Delete the rows of a `Selection`, in many small transactions. Returns their number.
 
+        Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it logs a warning.
         A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. Raises
         ValueError without `prefix`, `start` or `end`, and PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
@@ -328,12 +329,20 @@ class AsyncCollection(Generic[Row]):
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
         ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
         if deletes:
-            _refuse_wide_deletion(selection, fields, ranges)
+            refuse_wide_deletion(selection, fields, ranges)
+            named = as_tuple(selection["index"]) if "index" in selection else ()
+            compared = compared_fields(selection, fields)
+            if len(named) != len(compared):
+                firsts = [self._type.searched[each.fields[0].name].name for each in self._indexes.declared]
+                self._warn(base, f"{named} {compared}", advice_on_names(selection, named, compared, firsts))
         for bound in ranges.idle_bounds:
-            if (base, bound) not in self._warned:
-                self._warned.add((base, bound))
-                log.warning("%s: %s", self.name, _advice_on_bound(selection, bound, len(fields)))
+            self._warn(base, bound, advice_on_bound(selection, bound, len(fields)))
         return ranges
+
+    def _warn(self, base: bytes, slip: str, advice: str) -> None:
+        if (base, slip) not in self._warned:
+            self._warned.add((base, slip))
+            log.warning("%s: %s", self.name, advice)
 
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
@@ -498,35 +507,6 @@ class AsyncRowWatch(Generic[Row]):
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:
     for row in rows:
         yield row
-
-
-def _refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: Ranges) -> None:
-    """Raise ValueError if a slip may have widened a selection. Reads accept these, but a deletion is final."""
-    for name in ("start", "end"):
-        if name in selection:
-            bound = selection[name]
-            values = bound if isinstance(bound, tuple) else (bound,)
-            if not values or not all(map(SearchField.is_comparable, fields, values)):
-                names = ", ".join(field.stored.name for field in fields)
-                raise ValueError(
-                    f"nothing was deleted, since {name}={bound!r:.80} can't be compared with ({names}): "
-                    f"give values of their declared types, without None, or omit {name}"
-                )
-    if not ranges.has_values:
-        raise ValueError("nothing was deleted: delete_many needs a prefix, a start or an end")
-    if ranges.idle_bounds:
-        raise ValueError(f"nothing was deleted: {_advice_on_bound(selection, ranges.idle_bounds[0], len(fields))}")
-
-
-def _advice_on_bound(selection: Mapping[str, Any], name: str, field_count: int) -> str:
-    """The warning for a `start` or `end` that can't narrow its prefix."""
-    prefix, bound = selection["prefix"], selection[name]
-    joined = tuple(value for part in (prefix, bound) for value in (part if isinstance(part, tuple) else (part,)))
-    advice = f"write {name}={joined!r:.200}" if len(joined) <= field_count else "omit one of them"
-    return (
-        f"{name}={bound!r:.80} selects all rows of prefix={prefix!r:.80}, or none, since a bound begins with the "
-        f"first field, too: {advice}"
-    )
 
 
 def _names_of(index: Names | Unique) -> Names:

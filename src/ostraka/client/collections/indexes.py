@@ -73,16 +73,16 @@ class IndexEntries:
     """The entries that the rows of one collection need. They follow from a row's JSON, without its class."""
 
     def __init__(self, name: str) -> None:
-        self._name: Final = name
+        self.name: Final = name
         self.row_prefix: Final = f"{name}/@row/".encode()
 
     def prefix_of(self, index: IndexSchema) -> bytes:
         """The common prefix of an index's entries."""
-        return f"{self._name}/@index/{index.name}/".encode()
+        return f"{self.name}/@index/{index.name}/".encode()
 
     def marks_of(self, index: IndexSchema) -> bytes:
         """The common prefix of the marks for rows that were written without a field of this index: see `reading`."""
-        return f"{self._name}/@incomplete/{index.name}/".encode()
+        return f"{self.name}/@incomplete/{index.name}/".encode()
 
     async def changed_entries(
         self, t: Values, index: IndexSchema, key: bytes, row: bytes | None
@@ -116,7 +116,7 @@ class IndexEntries:
     async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
         if index.unique and (owner := await t._value(entry)) not in (None, key):
             fields = " and ".join(field.name for field in index.fields)
-            raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self._name} can't have the same {fields}")
+            raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self.name} can't have the same {fields}")
 
 
 class Indexes(IndexEntries):
@@ -126,7 +126,7 @@ class Indexes(IndexEntries):
         super().__init__(name)
         self._client: Final = client
         self._type: Final = row_type
-        self._key: Final = row_type.key
+        self.key: Final = row_type.key
         self._checked: Final[dict[str, int]] = {}  # Fields in the right form, with the revision of the schema then.
         self._forms_key: Final = f"{name}/@forms".encode()
         self._first_validated = 0  # The revision at which that key was created; 0: it is not known to exist.
@@ -136,7 +136,7 @@ class Indexes(IndexEntries):
 
     def _progress_key(self, index: IndexSchema) -> bytes:
         """The key with the last row that a build has reached. In the schema, each step would abort all writers."""
-        return f"{self._name}/@progress/{index.name}".encode()
+        return f"{self.name}/@progress/{index.name}".encode()
 
     # ---- The schema --------------------------------------------------------------------------------------------------
 
@@ -144,12 +144,12 @@ class Indexes(IndexEntries):
         """The stored schema. Raises Refused if it has another key."""
         data = await t._value(self._schema_key)
         try:
-            schema = Schema(self._key) if data is None else msgspec.json.decode(data, type=Schema)
+            schema = Schema(self.key) if data is None else msgspec.json.decode(data, type=Schema)
         except msgspec.DecodeError as error:
-            raise Refused(f"{self._name}/@schema is damaged, or needs a newer client: {error}") from None
-        if _signature(schema.key) != _signature(self._key):
+            raise Refused(f"{self.name}/@schema is damaged, or needs a newer client: {error}") from None
+        if _signature(schema.key) != _signature(self.key):
             raise Refused(
-                f"the collection {self._name} has the key {_signature(schema.key)}, not {_signature(self._key)}: "
+                f"the collection {self.name} has the key {_signature(schema.key)}, not {_signature(self.key)}: "
                 "to change it, copy the rows to a collection with another name"
             )
         return schema
@@ -157,7 +157,7 @@ class Indexes(IndexEntries):
     @property
     def is_key_checked(self) -> bool:
         """True if the key is known to have its stored form, which never changes."""
-        return all(field.name in self._checked for field in self._key)
+        return all(field.name in self._checked for field in self.key)
 
     async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
         """Raise Refused if the class serializes the key or these fields in another way than the first rows."""
@@ -176,7 +176,7 @@ class Indexes(IndexEntries):
     def _unchecked(self, t: AsyncTransaction, fields: Sequence[KeyField]) -> list[str]:
         """The names of those among the key's fields and these whose form is not known to be right."""
         revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
-        return [field.name for field in (*self._key, *fields) if self._checked.get(field.name) != revision]
+        return [field.name for field in (*self.key, *fields) if self._checked.get(field.name) != revision]
 
     async def is_validated(self, revision: int) -> bool:
         """True if a row of this revision was validated before it was stored. All clients that do so create `@forms`."""
@@ -204,7 +204,7 @@ class Indexes(IndexEntries):
         stored = await self.stored(t, index)
         if stored.state != "dropping" and _signature(stored.fields) != _signature(index.fields):
             raise Refused(
-                f"{self._name} has an index of {_signature(stored.fields)}, not of {_signature(index.fields)}: "
+                f"{self.name} has an index of {_signature(stored.fields)}, not of {_signature(index.fields)}: "
                 "remove it with drop_index() first"
             )
         return stored.state == "ready"

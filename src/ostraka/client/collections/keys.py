@@ -78,6 +78,15 @@ def json_type(encoded: bytes) -> bytes:
     return b"n" if encoded.startswith((b"m", b"p")) else encoded[:1]
 
 
+def read_as_local(time: Any, other: Any, fold: int) -> Any:
+    """A time's JSON in the local zone, if it has no zone and the other time has one. Other values stay as they are."""
+    with suppress(TypeError, ValueError, OverflowError):  # It is no time, or as extreme as `datetime.min`.
+        parsed = datetime.fromisoformat(time)
+        if parsed.tzinfo is None and datetime.fromisoformat(other).tzinfo is not None:
+            return parsed.replace(fold=fold).astimezone().isoformat()
+    return time
+
+
 def seconds_of(duration: str) -> Decimal:
     """The length of a duration in ISO 8601, as msgspec and pydantic write it. Raises ValueError."""
     if (found := _DURATION.fullmatch(duration)) is None:

@@ -12,7 +12,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from ostraka.client.collections.keys import NULL, encode_key, in_order
+import msgspec
+
+from ostraka.client.collections.keys import NULL, KeyField, encode_key, in_order, read_as_local, values_of
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
@@ -147,6 +149,35 @@ class Ranges:
                     break  # This field decides, so the later ones are not compared.
         return True
 
+    def excludes_in_local_time(self, fields: Sequence[KeyField], row: bytes) -> bool:
+        """True if a selected row is outside a bound when a time without a zone is local time, instead of UTC.
+
+        This applies only where one side has a zone and the other has none. `fields`: those of the stored index or key.
+        """
+        if not self._has_bounds or all(field.kind != "time" for field in fields):
+            return False
+        with suppress(ValueError, msgspec.DecodeError):  # A plain put has replaced the row.
+            values = values_of(fields, msgspec.json.decode(row, type=dict))
+            for fold in (0, 1):  # When clocks are set back, a local time occurs twice.
+                if self._start is not None and self._precedes_locally(values, self._start, fold):
+                    return True
+                if self._end is not None and not self._precedes_locally(values, self._end, fold):
+                    return True
+        return False
+
+    def _precedes_locally(self, values: Sequence[Any], bound: Any, fold: int) -> bool:
+        """True if a row's JSON values are before a bound: see `excludes_in_local_time`."""
+        limits = _stored_forms(self._fields, bound, len(_values_in(self._fields, self._prefix)))
+        for position, (value, limit) in enumerate(zip(values, limits, strict=False)):
+            field = self._fields[position].stored
+            pair = [value, limit]
+            if field.kind == "time":
+                pair = [read_as_local(value, limit, fold), read_as_local(limit, value, fold)]
+            rank, bound_rank = (self._rank_at(position, encode_key([field], [each])) for each in pair)
+            if rank != bound_rank:
+                return rank < bound_rank
+        return False
+
     def _values(self, key: bytes) -> list[bytes]:
         return [each + b"#" for each in key.removeprefix(self._base).split(b"#")[:-1]]
 
@@ -239,14 +270,18 @@ def _values_in(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> tupl
     return values
 
 
-def encode_values(
-    fields: Sequence[SearchField], key: Any, fewest: int = 0, bounds_from: int | None = None
-) -> list[bytes]:
+def encode_values(fields: Sequence[SearchField], key: Any, bounds_from: int | None = None) -> list[bytes]:
     """Encode the search values of the first fields. From the position `bounds_from` on, their order matters."""
-    values = _values_in(fields, key, fewest)
+    forms = _stored_forms(fields, key, bounds_from)
+    return [encode_key([field.stored], [form]) for field, form in zip(fields, forms, strict=False)]
+
+
+def _stored_forms(fields: Sequence[SearchField], key: Any, bounds_from: int | None) -> list[Any]:
+    """The search values of the first fields, as the JSON of a row has them. See `encode_values`."""
+    values = _values_in(fields, key)
     if bounds_from is not None and len(values) > bounds_from:
         values = (*values[:-1], fields[len(values) - 1].rounded_up(values[-1]))
     return [
-        fields[position].encode(value, is_bound=bounds_from is not None and position >= bounds_from)
+        fields[position].stored_form(value, is_bound=bounds_from is not None and position >= bounds_from)
         for position, value in enumerate(values)
     ]

@@ -57,7 +57,7 @@ class SearchField:
         classes = [_PYDANTIC_CLASSES.get(each.__name__, real_class(each)) for each in classes_of(declared.types)]
         self._row_class: Final = row_class
         self._is_model: Final = is_model(row_class)
-        self._name: Final = name
+        self.name: Final = name
         self._classes: Final[list[Any]] = [each for each in classes if each is not NoneType]
         self._enums: Final[list[Any]] = [each for each in classes if isinstance(each, EnumType)]
         if all(each in (tuple, list, set, frozenset, dict) for each in classes):
@@ -73,12 +73,12 @@ class SearchField:
         # in an entry stands for a value that no reader has stored yet.
         self.null_means_none: Final = self.is_optional or not self.may_be_computed
 
-    def encode(self, value: Any, is_bound: bool = False) -> bytes:
-        """A search value as a part of a key. `is_bound`: it is the start or end of a range. Raises ValueError."""
-        return encode_key([self.stored], [self.stored_form(value, is_bound)])
+    def encode(self, value: Any) -> bytes:
+        """A search value as a part of a key. Raises ValueError."""
+        return encode_key([self.stored], [self.stored_form(value)])
 
     def stored_form(self, value: Any, is_bound: bool = False) -> Any:
-        """A search value as the JSON of a row has it. See `encode`."""
+        """A search value as the JSON of a row has it. `is_bound`: it is the start or end of a range."""
         if value is None:
             return None
         try:
@@ -87,7 +87,7 @@ class SearchField:
             return _plain(value)
         serialized = self._serialized(typed)
         if is_bound and self._may_change_order(value, typed, serialized):
-            raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
+            raise ValueError(f"the serializer of {self.name} may change its order: select it with prefix, or find()")
         return serialized
 
     def _may_change_order(self, value: Any, typed: Any, serialized: Any) -> bool:
@@ -149,8 +149,8 @@ class SearchField:
         if self._is_model:
             with suppress(TypeError, ValueError, AttributeError):  # It may be in the form that a serializer writes.
                 row = _partial_model(self._row_class, {})
-                self._row_class.__pydantic_validator__.validate_assignment(row, self._name, value)
-                if self._serialized(typed := getattr(row, self._name)) == _plain(value):
+                self._row_class.__pydantic_validator__.validate_assignment(row, self.name, value)
+                if self._serialized(typed := getattr(row, self.name)) == _plain(value):
                     return typed
         raise ValueError("it has another type")
 
@@ -158,17 +158,17 @@ class SearchField:
         """The JSON value that a row with this value has."""
         if not self._is_model:
             return _plain(value)
-        row = _partial_model(self._row_class, {self._name: value})
+        row = _partial_model(self._row_class, {self.name: value})
         try:
-            document = row.model_dump_json(include={self._name}, by_alias=False, round_trip=True, warnings=False)
+            document = row.model_dump_json(include={self.name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:
             warn_once(
-                f"the serializer of {self._row_class.__name__}.{self._name} fails for a search value, or needs other "
+                f"the serializer of {self._row_class.__name__}.{self.name} fails for a search value, or needs other "
                 "fields, so searches must give the stored form. To avoid this, store its result in a field instead"
             )
             return _plain(value)
         fields = msgspec.json.decode(document)
-        return fields[self._name] if self._name in fields else _plain(value)
+        return fields[self.name] if self.name in fields else _plain(value)
 
 
 def _partial_model(model: Any, fields: dict[str, Any]) -> Any:

@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -413,6 +414,32 @@ async def test_progress_can_be_requested(tmp_path) -> None:
         reporting = asyncio.create_task(cluster.report_until(lambda: False))
         assert await anext(changes) == Bookmark(store.revision)
         reporting.cancel()
+
+
+async def test_a_further_progress_request_keeps_the_answers_to_the_first(tmp_path, monkeypatch) -> None:
+    """Only one member answers between two requests. As at a gateway, the watch wants no other notifications."""
+    store, heard, unanswered = Store(), [], {}
+    cluster = FaultyCluster(tmp_path, store)
+    async with cluster as client:
+        watch = QuorumWatch(client._calls, Mock(on_message=heard.append))
+        watch.send(etcd.WatchRequest(create_request={"key": b"nothing"}).SerializeToString())
+        await cluster.report_until(lambda: heard)
+        await asyncio.sleep(1)
+        answer = MemberWatch.on_message
+        monkeypatch.setattr(MemberWatch, "on_message", lambda each, message: unanswered.update({each.member: message}))
+        revisions = []
+        for _ in range(2):
+            store.change_random_keys(5)
+            revisions.append(store.revision)
+            for member in cluster.members[:3]:
+                watch.send(etcd.WatchRequest(progress_request={}).SerializeToString())
+                await asyncio.sleep(0.1)
+                answer(member.watches[-1], unanswered.pop(member))
+                member.report()
+                await asyncio.sleep(0.1)
+            assert [etcd.WatchResponse.FromString(each).header.revision for each in heard[1:]] == revisions
+            assert member in unanswered, "the later requests need an answer, too"
+        watch.cancel()
 
 
 @pytest.mark.cluster

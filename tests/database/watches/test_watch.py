@@ -302,6 +302,18 @@ def test_progress_is_sent_under_constant_load():
     assert answers, "progress must be sent although no turn is long enough for all changes"
 
 
+def test_repeated_progress_requests_do_not_delay_the_first_and_the_last_is_answered_too():
+    """In a sharded keyspace, a request names a revision that the watchers reach only later."""
+    db = WatchedDatabase()
+    watcher, answers = db.watch(Request(b"a")), []
+    for newest in (2, 3, 4):
+        db.watchers.request_progress("a", [watcher], watcher.sink, answers.append, newest)
+    for _ in range(4):
+        db.do(put(b"b"))
+        db.settle()
+    assert answers == [2, 4]
+
+
 class Storm:
     """Random operations on a watched database, with the events that each watcher has received."""
 
@@ -312,6 +324,7 @@ class Storm:
         self.watchers: list[RecordedWatcher] = []
         self.live: list[RecordedWatcher] = []
         self.on: dict[RecordingSink, list[RecordedWatcher]] = {sink: [] for sink in self.sinks}
+        self.unanswered = {sink: [] for sink in self.sinks}  # The revision at each progress request.
         self.compacted = -1
         self.keys = [b"", b"\0", b"a", b"a\0", b"ab", b"b", b"\xff"]
 
@@ -382,10 +395,11 @@ class Storm:
         for watcher in [watcher for watcher in self.on[sink] if watcher.ended]:
             self.on[sink].remove(watcher)
             self.live.remove(watcher)
-        least = self.db.watchers.revision
+        self.unanswered[sink].append(self.db.watchers.revision)
 
         def answer(revision: int) -> None:
-            assert revision >= least
+            assert revision >= self.unanswered[sink][0]
+            self.unanswered[sink] = [least for least in self.unanswered[sink] if least > revision]
             for watcher in self.on[sink]:
                 if not watcher.ended:
                     watcher.record.responses.append(Response(revision))

@@ -88,6 +88,29 @@ def test_a_progress_answer_is_not_older_than_a_put_at_the_same_node():
         assert stream.heard[-1].header.revision == revision
 
 
+def test_a_cache_that_asks_for_progress_every_100_ms_is_answered_at_a_distant_node():
+    """Kubernetes' API server asks so while a read waits for its cache, and gives up after 3 s."""
+    cluster = Placed(spares=(SPARE,))
+    for node in (1, *HOLDERS):
+        there, here = cluster.machines[node].address, cluster.machines[SPARE].address
+        cluster.world.network.links[there, here].delay = cluster.world.network.links[here, there].delay = 0.075
+    reader, writer = Port(cluster, SPARE), Port(cluster, READER)
+    reader.ask(RANGE, key=b"a", range_end=b"z")  # As an API server, list before watching.
+    stream = reader.watch_keys(b"quiet", b"")
+    reader.wait(2)
+    for _ in range(6):
+        wanted = max(reader.member.keyspaces.get("orders").revision, stream.heard[-1].header.revision + 1)
+        requests = 0
+        while stream.heard[-1].header.revision < wanted:
+            requests += 1
+            assert requests <= 8
+            stream.call.send(etcd.WatchRequest(progress_request={}).SerializeToString())
+            for key in (b"a", b"x"):
+                writer.call(PUT, etcd.PutRequest(key=key))
+                writer.deliver()
+                reader.wait(0.05)
+
+
 @pytest.mark.parametrize("reader", [READER, SPARE])
 def test_a_healthy_node_does_not_go_back_during_a_large_deletion(reader, monkeypatch):
     monkeypatch.setattr(deletions, "ROWS_PER_ENTRY", 1)

@@ -115,6 +115,7 @@ class QuorumWatch:
         self.ended = False
         self.progress_answers: set[bytes] | None = None
         """The keys of the members that have answered the progress request; None: no request is pending."""
+        self._has_next_progress_request = False
         self._caller: Final = caller
         self._members: list[MemberWatch] = []
         self._request = etcd.WatchCreateRequest()
@@ -133,6 +134,12 @@ class QuorumWatch:
             self._request = ask.create_request
             self._beginning = self.calls.in_background(self._begin())
         elif ask.HasField("progress_request"):
+            self._request_progress()
+
+    def _request_progress(self) -> None:
+        """Ask all members, after the pending request. Otherwise frequent requests would discard its answers."""
+        self._has_next_progress_request = self.progress_answers is not None
+        if not self._has_next_progress_request:
             self.progress_answers = set()
             for member in self._members:
                 member.request_progress()
@@ -265,6 +272,8 @@ class QuorumWatch:
         # Even if f members do not answer, the others are enough: at least f + 1 of them are correct.
         if self.progress_answers is not None and len(self.progress_answers) >= most:
             self.progress_answers = None
+            if self._has_next_progress_request:
+                self._request_progress()
             self._deliver(self.confirmed_to)
         for member in self._members:
             member.read_next()

@@ -178,11 +178,12 @@ class Watcher:
 
 
 class ProgressRequest(msgspec.Struct):
-    """A request for the revision up to which these watchers have received all changes."""
+    """The unanswered requests of one client for the revision up to which its watchers have received all changes."""
 
     watchers: Collection[Watcher]
     sink: Sink
-    min_revision: int  # The answer must not be below this revision.
+    oldest: int  # The answer to the oldest request must not be below this revision.
+    newest: int  # The same for the newest request.
     answer: Callable[[int], None]
 
 
@@ -281,10 +282,14 @@ class Watchers:
     ) -> None:
         """Call `answer` with a revision once all these watchers have received exactly the changes up to it.
 
-        The revision is not below the present one, nor below `newest` or any watcher's start. A later request with the
-        same name replaces this one.
+        The revision is not below the present one, nor below `newest` or any watcher's start. Waiting requests with the
+        same name share two answers: one for the oldest, and one for the newest. With only the second, a client that
+        asks more often than the watchers catch up would never get an answer.
         """
-        self._progress_requests[name] = ProgressRequest(watchers, sink, max(self.revision, newest), answer)
+        revision = max(self.revision, newest)
+        waiting = self._progress_requests.get(name)
+        oldest = revision if waiting is None else waiting.oldest
+        self._progress_requests[name] = ProgressRequest(watchers, sink, oldest, revision, answer)
 
     def cancel_progress(self, name: Hashable) -> None:
         """Cancel the progress request with this name."""
@@ -468,11 +473,13 @@ class Watchers:
         revision = self._round_revision
         for name, request in list(self._progress_requests.items()):
             if (
-                request.min_revision <= revision
+                request.oldest <= revision
                 and not request.sink.full
                 and all(_has_sent_exactly(watcher, revision) for watcher in request.watchers)
             ):
-                self._progress_requests.pop(name, None)
+                request.oldest = request.newest
+                if request.newest <= revision:
+                    self._progress_requests.pop(name, None)
                 request.answer(revision)
 
     # Watchers become synced, unsynced or blocked.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import cache
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,11 @@ SECTION_LINK = re.compile(r"\]\(([\w./-]+\.md)?#([^)]+)\)")
 NAMED_PAGE = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 LINK = re.compile(r"\[[^\]]+\]\(([^)#\s]+)(?:#[^)]*)?\)")
 TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
+ADDRESS = re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)|(?<=\[)[\da-f]*:[\da-f]*:[\da-f:]*(?=\])")
+ALLOWED_NETWORKS = [
+    *map(ip_network, ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32")),  # RFC 5737 and 3849.
+    *map(ip_network, ("127.0.0.0/8", "::1", "0.0.0.0", "::")),  # The reader's own machine.
+]
 DECIMAL = re.compile(r"\d+\.\d+")
 
 
@@ -101,6 +107,25 @@ def test_releases_and_goals_are_found() -> None:
     for text in ("since 0.6.0.", "[command version](a.md)\n13", "Older releases", "in 77ad1288", "misses its target"):
         assert releases_and_goals(text), text
     assert not releases_and_goals("etcd 3.7.4 at 0.0.0.0 or 127.0.0.1 releases the target of a move in 0.5 s")
+
+
+def test_examples_use_only_addresses_that_are_reserved_for_documentation() -> None:
+    """A reader who copies an example must not reach somebody's machine."""
+    files = [*PAGES, *ROOT.glob("examples/**/*.py"), *filter(Path.is_file, ROOT.glob("deploy/**/*"))]
+    assert not [(file.name, address) for file in files for address in foreign_addresses(file.read_text())]
+
+
+def foreign_addresses(text: str) -> list[str]:
+    return [each for each in ADDRESS.findall(text) if not any(ip_address(each) in net for net in ALLOWED_NETWORKS)]
+
+
+def test_foreign_addresses_are_found() -> None:
+    assert foreign_addresses('at 10.0.0.7. {"a":"8.8.8.8:53"} http://[fd00::1]:2379') == [
+        "10.0.0.7",
+        "8.8.8.8",
+        "fd00::1",
+    ]
+    assert not foreign_addresses("192.0.2.7, 127.0.0.2:2379, 0.0.0.0, [::1]:2379, etcd 3.7.4, OID 1.3.6.1.5")
 
 
 def test_names_of_tests_are_found() -> None:

@@ -171,7 +171,7 @@ clean:  ## delete .venv, the builds and the caches
 # See docs/decisions/0013.
 compiled: $(COMPILED)/.installed  ## compile the hot modules into build/compiled; needs a C compiler
 
-$(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py $(shell find src -type f ! -name '*.pyc')
+$(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py compiled_modules.txt $(shell find src -type f ! -name '*.pyc')
 	@command -v $${CC:-cc} > /dev/null || { echo "To compile, a C compiler is needed (on Debian: apt install gcc); all else works without"; exit 1; }
 	$(new_venv) $(COMPILED)
 	$(LOCKED) $(COMPILED)/bin/python -m pip install --quiet --upgrade pip

@@ -78,6 +78,7 @@ class Compiled(BuildHookInterface):
                 self.parallel = True  # Also build the small libraries in parallel.
                 super().build_extensions()
 
+        listed = Path(self.root, "compiled_modules.txt").read_text().splitlines()
         place = Path(self.root, "build", "mypyc")
         shutil.rmtree(place, ignore_errors=True)
         shutil.copytree(Path(self.root, "src"), place, ignore=shutil.ignore_patterns(*NOT_NEEDED))
@@ -86,7 +87,7 @@ class Compiled(BuildHookInterface):
                 "--config-file=",  # Without the strict checks of `make check`. Most libraries are missing here.
                 "--ignore-missing-imports",
                 "--follow-imports=silent",
-                *(f"ostraka/{name}" for name in self.config["modules"]),
+                *(f"ostraka/{name}" for name in listed if not name.startswith("#")),
             ]
             # With -Og, compiling takes two thirds of the time of -O1, and the result needs 3 % more instructions.
             # -O2 takes 2.6 times as long as -Og, for 5 % fewer instructions.

@@ -8,7 +8,6 @@ from __future__ import annotations
 import ast
 import subprocess
 import sys
-import tomllib
 from importlib import import_module
 from importlib.metadata import distribution
 from pathlib import Path
@@ -66,8 +65,7 @@ def mended(is_refused: bool) -> int:
 @pytest.fixture(scope="module")
 def modules() -> set[str]:
     """The modules to compile, as paths within the package."""
-    wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
-    return set(wheel["hooks"]["custom"]["modules"])
+    return {line for line in (ROOT / "compiled_modules.txt").read_text().splitlines() if not line.startswith("#")}
 
 
 @pytest.fixture(scope="module")
@@ -157,7 +155,7 @@ def test_each_module_that_extends_a_compiled_class_is_compiled(modules: set[str]
         for each in vars(import_module(module.name)).values():
             if isinstance(each, type) and each.__module__ == module.name:
                 bases = [base.__qualname__ for base in each.__mro__ if base.__module__ in compiled]
-                assert not bases, f"{each} extends {bases[0]}: add its module to `modules` in pyproject.toml"
+                assert not bases, f"{each} extends {bases[0]}: add its module to compiled_modules.txt"
 
 
 @pytest.mark.skipif(Path(sys.prefix) != COMPILED, reason="reads the C files that `make compiled` has left")

@@ -138,7 +138,7 @@ test-lowest: install  ## run the tests nearest to the dependencies, with their l
 	$(new_venv) $(LOWEST)
 	$(BIN)/python -m tests.versions lowest > $(LOWEST)/$(LOCK)
 	PIP_CONSTRAINT=$(LOWEST)/$(LOCK) PIP_BUILD_CONSTRAINT=$(LOCK) $(LOWEST)/bin/python -m pip install --quiet --no-compile --editable . \
-		grpcio grpcio-health-checking hypothesis psutil pytest pytest-timeout pytest-xdist
+		greenlet grpcio grpcio-health-checking hypothesis psutil pytest pytest-timeout pytest-xdist
 	$(LOWEST)/bin/pytest -n 3 tests/transport/http2 tests/storage/test_table.py tests/server/connections/test_listener.py \
 		tests/server/connections/test_probes.py tests/server/connections/test_gateway.py tests/process/test_serve.py
 

@@ -18,7 +18,6 @@ import signal
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import nullcontext
 from types import ModuleType
 from typing import Any
 
@@ -32,6 +31,14 @@ from ostraka.testing import plugin
 from tests import preloaded
 from tests.global_state import keep_global_state
 from tests.seeds import IS_SOAK
+from tests.virtual_by_default import (  # noqa: F401 - pytest finds these fixtures and hooks here.
+    pytest_pyfunc_call,
+    pytest_runtest_call,
+    pytest_runtest_setup,
+    refuse_unmarked_servers,
+    virtual_time,
+    virtual_time_first,
+)
 
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):  # A shell ignores them for what runs in the background,
     if signal.getsignal(number) is signal.SIG_IGN:  # and so would the programs that the tests start.
@@ -48,6 +55,7 @@ sys.dont_write_bytecode = False  # Otherwise pytest would compile all test modul
 gc.set_threshold(20_000, 5, 5)  # As in `ostraka simulate`. The default costs a tenth of a simulation's time.
 
 preloaded.pytest_configure()
+refuse_unmarked_servers()
 
 CONSENSUS = os.environ.get("OSTRAKA_TEST_CONSENSUS", "raft")
 assert Cluster.__init__.__kwdefaults__ is not None
@@ -95,13 +103,8 @@ shared_cluster = pytest.fixture(inspect.unwrap(plugin._ostraka_session), name="_
 
 
 @pytest.fixture
-def virtual_processes(state_of_test):
-    """Run the test, and the clusters that it starts, in virtual time. OSTRAKA_TEST_REAL=1 keeps both real."""
-    from tests.virtual.loopback import virtual_loopback  # `make test-lowest` lacks its packages.
-
-    is_real = os.environ.get("OSTRAKA_TEST_REAL") or os.environ.get("OSTRAKA_TEST_SERVER")
-    with nullcontext() if is_real else virtual_loopback():
-        yield
+def virtual_processes(virtual_time):  # noqa: F811
+    """The former name of `virtual_time`."""
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""The rules that hold for all tests: locked versions, no missing program in CI, and no changed global state."""
+"""The rules for all tests: locked versions, no missing program in CI, no changed global state, and virtual time."""
 
 import os
 import re
@@ -77,3 +77,43 @@ def test_a_test_that_leaves_global_state_changed_fails_itself(tmp_path):
     blamed = re.findall(r"^(?:ERROR|FAILED) test_leaks.py::test_(\w+)", done.stdout, re.MULTILINE)
     assert blamed == ["clock", "method", "standard_module", "variable", "directory", "signal", "fixture"], done.stdout
     assert "left changed for later tests: ostraka.client.lease.clock" in done.stdout
+
+
+TIMES = """
+import asyncio, time
+import pytest
+from ostraka.harness.cluster import Cluster
+
+def is_virtual():
+    return time.process_time() == 0
+
+def start_server(directory):
+    with Cluster(directory, 1, command=["true"]) as cluster:
+        cluster.launch(cluster.nodes[0])
+
+async def test_coroutine():
+    await asyncio.sleep(3600)
+    assert is_virtual()
+
+def test_fixture(virtual_time): assert is_virtual()
+
+@pytest.mark.real("a reason")
+async def test_marked(virtual_time, tmp_path):
+    assert not is_virtual()
+    start_server(tmp_path)
+
+@pytest.mark.real
+def test_no_reason(): pass
+
+def test_unmarked_server(tmp_path): start_server(tmp_path)
+async def test_unmarked_process(): __import__("subprocess").run("true")
+"""
+
+
+def test_a_test_is_virtual_unless_it_says_why_not(tmp_path):
+    (tmp_path / "test_times.py").write_text(TIMES)
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-o", "markers=real", "--timeout=100"]
+    variables = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": "", "OSTRAKA_TEST_REAL": "", "COLUMNS": "300"}
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
+    blamed = re.findall(r"^(?:ERROR|FAILED) test_times.py::test_(\w+) - .*pytest.mark.real", done.stdout, re.MULTILINE)
+    assert blamed == ["unmarked_server", "unmarked_process", "no_reason"] and "3 passed" in done.stdout, done.stdout

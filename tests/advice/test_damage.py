@@ -15,7 +15,6 @@ from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, RESTORE_ADVI
 from ostraka.storage.table.damage import mark_damaged
 from tests.advice.recovery import recover
 from tests.server.machines import Machines, add_member, keyspace_on, kill, ostraka, restored, start, until
-from tests.server.ports import in_loop
 from tests.server.running import complaint
 
 pytestmark = pytest.mark.cluster
@@ -38,7 +37,6 @@ async def run_printed_commands(machine, printed):
 
 
 @pytest.mark.parametrize("name", ["identity", "birth"])
-@in_loop
 async def test_a_lost_file_is_restored_from_a_copy(tmp_path, name):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)
@@ -53,7 +51,6 @@ async def test_a_lost_file_is_restored_from_a_copy(tmp_path, name):
 
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
-@in_loop
 async def test_the_only_copies_are_recovered_without_their_small_files(tmp_path, engine):
     async with Machines(tmp_path, f"--consensus={engine}") as machines:
         [member] = await machines.found(1)
@@ -72,7 +69,6 @@ async def test_the_only_copies_are_recovered_without_their_small_files(tmp_path,
         assert await node.has() and await node.has(keyspace="orders")
 
 
-@in_loop
 async def test_a_recovered_keyspace_keeps_its_settings(tmp_path):
     async def settings():
         return json.loads(await member.command("keyspace", "status", "orders", "-o", "json"))["keyspace"]["settings"]
@@ -89,7 +85,6 @@ async def test_a_recovered_keyspace_keeps_its_settings(tmp_path):
         assert await settings() == before and await member.has(keyspace="orders")
 
 
-@in_loop
 async def test_a_member_that_has_lost_its_promises_is_replaced(tmp_path):
     async with Machines(tmp_path) as machines:
         lost, other, _ = await machines.found(3)
@@ -109,7 +104,6 @@ async def test_a_member_that_has_lost_its_promises_is_replaced(tmp_path):
 
 
 @pytest.mark.parametrize("part", ["log", "table"])
-@in_loop
 async def test_one_of_two_members_is_damaged_and_the_other_is_newer_than_the_backup(tmp_path, part):
     async with Machines(tmp_path) as machines:
         first, second = await restored(machines, 2)
@@ -121,7 +115,6 @@ async def test_one_of_two_members_is_damaged_and_the_other_is_newer_than_the_bac
         assert await first.has() and await first.has("later")
 
 
-@in_loop
 async def test_most_logs_are_damaged(tmp_path, monkeypatch):
     monkeypatch.setattr(log_recovery, "STRANDED_AFTER_TIMEOUTS", 0)
     async with Machines(tmp_path) as machines:
@@ -137,7 +130,6 @@ async def test_most_logs_are_damaged(tmp_path, monkeypatch):
         assert await intact.has()
 
 
-@in_loop
 async def test_a_backup_is_the_last_resort_and_does_not_replace_the_directory(tmp_path):
     async with Machines(tmp_path) as machines:
         [member] = await restored(machines, 1)
@@ -153,7 +145,6 @@ async def test_a_backup_is_the_last_resort_and_does_not_replace_the_directory(tm
         assert await member.has()
 
 
-@in_loop
 async def test_a_keyspace_without_a_quorum_is_saved_before_it_is_deleted(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(log_recovery, "STRANDED_AFTER_TIMEOUTS", 0)
     async with Machines(tmp_path) as machines:
@@ -174,7 +165,6 @@ async def test_a_keyspace_without_a_quorum_is_saved_before_it_is_deleted(tmp_pat
         assert await member.has(keyspace="orders")
 
 
-@in_loop
 async def test_the_data_of_the_last_pbft_member_moves_to_raft(tmp_path):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         last, *others = await machines.found(4)
@@ -190,7 +180,6 @@ async def test_the_data_of_the_last_pbft_member_moves_to_raft(tmp_path):
         assert await new.has() and await new.has("later")
 
 
-@in_loop
 async def test_the_smaller_side_of_a_fork_is_saved_before_it_is_replaced(tmp_path, caplog):
     async with Machines(tmp_path) as machines:
         alone, *older = members = await machines.found(3)

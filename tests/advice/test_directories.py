@@ -14,7 +14,6 @@ from ostraka.harness.cluster import free_ports
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.server.process import platform
 from tests.server.machines import Machines, add_member, keyspace_on, new_url, ostraka, until
-from tests.server.ports import in_loop
 
 from .recovery import recover
 
@@ -26,7 +25,6 @@ def delete_as_advised(message):
         shutil.rmtree(directory)
 
 
-@in_loop
 async def test_removed_nodes_are_deleted_and_join_again(tmp_path):
     async with Machines(tmp_path) as machines:
         member, other = await machines.found(2)
@@ -43,7 +41,7 @@ async def test_removed_nodes_are_deleted_and_join_again(tmp_path):
 
 
 @pytest.mark.slow
-@in_loop
+@pytest.mark.real("the worker processes of a server")
 async def test_a_removed_process_is_deleted_and_joins_again(tmp_path, caplog):
     flags = "--processes=2", f"--process-peer-port={free_ports(1)[0]}", f"--wal-dir={tmp_path / 'log'}"
     async with Machines(tmp_path, *flags) as machines:
@@ -60,7 +58,7 @@ async def test_a_removed_process_is_deleted_and_joins_again(tmp_path, caplog):
         assert await member.has()
 
 
-@in_loop
+@pytest.mark.real("the shell commands of the advice")
 async def test_a_log_in_two_directories_loses_no_part(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(platform, "staggered_policy", lambda chance: FlushPolicy(segment_size=16 << 10))
     async with Machines(tmp_path) as machines:
@@ -95,7 +93,6 @@ async def test_a_log_in_two_directories_loses_no_part(tmp_path, monkeypatch, cap
         assert await member.has() and await member.has("3" * 9000)
 
 
-@in_loop
 async def test_a_log_that_is_elsewhere_is_copied_for_a_recovery(tmp_path):
     async with Machines(tmp_path, f"--wal-dir={tmp_path / 'log'}") as machines:
         [member] = await machines.found(1)
@@ -110,7 +107,6 @@ async def test_a_log_that_is_elsewhere_is_copied_for_a_recovery(tmp_path):
         assert await member.has()
 
 
-@in_loop
 async def test_a_lost_member_is_removed_before_another_is_added(tmp_path, capsys):
     async with Machines(tmp_path) as machines:
         member, _, lost = await machines.found(3)

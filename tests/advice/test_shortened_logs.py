@@ -15,7 +15,6 @@ from ostraka.storage.identity import RECOVER_ADVICE
 from ostraka.storage.log.log_directory import log_directory
 from tests.advice.recovery import recover
 from tests.server.machines import Machines, kill, ostraka, start, until
-from tests.server.ports import in_loop
 
 pytestmark = pytest.mark.cluster
 
@@ -29,7 +28,6 @@ def cut_before(machine, key):
     path.write_bytes(data[: data.index(key.encode())])
 
 
-@in_loop
 async def test_a_single_member_with_a_log_directory_refuses_to_start(tmp_path):
     async with Machines(tmp_path) as machines:
         member = machines.new("m", f"--wal-dir={tmp_path / 'log'}")
@@ -59,7 +57,6 @@ async def test_a_single_member_with_a_log_directory_refuses_to_start(tmp_path):
         assert await member.has()
 
 
-@in_loop
 async def test_a_data_node_recovers_its_replicas(tmp_path, caplog):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)
@@ -77,7 +74,6 @@ async def test_a_data_node_recovers_its_replicas(tmp_path, caplog):
 
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
-@in_loop
 async def test_recover_reads_the_logs_that_the_members_have_set_aside(tmp_path, engine):
     async with Machines(tmp_path, f"--consensus={engine}") as machines:
         *members, absent = await machines.found(3)
@@ -115,7 +111,6 @@ async def recovered_bucket(member):
 
 
 @pytest.mark.parametrize("is_set_aside", [True, False], ids=["log set aside", "table ahead of the log"])
-@in_loop
 async def test_recover_saves_all_that_a_disk_has_of_a_bucket(tmp_path, is_set_aside):
     large = bytes(MIN_OPEN_BYTES)  # Later changes of its row are stored as deltas.
     async with Machines(tmp_path) as machines:
@@ -140,7 +135,6 @@ async def test_recover_saves_all_that_a_disk_has_of_a_bucket(tmp_path, is_set_as
         assert await recovered_bucket(member) == {b"large": {large, b"delta"}, b"small": small}
 
 
-@in_loop
 async def test_a_log_that_was_set_aside_brings_no_deleted_key_back(tmp_path):
     async with Machines(tmp_path) as machines:
         member, *others = await members_with_bucket(machines)

@@ -31,7 +31,6 @@ from tests.backup.saver import Cluster, Saver, save_zeros
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.server.machines import Machines, ostraka, start, until
-from tests.server.ports import in_loop
 from tests.sharding.local_keyspace import LocalKeyspace
 
 BALLAST = Put(b"z", Random(0).randbytes(10_000))
@@ -231,7 +230,6 @@ def test_a_long_save_reports_its_wait_and_its_bytes(monkeypatch):
 
 
 @pytest.mark.slow
-@in_loop
 async def test_a_cluster_is_restored_from_chains_despite_automatic_compaction(tmp_path):
     async def next_backup():
         nonlocal is_due

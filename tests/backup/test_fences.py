@@ -30,8 +30,7 @@ def test_a_snapshot_keeps_the_fence(tmp_path):
     assert restored(open_backup(tmp_path / "file")).do(Put(b"k", b"forgotten")) == FENCED
 
 
-@pytest.mark.process
-def test_a_whole_backup_keeps_the_fences(tmp_path, capsys):
+def test_a_whole_backup_keeps_the_fences(virtual_time, tmp_path, capsys):
     def run(cluster, words):
         assert main([*words.split(), "--endpoints", cluster.endpoints[0], f"--timeout={WHILE_STARTING}"]) == 0
 

@@ -23,7 +23,6 @@ from ostraka.storage.table.rocks_store import RocksStore
 from tests.backup.etcd_tools import TOOLS
 from tests.conftest import replaces_compiled_code
 from tests.server.machines import Machines, keyspace_on, until
-from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.cluster
@@ -61,7 +60,6 @@ def before_keyspaces(monkeypatch, act):
 
 
 @pytest.mark.slow
-@in_loop
 async def test_no_write_is_saved_without_an_earlier_one_in_another_keyspace(tmp_path):
     async def write_in_turn(rounds):
         async with (
@@ -87,7 +85,6 @@ async def test_no_write_is_saved_without_an_earlier_one_in_another_keyspace(tmp_
 
 
 @pytest.mark.parametrize("has_replicas", [True, False])
-@in_loop
 async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_path, monkeypatch, has_replicas):
     async def revoke_and_compact():
         await orders.call("/etcdserverpb.Lease/LeaseRevoke", etcd.LeaseRevokeRequest(ID=7))
@@ -112,7 +109,7 @@ async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_
 
 
 @pytest.mark.slow
-@in_loop
+@pytest.mark.real("the process of a regular backup")
 async def test_a_regular_backup_has_the_present_keys_and_no_history(tmp_path):
     """The member reads the sharded keyspace from a data node, and the data node from its own files."""
     async with Machines(tmp_path) as machines:
@@ -141,7 +138,6 @@ async def test_a_regular_backup_has_the_present_keys_and_no_history(tmp_path):
                 await asyncio.to_thread(subprocess.run, command, check=True)
 
 
-@in_loop
 async def test_a_part_that_fails_is_named_and_the_others_are_restored(tmp_path, monkeypatch, capsys):
     saved = tmp_path / "saved"
     before_keyspaces(monkeypatch, lambda: run(old, "keyspace", "delete", "a", "--yes"))
@@ -160,7 +156,6 @@ async def test_a_part_that_fails_is_named_and_the_others_are_restored(tmp_path, 
         assert await new.has() and await new.has(keyspace="b")
 
 
-@in_loop
 async def test_a_loading_mirror_is_left_out_of_a_whole_backup(tmp_path, capsys):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)
@@ -172,7 +167,6 @@ async def test_a_loading_mirror_is_left_out_of_a_whole_backup(tmp_path, capsys):
     assert list(content(tmp_path / "saved")) == ["default", "b"]
 
 
-@in_loop
 async def test_a_keyspace_that_ignores_the_pause_is_not_saved_at_another_moment(tmp_path, monkeypatch, capsys):
     def pause_and_commit(command, opened):
         state = yield from pause(command, opened)
@@ -190,7 +184,6 @@ async def test_a_keyspace_that_ignores_the_pause_is_not_saved_at_another_moment(
 
 
 @replaces_compiled_code
-@in_loop
 async def test_writes_go_on_during_the_flush_and_a_late_flush_is_repeated(tmp_path, monkeypatch):
     async def write_in_turn():
         async with member.client(keyspace="a") as a, member.client() as default:

@@ -36,10 +36,9 @@ from ostraka.server.process.server import Server
 from tests.backup.etcd_tools import TOOLS
 from tests.backup.minio import running_minio
 from tests.server import machines
-from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.cluster, pytest.mark.process]
+pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's tools, MinIO and a cluster that the tests share")]
 ROOT = "--user root:secret"
 
 
@@ -247,7 +246,6 @@ def test_a_restore_needs_no_room_for_the_history(new, tmp_path):
             assert list(client.scan(prefix="")) == wanted
 
 
-@in_loop
 async def test_a_new_cluster_of_init_takes_the_users_of_the_backup(old, tmp_path):
     [at] = choose_addresses(1)
     assert main(["init", f"{at.host}:{at.client}", f"--dir={tmp_path}/new"]) == 0

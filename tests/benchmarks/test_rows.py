@@ -68,7 +68,7 @@ def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("the benchmark's processes")
 def test_the_service_answers_on_each_store_that_needs_no_server(monkeypatch, tmp_path, capsys):
     row = command.module_of("service")
     options = "--guests 2 --rounds 1 --workers 1 --callers 2 --stores none sqlite directory"

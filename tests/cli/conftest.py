@@ -3,25 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from ostraka.cli import request
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import SERVE, Cluster
+from tests.virtual_by_default import is_real
 
 FLAGS = ("--log-level", "warn", "--max-txn-ops", "5")
 Run = Callable[..., tuple[int, str]]
 
 
-def serve_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The endpoint of a running one-node cluster."""
+@contextmanager
+def running_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with Cluster(tmp_path_factory.mktemp("one"), 1, command=SERVE, flags=FLAGS) as cluster:
         cluster.start()
         yield cluster.nodes[0].endpoint
 
 
-node = pytest.fixture(serve_node, scope="module", name="node")
+@pytest.fixture(scope="module")
+def real_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_node(tmp_path_factory) as endpoint:
+        yield endpoint
+
+
+@pytest.fixture
+def node(request: pytest.FixtureRequest, virtual_time: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The endpoint of a running one-node cluster. The real tests of a file share one."""
+    if is_real(request.node):
+        yield request.getfixturevalue("real_node")
+    else:
+        with running_node(tmp_path_factory) as endpoint:
+            yield endpoint
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from .conftest import Run
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.process,
+    pytest.mark.real("the load lasts for seconds, which would take much CPU time in virtual time"),
     pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces"),
 ]
 

@@ -32,7 +32,7 @@ def test_candidates(line, expected, capsys):
     assert capsys.readouterr().out.split() == expected.split()
 
 
-@pytest.mark.process
+@pytest.mark.real("shells on a terminal")
 @pytest.mark.parametrize("shell", ["bash --norc", "zsh -f", "fish --no-config"])
 def test_a_shell_completes_commands_options_and_files(shell, tmp_path):
     name = shell.split()[0]

@@ -35,9 +35,8 @@ def run(tmp_path, monkeypatch, capsys):
     return run
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("program", [nullcontext, ostraka.connect])
-def test_the_commands_for_chores(run, program):
+def test_the_commands_for_chores(virtual_time, run, program):
     with program("./db"):
         run("put key value")
         run("del key")
@@ -50,8 +49,7 @@ def test_the_commands_for_chores(run, program):
         assert run("get key") == "key\nvalue\n"
 
 
-@pytest.mark.process
-def test_a_restore_tells_what_to_do_after_the_empty_service_has_written(run):
+def test_a_restore_tells_what_to_do_after_the_empty_service_has_written(virtual_time, run):
     run("put key value")
     run("backup save saved")
     shutil.rmtree("db")
@@ -62,7 +60,7 @@ def test_a_restore_tells_what_to_do_after_the_empty_service_has_written(run):
     assert run("get key") == "key\nvalue\n"
 
 
-def test_undo_by_time_keeps_the_last_write_of_a_short_script(run, virtual_processes):
+def test_undo_by_time_keeps_the_last_write_of_a_short_script(run, virtual_time):
     for value in ("first", "second", "mistake"):
         time.sleep(3600)
         with ostraka.connect("./db") as db:

@@ -28,7 +28,7 @@ def error(*arguments: str, environment: dict[str, str] | None = None) -> str:
     return str(caught.value)
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's program")
 def test_every_flag_of_etcd_is_known_and_may_have_its_default_value():
     text = subprocess.run([ETCD, "--help"], capture_output=True, text=True, check=True).stdout
     flags = dict(re.findall(r"^  --([\w-]+)(?: '?(.*?)'?)?$", text, re.MULTILINE))

@@ -15,12 +15,17 @@ from ostraka.api import etcd
 from ostraka.backup.etcd_file.contents import Summary, open_backup, summary
 from ostraka.cli.__main__ import main
 
-from .conftest import Run, serve_node
+from .conftest import Run, running_node
 
 pytestmark = pytest.mark.cluster
 
 
-node = pytest.fixture(serve_node, name="node")  # One for each test, since the ids of groups are never used again.
+@pytest.fixture
+def node(virtual_time, tmp_path_factory):
+    """One for each test, even in real time, since the ids of groups are never used again."""
+    with running_node(tmp_path_factory) as endpoint:
+        yield endpoint
+
 
 TXN = '{"compare": [{"key": "a", "target": "VALUE", "value": "1"}], "success": [{"request_put": {"key": "z"}}]}'
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 import socket
-import socketserver
 import subprocess
 import sys
 import threading
@@ -118,7 +117,7 @@ def test_serve_with_a_wrong_flag_ends_with_2(capsys):
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("the imports of a new interpreter")
 def test_help_imports_no_server():
     """Slow imports are done only by the commands that need them."""
     program = (
@@ -145,32 +144,26 @@ def test_an_unreachable_server_is_reported_with_the_next_step(unreachable, capsy
         assert f"{unreachable}: connection refused" in shown and "ostraka serve" in shown
 
 
-def test_no_request_is_sent_to_a_server_that_does_not_speak_http2(capsys):
+def test_no_request_is_sent_to_a_server_that_does_not_speak_http2(virtual_time, capsys):
     with socket.create_server(("127.0.0.1", 0)) as sock:
         endpoint = f"127.0.0.1:{sock.getsockname()[1]}"
         assert main(["put", "--endpoints", endpoint, "--timeout", "0.01", "k", "v"]) == 1
         assert "no answer yet" in capsys.readouterr().err
 
 
-@pytest.mark.cluster
-def test_on_a_hanging_server_a_write_has_an_unknown_outcome_and_a_read_fails(capsys):
-    class Hanging(socketserver.StreamRequestHandler):
-        def handle(self):
-            with contextlib.suppress(OSError):
-                self.wfile.write(frames.settings({}))
-                self.rfile.read()
+def test_on_a_hanging_server_a_write_has_an_unknown_outcome_and_a_read_fails(virtual_time, capsys):
+    def greet_and_hang():
+        while True:
+            connection, _ = server.accept()
+            connection.sendall(frames.settings({}))
 
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Hanging) as server:
-        server.daemon_threads = True
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        options = ["--endpoints", f"127.0.0.1:{server.server_address[1]}", "--timeout", "2"]  # Enough to connect.
-        try:
-            assert main(["put", *options, "k", "v"]) == 3
-            assert "it may have been executed or not" in capsys.readouterr().err
-            assert main(["get", *options, "k"]) == 1
-            assert "no answer in time" in capsys.readouterr().err
-        finally:
-            server.shutdown()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=greet_and_hang).start()  # It ends with the virtual time.
+        options = ["--endpoints", f"127.0.0.1:{server.getsockname()[1]}", "--timeout", "2"]
+        assert main(["put", *options, "k", "v"]) == 3
+        assert "it may have been executed or not" in capsys.readouterr().err
+        assert main(["get", *options, "k"]) == 1
+        assert "no answer in time" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("endpoints", ["localhost", "localhost:x", "localhost:99999"])

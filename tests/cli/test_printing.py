@@ -30,7 +30,7 @@ ENCODINGS = [
     {"PYTHONIOENCODING": "ascii"},
     {"PYTHONIOENCODING": "latin-1"},
 ]
-needs_server = pytest.mark.process
+needs_server = pytest.mark.real("the encodings of a real process")
 
 
 def run(node: str, *words: str | bytes, variables: dict[str, str] | None = None, stdin: bytes = b"") -> bytes:

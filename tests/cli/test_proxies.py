@@ -14,7 +14,7 @@ from ostraka.harness.proxies import Proxied
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.real("the proxies' sockets")]
 
 
 @pytest.mark.parametrize("turns", range(6))
@@ -33,7 +33,6 @@ def test_a_connection_that_comes_at_the_end_is_closed(tmp_path: Path, turns: int
     gc.collect()  # An open connection would cause a warning.
 
 
-@pytest.mark.process
 def test_the_port_of_a_proxy_is_closed_while_its_member_is_dead(tmp_path: Path) -> None:
     """So the others replace a dead leader without an election timeout."""
 

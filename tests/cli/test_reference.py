@@ -22,7 +22,9 @@ def committed(page):
     return (ROOT / f"docs/reference/{page}.md").read_text("utf-8")
 
 
-@pytest.mark.parametrize("page", ["commands", "settings", pytest.param("metrics", marks=pytest.mark.process)])
+@pytest.mark.parametrize(
+    "page", ["commands", "settings", pytest.param("metrics", marks=pytest.mark.real("the metrics of a real process"))]
+)
 def test_a_page_is_current(page, monkeypatch):
     if page == "metrics" and sys.platform != "linux":
         pytest.skip("only Linux has the metrics of the process")

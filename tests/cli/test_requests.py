@@ -67,7 +67,6 @@ def test_an_invalid_transaction_is_reported_without_a_request(document: str, mes
     assert message in shown and "ostraka txn --help" in shown
 
 
-@pytest.mark.process
 def test_keys_are_put_read_and_deleted(run: Run) -> None:
     for key in ("a", "b", "c"):
         assert run("put", key, f"value of {key}") == (0, "OK\n")
@@ -82,7 +81,6 @@ def test_keys_are_put_read_and_deleted(run: Run) -> None:
     assert run("del", "") == (1, run("del", "")[1]) and "key is not provided" in run("del", "")[1]
 
 
-@pytest.mark.process
 def test_all_output_formats_have_the_same_content(run: Run) -> None:
     run("put", "k", "v")
     as_json = json.loads(run("get", "k", "-o", "json")[1])
@@ -93,7 +91,6 @@ def test_all_output_formats_have_the_same_content(run: Run) -> None:
         assert msgspec.yaml.decode(run(command, "-o", "yaml")[1])
 
 
-@pytest.mark.process
 def test_a_transaction_from_an_argument_and_from_standard_input(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     document = json.dumps(
         {
@@ -124,7 +121,6 @@ def test_a_transaction_from_an_argument_and_from_standard_input(run: Run, monkey
     assert code == 1 and "duplicate key given in txn request (key b'k')" in output
 
 
-@pytest.mark.process
 def test_compaction_deletes_old_revisions(run: Run) -> None:
     for value in ("1", "2", "3"):
         run("put", "k", value)
@@ -139,7 +135,6 @@ def test_compaction_deletes_old_revisions(run: Run) -> None:
     assert run("compaction", str(now), "-o", "table") == (0, f"revision\n{now}\n")
 
 
-@pytest.mark.process
 def test_keys_are_listed_page_by_page(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ls, "PAGE", 2)
     for key in ("top", "dir/a", "dir/b", "dir/sub/c", "dir/sub/d"):
@@ -157,8 +152,9 @@ def test_commands_fail_without_a_server(unreachable: str, capsys: pytest.Capture
         assert "is a server running there?" in capsys.readouterr().err
 
 
-@pytest.mark.process
-def test_a_command_waits_for_a_server_that_is_starting(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_command_waits_for_a_server_that_is_starting(
+    virtual_time, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     with Cluster(tmp_path, 1, command=SERVE, flags=FLAGS) as cluster:
         cluster.launch(cluster.nodes[0])
         assert (
@@ -168,7 +164,6 @@ def test_a_command_waits_for_a_server_that_is_starting(tmp_path: Path, capsys: p
         assert capsys.readouterr().out == "OK\n"
 
 
-@pytest.mark.process
 def test_put_reads_the_exact_bytes_of_standard_input(run, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xfe\r\n")))
     assert run("put", "k") == run("put", "l", "--timeout", "30", "v") == (0, "OK\n")
@@ -178,7 +173,6 @@ def test_put_reads_the_exact_bytes_of_standard_input(run, monkeypatch):
         run("put", "k")
 
 
-@pytest.mark.process
 def test_status_names_the_member_its_engine_and_its_version(run):
     [found] = json.loads(run("status", "-o", "json")[1])
     assert found["name"] == json.loads(run("members", "-o", "json")[1])["members"][0]["name"]
@@ -187,7 +181,6 @@ def test_status_names_the_member_its_engine_and_its_version(run):
     assert (name, engine, version) == (found["name"], found["engine"], __version__) and unit in ("bytes", "kB", "MB")
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_exported_keys_are_imported_again(run, monkeypatch, encoding):
     lines = "".join(f'{{"key":"{number}","value":"é\u2028\\r\\n"}}\n' for number in range(100, 400))
@@ -202,7 +195,6 @@ def test_exported_keys_are_imported_again(run, monkeypatch, encoding):
     assert run("export", "em") == (0, '{"key":"empty","value":""}\n')
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
@@ -223,7 +215,6 @@ def test_an_import_with_a_wrong_line_writes_nothing(run, tmp_path, line, cause):
 
 
 @pytest.mark.cluster
-@pytest.mark.process
 def test_an_import_that_fails_later_says_what_it_has_written(run, tmp_path):
     (tmp_path / "file").write_text('{"key": "a", "value": ""}\n' + json.dumps({"key": "b", "value": "v" * 1_600_000}))
     code, shown = run("import", str(tmp_path / "file"))

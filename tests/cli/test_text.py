@@ -56,7 +56,7 @@ def odd_cluster(tmp_path_factory):
         yield cluster
 
 
-@pytest.mark.process
+@pytest.mark.real("a cluster that the tests share, and a shell")
 @pytest.mark.parametrize("output", [[], ["-o", "table"]], ids=["lines", "table"])
 @pytest.mark.parametrize(
     "words",
@@ -78,7 +78,7 @@ def test_names_and_keys_are_escaped(odd_cluster, words, output, capsys):
     assert ESCAPED in shown and not CONTROLS.search(shown)
 
 
-@pytest.mark.process
+@pytest.mark.real("a cluster that the tests share, and a shell")
 def test_values_stay_exact_and_keys_are_escaped_for_a_terminal(odd_cluster, capsys, monkeypatch):
     def shown(*words):
         capsys.readouterr()
@@ -92,14 +92,14 @@ def test_values_stay_exact_and_keys_are_escaped_for_a_terminal(odd_cluster, caps
     assert shown("bucket", "scan", "hits") == f"{ESCAPED} 1\n"
 
 
-@pytest.mark.process
+@pytest.mark.real("a cluster that the tests share, and a shell")
 def test_a_dump_of_the_log_is_escaped(odd_cluster, capsys):
     assert main(["wal", "dump", str(odd_cluster.nodes[0].data)]) == 0
     shown = capsys.readouterr().out
     assert ESCAPED in shown and not CONTROLS.search(shown)
 
 
-@pytest.mark.process
+@pytest.mark.real("a cluster that the tests share, and a shell")
 @pytest.mark.parametrize("name", ["b c", "it's; $(true)", ODD], ids=["space", "shell", "controls"])
 def test_a_shell_reads_the_flags_of_a_new_member_as_they_are_meant(odd_cluster, name, closed_endpoints, capsys):
     options = ["--endpoints", odd_cluster.endpoints[0]]
@@ -135,7 +135,7 @@ def give_input(monkeypatch, data):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data), newline="\n"))
 
 
-@pytest.mark.process
+@pytest.mark.real("a cluster that the tests share, and a shell")
 @each_form
 def test_standard_input_means_the_same_in_each_form(odd_cluster, save, monkeypatch):
     options = ["--endpoints", odd_cluster.endpoints[0]]

@@ -35,7 +35,7 @@ class User:
     town: str = "Oslo"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def sharded_keyspace(node):
     options = ("--endpoints", node, "--timeout", str(WHILE_STARTING))
     assert main(["keyspace", "create", "sharded", "--sharded", "--split", "users/@r", *options]) == 0

@@ -6,5 +6,5 @@ __all__ = ["start"]
 
 
 @pytest.fixture(autouse=True)
-def in_virtual_time(virtual_processes):
+def in_virtual_time(virtual_time):
     """For all tests of this folder."""

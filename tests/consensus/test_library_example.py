@@ -327,7 +327,7 @@ def processes(engine, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("the example's processes")
 @both_engines
 def test_no_acknowledged_command_is_lost_when_the_leader_and_then_all_members_are_killed(processes, tmp_path):
     processes.start(*MEMBERS)

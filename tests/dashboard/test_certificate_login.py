@@ -12,7 +12,7 @@ import pytest
 from ostraka.harness.cluster import SERVE
 from tests.process.security.secured import Nodes, address, init, run
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.slow, pytest.mark.real("TLS between real processes")]
 
 
 @pytest.fixture(scope="module")

@@ -38,7 +38,7 @@ from tests.timeouts import WHILE_STARTING
 
 HOSTILE = "<img src=x onerror=document.title='run'>"
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.real("a browser")
 
 
 def serve_dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:

@@ -22,7 +22,7 @@ from tests.timeouts import WHILE_STARTING
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.process
+@pytest.mark.real("the manual's commands")
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")
 @pytest.mark.timeout(300)
 def test_a_member_has_the_documented_limits_and_answers_the_probe(tmp_path, monkeypatch, capsys):
@@ -61,7 +61,7 @@ def check_the_size_limits():
             put_many(limit // 1024)
 
 
-@pytest.mark.process
+@pytest.mark.real("the manual's commands")
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")
 def test_a_forgotten_root_password_is_reset(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)

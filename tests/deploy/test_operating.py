@@ -39,7 +39,7 @@ from tests.timeouts import WHILE_STARTING
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.process,
+    pytest.mark.real("the manual's commands"),
     pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine"),
 ]
 

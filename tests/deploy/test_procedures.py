@@ -34,6 +34,8 @@ from tests.process.recorder import until
 from tests.process.security.tls_settings import ETCDCTL
 from tests.timeouts import WHILE_STARTING
 
+pytestmark = pytest.mark.real("the manual's commands")
+
 BIN = Path(sys.executable).parent
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 

@@ -26,7 +26,7 @@ from .wire import Side
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's server")
 @pytest.mark.timeout(60 + REQUESTS // 100)
 def test_random_requests_get_the_same_replies_as_from_etcd(
     sides: tuple[list[Side], selectors.BaseSelector], record_property: Any

@@ -26,7 +26,11 @@ from tests.conftest import CONSENSUS
 
 from .comparison import ETCD, FLAGS, SHARDED
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords")]
+pytestmark = [
+    pytest.mark.real("etcd's server and tools"),
+    pytest.mark.slow,
+    pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords"),
+]
 
 BINARY = os.environ.get("OSTRAKA_ETCD", str(ETCD))
 TIMEOUT_SECONDS = 30.0

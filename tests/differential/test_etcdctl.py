@@ -28,7 +28,7 @@ from .etcdctl_commands import ENABLE_USERS, PREPARE_USERS, ROOT, Command, script
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.process,
+    pytest.mark.real("etcd's server and tools"),
     pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords, and take no snapshots for etcd"),
 ]
 

@@ -19,7 +19,7 @@ from tests.timeouts import WHILE_STARTING
 from .comparison import ETCD, FLAGS
 from .streams import DELETE, PUT, RANGE
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.slow, pytest.mark.real("etcd's server")]
 
 
 def transcript(writer, reader, metadata=()):

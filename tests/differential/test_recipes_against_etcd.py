@@ -38,7 +38,7 @@ def channels(tmp_path: Path) -> Iterator[list[grpc.Channel]]:
                 channel.close()
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's server")
 @pytest.mark.parametrize("script", [leases, elections, observing, locks])
 def test_a_session_has_the_same_transcript_as_with_etcd(channels: list[grpc.Channel], script: Any) -> None:
     transcripts = []

@@ -329,7 +329,7 @@ class Comparison:
             self.finish(stream, number)
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's server")
 @pytest.mark.timeout(120 + STEPS // 10)
 def test_watches_get_the_same_events_as_from_etcd(
     servers: tuple[list[Server], selectors.BaseSelector], record_property: Any

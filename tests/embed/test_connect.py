@@ -174,7 +174,7 @@ def served(directory):
             server.kill()
 
 
-@pytest.mark.process
+@pytest.mark.real("programs in their own processes")
 def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
     directory = tmp_path / ("too long for a socket" * 6)
 
@@ -252,14 +252,14 @@ def command(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("programs in their own processes")
 def test_the_children_of_a_test_use_its_database(command):
     Path("test_app.py").write_text(CHILD_TESTS)
     subprocess.run(command, check=True)
     assert not Path("real").exists()
 
 
-@pytest.mark.process
+@pytest.mark.real("programs in their own processes")
 def test_a_plugin_that_connects_too_early_is_refused(command):
     Path("early.py").write_text("import ostraka; ostraka.connect()")
     result = subprocess.run([*command, "-p", "early"], capture_output=True, text=True, check=False)
@@ -267,7 +267,7 @@ def test_a_plugin_that_connects_too_early_is_refused(command):
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("programs in their own processes")
 def test_each_test_of_the_readmes_service_gets_an_empty_database(command):
     Path("app.py").write_text(SERVICE)
     Path("conftest.py").write_text("import app")

@@ -138,7 +138,7 @@ def no_space(*arguments, **named):
 
 
 @pytest.mark.parametrize(("free", "advice"), [(0, "the disk of .*db is full"), (1 << 40, "see the log")])
-def test_the_callers_of_a_failed_member_get_no_advice_to_start_a_server(virtual_processes, monkeypatch, free, advice):
+def test_the_callers_of_a_failed_member_get_no_advice_to_start_a_server(virtual_time, monkeypatch, free, advice):
     with ostraka.connect("./db") as db, monkeypatch.context() as full:
         db.put("key", "1")
         full.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=free, total=1 << 40))

@@ -17,7 +17,7 @@ from tests.embed.readme_service import SERVICE
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ostraka_environment")]
 
 
-@pytest.mark.process
+@pytest.mark.real("the examples' processes")
 def test_the_examples_run_and_survive_a_kill():
     command = [sys.executable, "-m", "tests.embed.example_runs"]
     subprocess.run(command, cwd=Path(__file__).parents[2], check=True, timeout=240)

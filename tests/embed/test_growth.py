@@ -20,7 +20,7 @@ STEPS = "keep the name 'default' on this machine, give the other members new dir
 
 
 @pytest.fixture(autouse=True)
-def one_member(virtual_processes, tmp_path, monkeypatch):
+def one_member(virtual_time, tmp_path, monkeypatch):
     async def write():
         async with Node() as node:
             await node.client().put("seat", "ann")

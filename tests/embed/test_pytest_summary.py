@@ -94,7 +94,7 @@ def summary_of(tests, *options):
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("pytest's own process")
 @pytest.mark.parametrize("options", [(), ("-p", "xdist", "-n", "1")], ids=["alone", "xdist"])
 def test_a_run_names_each_slip(options, tmp_path):
     temporary, imported, seeded, exported = summary_of(SLIPS, *options)
@@ -106,7 +106,7 @@ def test_a_run_names_each_slip(options, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("pytest's own process")
 def test_only_a_run_with_a_temporary_database_has_the_line():
     tests = "import ostraka\ndef test_it():\n    with ostraka.connect() as db: db.put('key', '')"
     [line] = summary_of(tests)
@@ -115,7 +115,7 @@ def test_only_a_run_with_a_temporary_database_has_the_line():
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("pytest's own process")
 def test_a_run_that_never_connects_prints_nothing_and_needs_no_new_pytest():
     """The plugin `old` leaves only what pytest 6.2 and pluggy 1.0 have."""
     Path("old.py").write_text(OLD_PYTEST)

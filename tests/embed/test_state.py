@@ -276,7 +276,7 @@ pickle.dump(seen, sys.stdout.buffer)
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("processes of the last release")
 @needs_history
 def test_beside_the_last_release_replies_and_rows_are_the_same(tmp_path):
     def run(source):

@@ -23,7 +23,7 @@ class Test(unittest.TestCase):
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("the guide's programs")
 def test_the_line_for_unittest_leaves_the_exported_database_alone(tmp_path):
     [line] = re.findall(r"^.* python -m unittest$", GUIDE, re.MULTILINE)
     (tmp_path / "test_app.py").write_text(UNITTEST)

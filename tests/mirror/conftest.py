@@ -1,4 +1,4 @@
-"""Tests may be coroutines."""
+"""As with the client's tests, a coroutine must leave no task running."""
 
 from tests.client.conftest import pytest_pyfunc_call
 

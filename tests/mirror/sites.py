@@ -22,7 +22,10 @@ from tests.backup.etcd_tools import ETCD, cluster, tool
 from tests.conftest import CONSENSUS
 from tests.timeouts import FOR_BULK_WORK
 
-MIRROR_MARKS = [pytest.mark.process, pytest.mark.skipif(CONSENSUS == "pbft", reason="a PBFT cluster can't be a mirror")]
+MIRROR_MARKS = [
+    pytest.mark.real("a copier between processes of etcd and Ostraka"),
+    pytest.mark.skipif(CONSENSUS == "pbft", reason="a PBFT cluster can't be a mirror"),
+]
 WAIT = f"--timeout={FOR_BULK_WORK}"
 PAUSE = 30  # The --max-pause of a switch that must succeed on a busy machine.
 

@@ -52,7 +52,6 @@ async def test_a_large_deletion_is_copied_in_steps(action, revision):
     assert set(mvcc.history(mirror.table, 0)) == set(mvcc.history(expected.table, 0))
 
 
-@pytest.mark.process  # For real time, since a load uses a thread.
 @pytest.mark.parametrize("is_scattered", [False, True])
 async def test_deletions_before_a_compaction_are_loaded_in_small_steps(is_scattered, tmp_path, monkeypatch):
     for name in ("BATCH_CHANGES", "MAX_LISTED_DELETIONS"):

@@ -179,7 +179,6 @@ def test_an_incomplete_or_full_mirror_stays_closed(mirror):
 
 
 @pytest.mark.cluster
-@pytest.mark.process  # For real time, since a load uses a thread.
 @pytest.mark.parametrize("seed", range(8))
 async def test_interrupted_loads_of_a_compacting_source_end_with_its_history(seed, tmp_path, monkeypatch):
     monkeypatch.setattr(snapshots, "BATCH_CHANGES", 1 + seed % 3)
@@ -207,7 +206,6 @@ async def test_interrupted_loads_of_a_compacting_source_end_with_its_history(see
     assert list(mvcc.history(mirror.table, 0)) == list(mvcc.history(source.table, 0))
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("key", [b"a", b"other"])
 async def test_a_snapshot_of_another_history_changes_nothing(mirror, tmp_path, key):
     source = LocalDatabase(DictTable())

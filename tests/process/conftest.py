@@ -1,4 +1,4 @@
-"""Fixtures that start clusters of real processes on loopback, each in its own directory, and always stop them."""
+"""Fixtures that start clusters on loopback, each in its own directory, and always stop them."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import pytest
 
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS, size
+from tests.virtual_by_default import mark_folder
 
 FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")
 COMMAND = tuple(shlex.split(os.environ.get("OSTRAKA_TEST_SERVER", ""))) or SERVE
@@ -26,15 +27,12 @@ class Start(Protocol):
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    here = Path(__file__).parent
-    for item in items:
-        if here in item.path.parents:
-            item.add_marker(pytest.mark.process)
-            item.add_marker(pytest.mark.timeout(150))
+    real = pytest.mark.real("the kernel's processes, signals, sockets and disks")
+    mark_folder(items, __file__, real, pytest.mark.timeout(150))
 
 
 @pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
+def start(virtual_time: None, tmp_path: Path) -> Iterator[Start]:
     """Starts clusters, waits until they serve, and stops them after the test."""
     with contextlib.ExitStack() as stack:
 

@@ -23,7 +23,6 @@ from tests.embed.readme_service import GROWTH, README, SERVICE
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.process,
     pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine"),
     pytest.mark.skipif(sys.platform != "linux" or not shutil.which("curl"), reason="it needs 127.0.0.0/8, and curl"),
 ]

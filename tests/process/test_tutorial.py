@@ -20,7 +20,6 @@ from tests.process.security.secured import port_pair
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.process,
     pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine"),
 ]
 ROOT = Path(__file__).parents[2]

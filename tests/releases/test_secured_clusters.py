@@ -20,7 +20,7 @@ from tests.process.security.secured import ADMIN, has_users, port_pair
 from tests.releases import check_out, needs_history, since
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.slow, pytest.mark.process, needs_history]
+pytestmark = [pytest.mark.slow, pytest.mark.real("the releases' servers"), needs_history]
 
 
 @pytest.fixture(scope="module", params=since("8eb561a8"))

@@ -1,9 +1,8 @@
-"""Servers in one event loop, with real disks and sockets, and the things that an operator does to them."""
+"""Servers in one event loop, with real disks, and the things that an operator does to them."""
 
 from __future__ import annotations
 
 import asyncio
-import sys
 from contextlib import AsyncExitStack
 
 from ostraka.client import AsyncClient
@@ -14,10 +13,10 @@ from ostraka.server.process.membership import bootstrap
 from ostraka.server.process.membership.discovery import discover
 from ostraka.server.process.server import Server, hello_of
 from ostraka.transport.keys import make_keys
-from tests.preloaded import run
 from tests.timeouts import WHILE_STARTING
 
 from .forwarded_calls import prepare
+from .running import run_command
 
 
 def new_url():
@@ -32,7 +31,7 @@ async def until(condition):
 
 async def ostraka(*words):
     """Run a command that must succeed. Returns its output."""
-    ended = await asyncio.to_thread(run, [sys.executable, "-P", "-m", "ostraka.cli", *map(str, words)])
+    ended = await run_command(*words)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
 

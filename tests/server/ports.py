@@ -1,4 +1,4 @@
-"""The client port of a scripted member with real sockets, and a gRPC connection to it."""
+"""The client port of a scripted member, and a gRPC connection to it."""
 
 from __future__ import annotations
 

@@ -1,16 +1,19 @@
-"""A whole server in the test's event loop, and commands that must fail."""
+"""A whole server in the test's event loop, and commands beside it."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
+from functools import partial
 from pathlib import Path
 
 from ostraka.database.commands import ListMembers
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.server import Server
-from tests.preloaded import run
+from tests import preloaded
+from tests.virtual.loopback import run_in
+from tests.virtual.system.replacements import this_thread
 
 from .ports import TEST_TIMEOUT
 
@@ -58,8 +61,14 @@ class Run:
             return await self.ended
 
 
+async def run_command(*words):
+    """Run `ostraka` in a process of its own, which is virtual if the test is."""
+    run = partial(run_in, this_thread.world) if this_thread.world else preloaded.run
+    return await asyncio.to_thread(run, [sys.executable, "-P", "-m", "ostraka.cli", *map(str, words)])
+
+
 async def complaint(*words):
     """The output of a command that must fail."""
-    ended = await asyncio.to_thread(run, [sys.executable, "-P", "-m", "ostraka.cli", *map(str, words)])
+    ended = await run_command(*words)
     assert ended.returncode == 1, ended.stdout + ended.stderr
     return ended.stdout + ended.stderr

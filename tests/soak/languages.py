@@ -16,7 +16,7 @@ import pytest
 
 from tests.process.security.secured import Nodes, init, port_pair, run, url_of
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples/clients"

@@ -405,7 +405,7 @@ os.read(0, 1)
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("a process that is killed")
 def test_a_killed_process_loses_nothing_acknowledged(tmp_path: Path, loop: Loop) -> None:
     for life in range(1, 3):
         with subprocess.Popen(

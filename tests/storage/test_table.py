@@ -451,7 +451,7 @@ os.read(0, 1)
 """
 
 
-@pytest.mark.process
+@pytest.mark.real("a second process")
 def test_a_kill_reverts_the_table_to_its_last_flush(tmp_path: Path) -> None:
     command = [sys.executable, "-c", _CHILD, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
@@ -467,7 +467,7 @@ def test_a_kill_reverts_the_table_to_its_last_flush(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("a second process")
 def test_each_killed_process_leaves_a_complete_commit() -> None:
     command = [sys.executable, "-m", "tests.soak.table", "--processes", "30"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)

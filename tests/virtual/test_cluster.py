@@ -20,7 +20,10 @@ from tests.virtual.system.world import World
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.parametrize("make", [virtual_cluster, pytest.param(real_cluster, marks=pytest.mark.process)])
+@pytest.mark.parametrize(
+    "make",
+    [virtual_cluster, pytest.param(real_cluster, marks=pytest.mark.real("it compares the rig with real processes"))],
+)
 def test_one_scenario_runs_on_both_platforms(make, tmp_path):
     with make(tmp_path) as cluster:
         members = cluster.found(3)

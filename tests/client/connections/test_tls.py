@@ -71,6 +71,7 @@ def secured(
         yield Secured(ca, https, node.client_url, request.param == "etcd")
 
 
+@pytest.mark.real("TLS with etcd's server and ours")
 def test_direct_calls_use_tls(secured: Secured) -> None:
     with eager_connections(), Client(secured.https, **secured.files("client")) as client:
         until_direct(lambda: client.put("k", bytes(60_000)))
@@ -79,6 +80,7 @@ def test_direct_calls_use_tls(secured: Secured) -> None:
             assert client.get("k").value == bytes(60_000)
 
 
+@pytest.mark.real("TLS with etcd's server and ours")
 def test_calls_and_watches_use_tls(secured: Secured) -> None:
     for endpoint in (secured.https, secured.https.removeprefix("https://")):
         with Client([endpoint], **secured.files("client")) as client, client.watch("k") as watch:
@@ -98,6 +100,7 @@ def test_calls_and_watches_use_tls(secured: Secured) -> None:
         ("expired", {}, "the client's certificate has expired: renew it"),
     ],
 )
+@pytest.mark.real("TLS with etcd's server and ours")
 def test_a_wrong_certificate_is_named(secured: Secured, files: str, changed: dict[str, Any], reason: str) -> None:
     arguments = secured.files(files) | {name: value and secured.ca.directory / value for name, value in changed.items()}
     if secured.is_etcd and "ca_cert" not in changed:
@@ -106,6 +109,7 @@ def test_a_wrong_certificate_is_named(secured: Secured, files: str, changed: dic
         client.put("k")
 
 
+@pytest.mark.real("TLS with etcd's server and ours")
 def test_a_wrong_scheme_is_named(secured: Secured) -> None:
     files = secured.files("client")
     encrypted = Client([secured.http.replace("http:", "https:")], **files)

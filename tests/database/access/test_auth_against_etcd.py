@@ -62,7 +62,7 @@ def is_invalid_grant(command: c.Command) -> bool:
     )
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's server")
 def test_users_and_permissions_are_those_of_etcd(channel: grpc.Channel) -> None:
     dice, store, seen = Random(3), LocalDatabase(DictTable()), set[str]()
     store.do(c.ClusterVersion(11))

@@ -18,7 +18,7 @@ from .real_etcd import channel as channel
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's server")
 def test_random_commands_get_the_same_answers_as_from_etcd(channel: grpc.Channel) -> None:
     dice, store, seen = Random(1), LocalDatabase(DictTable()), set()
     for number in range(1500):

@@ -28,7 +28,6 @@ def run(*arguments, **options):
     return subprocess.run([sys.executable, "-m", *arguments], capture_output=True, text=True, check=False, **options)
 
 
-@pytest.mark.process
 def test_members_serve_both_kinds_of_keyspace_and_survive_a_crash(tmp_path):
     with Cluster(tmp_path, 2, consensus=ENGINE) as cluster:
         cluster.start()

@@ -23,7 +23,7 @@ from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, auth_status, client_at, init, run, url_of
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = pytest.mark.slow
 N1, D1 = "cluster/n1", "cluster/d1"
 
 

@@ -14,7 +14,7 @@ from tests.process.recorder import until
 from tests.process.security.secured import ADMIN, Nodes, port_pair
 from tests.timeouts import DURING_FAULTS
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -308,7 +308,6 @@ def test_the_values_in_the_entries_of_an_index_are_cut_off(world):
     assert lines[-1]["subject"] == {"keyspace": "orders", "key": prefix, "cut": True}
 
 
-@pytest.mark.anyio
 async def test_a_denied_listing_of_the_dashboard_has_the_address_of_the_browser():
     world = AuditedWorld()
     enable(world)

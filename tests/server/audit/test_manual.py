@@ -153,7 +153,6 @@ def test_the_setting_has_a_flag_a_variable_and_a_key(tmp_path):
 
 
 @pytest.mark.cluster
-@pytest.mark.anyio
 async def test_an_embedded_node_lists_the_writes_of_its_program(tmp_path):
     async with ostraka.Node(data_dir=tmp_path / "data", audit_log=str(tmp_path / "audit.log")) as node:
         await node.client().put("a", "1")

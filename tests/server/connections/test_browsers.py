@@ -7,7 +7,7 @@ from starlette.responses import PlainTextResponse
 
 from ostraka.cli.serve.command import configure
 from ostraka.server.connections.browsers import BrowserRules
-from tests.server.ports import Port, a_port, in_loop
+from tests.server.ports import Port, a_port
 from tests.server.running import Run, configuration
 
 STATUS, UI = "POST /v3/maintenance/status", "GET /ui/"
@@ -47,7 +47,6 @@ async def status_of(port: Port, request: str, host: str, origin: str = "") -> in
         (("proxy.example",), "GET /metrics", "any.example", "", 200),
     ],
 )
-@in_loop
 async def test_origin_and_host_are_checked(whitelist, request_line, host, origin, status):
     rules = BrowserRules(["https://page.example"], whitelist, ["http://own.example:2379"])
     async with a_port(browsers=rules, dashboard=PlainTextResponse("page")) as port:
@@ -76,7 +75,6 @@ def test_with_tls_the_certificate_proves_the_name():
     assert BrowserRules().refusal({"scheme": "https", "headers": headers}, True) is None
 
 
-@in_loop
 async def test_the_flag_reaches_the_server(tmp_path):
     whitelist = configure(["--host-whitelist", "a.example, b.example"], {})[0].host_whitelist
     async with Run(configuration(tmp_path, host_whitelist=whitelist)) as run:

@@ -20,13 +20,12 @@ from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.transport.http2 import Status
 from ostraka.transport.http2.server import Route, ServerCall
 from tests.server.http_client import http
-from tests.server.ports import LARGE_PUT, PUT, Port, a_port, in_loop
+from tests.server.ports import LARGE_PUT, PUT, Port, a_port
 from tests.server.scripted import CLUSTER, ME, OTHER
 
 WATCH = "/etcdserverpb.Watch/Watch"
 
 
-@in_loop
 async def test_a_put_and_a_range_are_answered():
     async with a_port() as port:
         client = await http(port)
@@ -39,7 +38,6 @@ async def test_a_put_and_a_range_are_answered():
             assert (status, json.loads(text)["kvs"], json.loads(text)["count"]) == (200, [kv], "1")
 
 
-@in_loop
 async def test_keys_and_values_can_be_plain_text_on_request():
     async with a_port() as port:
         client = await http(port)
@@ -50,7 +48,6 @@ async def test_keys_and_values_can_be_plain_text_on_request():
         assert json.loads(text)["kvs"][0]["value"] == base64.b64encode(b"\xff").decode()
 
 
-@in_loop
 async def test_an_empty_body_is_an_empty_request():
     async with a_port() as port:
         client = await http(port)
@@ -61,7 +58,6 @@ async def test_an_empty_body_is_an_empty_request():
             assert (status, json.loads(text)) == (400, {"error": said, "code": 3, "message": said})
 
 
-@in_loop
 async def test_our_additions_to_etcds_errors_are_in_details():
     async with a_port() as port:
         client = await http(port)
@@ -82,7 +78,6 @@ async def test_our_additions_to_etcds_errors_are_in_details():
         ("POST /v4/kv/put", 404, "404 page not found\n"),
     ],
 )
-@in_loop
 async def test_wrong_methods_and_paths_are_refused(request_, status, text):
     async with a_port() as port:
         found, headers, body = await port.http(request_)
@@ -98,7 +93,6 @@ async def test_wrong_methods_and_paths_are_refused(request_, status, text):
         ("grpc-metadata-hasleader: true\r\n", 503, "etcdserver: no leader"),
     ],
 )
-@in_loop
 async def test_headers_are_checked(headers, status, text):
     async with a_port() as port:
         if "hasleader" in headers:
@@ -108,7 +102,6 @@ async def test_headers_are_checked(headers, status, text):
 
 
 @pytest.mark.parametrize("origins", [("https://a.example", "https://b.example"), ("*",)])
-@in_loop
 async def test_pages_of_allowed_origins_may_call_it(origins):
     async with a_port(browsers=BrowserRules(origins)) as port:
         status, headers, _ = await port.http(
@@ -123,14 +116,12 @@ async def test_pages_of_allowed_origins_may_call_it(origins):
             assert answer[0] == expected
 
 
-@in_loop
 async def test_the_gateway_may_be_off():
     async with a_port(has_gateway=False) as port:
         assert (await port.http("POST /v3/kv/range"))[0] == 404
         assert (await port.http("GET /version"))[0] == 200
 
 
-@in_loop
 async def test_a_token_and_a_deadline_reach_the_service():
     async with a_port() as port:
         calls: list[ServerCall] = []
@@ -144,7 +135,6 @@ async def test_a_token_and_a_deadline_reach_the_service():
         assert calls[0].over
 
 
-@in_loop
 async def test_a_disconnect_cancels_the_call(monkeypatch):
     monkeypatch.setattr("ostraka.server.connections.http.HALF_CLOSED_TICKS", 1)
     async with a_port() as port:
@@ -159,7 +149,6 @@ async def test_a_disconnect_cancels_the_call(monkeypatch):
         await port.until(lambda: not port.listener.http1._gateway.exchanges)
 
 
-@in_loop
 async def test_requests_on_one_connection_are_answered_in_order():
     async with a_port() as port:
         client = await http(port)
@@ -170,7 +159,6 @@ async def test_requests_on_one_connection_are_answered_in_order():
         assert len(port.listener.http1._gateway._idle) == 1
 
 
-@in_loop
 async def test_a_long_reply_is_sent_in_pieces():
     async with a_port() as port:
         client = await http(port)
@@ -186,7 +174,6 @@ async def test_a_long_reply_is_sent_in_pieces():
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_long_reply_is_written_no_faster_than_it_is_read():
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1_000_000)))
@@ -207,7 +194,6 @@ async def test_a_long_reply_is_written_no_faster_than_it_is_read():
         await port.until(lambda: not sum(here.unread_bytes.values()))
 
 
-@in_loop
 async def test_too_large_bodies_are_refused_before_their_end(monkeypatch):
     async with a_port() as port:
         client = await http(port)
@@ -220,7 +206,6 @@ async def test_too_large_bodies_are_refused_before_their_end(monkeypatch):
         assert port.listener.http1._gateway.body_bytes == 0
 
 
-@in_loop
 async def test_an_incomplete_body_times_out(monkeypatch):
     monkeypatch.setattr(gateway, "BODY_TIMEOUT", 0.01)
     async with a_port() as port:
@@ -232,7 +217,6 @@ async def test_an_incomplete_body_times_out(monkeypatch):
             assert status == 504 and "did not come within" in text
 
 
-@in_loop
 async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
@@ -258,7 +242,6 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large_ones(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
@@ -282,7 +265,6 @@ async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large
             task.cancel()
 
 
-@in_loop
 async def test_a_member_without_state_reports_it():
     async with a_port() as port:
         port.world.member.ready = False
@@ -291,7 +273,6 @@ async def test_a_member_without_state_reports_it():
         assert (status, json.loads(text)) == (503, {"error": said, "code": 14, "message": said})
 
 
-@in_loop
 async def test_a_learner_refuses_requests_like_etcds():
     async with a_port() as port:
         port.world.engine.assume(Members((OTHER,), (ME,)))
@@ -304,7 +285,6 @@ async def test_a_learner_refuses_requests_like_etcds():
         assert (await client.post("/v3/maintenance/status", {}))[0] == 200
 
 
-@in_loop
 async def test_without_a_leader_the_error_is_etcds():
     async with a_port() as port:
         client = await http(port)
@@ -352,7 +332,6 @@ def echo_in(port: Port) -> Echo:
     return echo
 
 
-@in_loop
 async def test_a_stream_sends_and_receives_objects_one_by_one():
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)
@@ -378,7 +357,6 @@ async def test_a_stream_sends_and_receives_objects_one_by_one():
         assert (await client.post("/v3/kv/range", {"key": "aw=="}))[0] == 200  # The connection can still be used.
 
 
-@in_loop
 async def test_each_message_of_a_stream_is_one_chunk():
     """etcd3gw parses chunks, not lines."""
     async with a_port() as port:
@@ -393,7 +371,6 @@ async def test_each_message_of_a_stream_is_one_chunk():
             assert len(json.loads(await client.next_chunk())["result"]["events"]) == count
 
 
-@in_loop
 async def test_a_failed_stream_ends_with_its_error():
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)
@@ -427,7 +404,6 @@ async def test_a_failed_stream_ends_with_its_error():
         ('{"create_request": {}}{"cancel_request": 5}', "WatchRequest.cancel_request must be an object"),
     ],
 )
-@in_loop
 async def test_a_wrong_object_ends_a_stream(body, said):
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)
@@ -441,7 +417,6 @@ async def test_a_wrong_object_ends_a_stream(body, said):
             await port.until(lambda: echo.cancelled)
 
 
-@in_loop
 async def test_the_service_waits_for_a_slow_reader():
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)
@@ -469,7 +444,6 @@ async def test_the_service_waits_for_a_slow_reader():
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_client_that_does_not_read_is_not_read_from():
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)
@@ -489,7 +463,6 @@ async def test_a_client_that_does_not_read_is_not_read_from():
         await port.until(lambda: len(echo.asked) == 11)
 
 
-@in_loop
 async def test_stopping_ends_streams():
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)
@@ -502,7 +475,6 @@ async def test_stopping_ends_streams():
         assert "the server is stopping" in text and echo.cancelled
 
 
-@in_loop
 async def test_the_port_of_a_keyspace_names_it_once_and_refuses_other_names():
     seen, sent = [], []
 
@@ -520,7 +492,6 @@ async def test_the_port_of_a_keyspace_names_it_once_and_refuses_other_names():
     assert sent[0]["status"] == 400 and b"serves only the keyspace orders" in sent[1]["body"]
 
 
-@in_loop
 async def test_a_reply_that_is_too_large_for_json_is_refused(monkeypatch):
     monkeypatch.setattr(gateway, "MAX_REPLY_BYTES", 50_000)
     async with a_port() as port:
@@ -531,7 +502,6 @@ async def test_a_reply_that_is_too_large_for_json_is_refused(monkeypatch):
         assert (await client.post("/v3/kv/range?utf8=1", {"key": "k", "keys_only": True}))[0] == 200
 
 
-@in_loop
 async def test_a_cap_does_not_delay_the_conversion_of_a_short_reply():
     async with a_port() as port:
         accounts = port.world.host.accounts

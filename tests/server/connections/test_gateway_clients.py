@@ -12,7 +12,7 @@ import pytest
 
 from tests.server.gateways import Side, Streamed, coded, masked, running, same
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.real("etcd's server and clients")
 
 
 @pytest.fixture(scope="module")

@@ -16,12 +16,11 @@ from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.frames import window_update
 from ostraka.transport.http2.headers import literal
-from tests.server.ports import RANGE, STATUS, a_port, in_loop
+from tests.server.ports import RANGE, STATUS, a_port
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.real("the kernel's sockets and buffers")]
 
 
-@in_loop
 async def test_the_number_of_connections_is_limited():
     """A new connection replaces one that was never used. Connections in use stay open."""
     async with a_port(max_connections=2) as port:
@@ -47,7 +46,6 @@ async def test_the_number_of_connections_is_limited():
         assert (await port.http("GET /version"))[0] == 200
 
 
-@in_loop
 async def test_a_protocol_error_is_reported_and_the_connection_closed_after_a_delay():
     async with a_port() as port:
         reader, writer = await port.open()
@@ -61,7 +59,6 @@ async def test_a_protocol_error_is_reported_and_the_connection_closed_after_a_de
 
 
 @pytest.mark.parametrize("noise", [bytes(1000), b"\xff"], ids=["zeros", "one byte"])
-@in_loop
 async def test_noise_is_refused(noise):
     async with a_port() as port:
         reader, writer = await port.open()
@@ -69,7 +66,6 @@ async def test_noise_is_refused(noise):
         assert await reader.read() == b"" and not port.listener.http1.connections
 
 
-@in_loop
 async def test_many_calls_at_once_are_read_in_parts():
     """Other clients are served in between. No call is lost, even if the client reads slowly."""
     async with a_port() as port:
@@ -87,7 +83,6 @@ async def test_many_calls_at_once_are_read_in_parts():
         assert {outcome.status for outcome in outcomes[:1000]} == {0}
 
 
-@in_loop
 async def test_a_client_with_many_open_calls_is_queued():
     """The client is queued even if it has used little time, because a hundred like it would use all of it."""
     async with a_port() as port:
@@ -109,7 +104,6 @@ async def test_a_client_with_many_open_calls_is_queued():
         assert await is_queued()
 
 
-@in_loop
 async def test_incomplete_messages_share_limited_memory():
     async with a_port() as port:
         clients = [await port.grpc() for _ in range(25)]
@@ -135,7 +129,6 @@ async def test_incomplete_messages_share_limited_memory():
         await port.until(lambda: {each.connection.max_incomplete_bytes for each in protocols} == {share})
 
 
-@in_loop
 async def test_endless_calls_share_limited_memory(monkeypatch):
     """A connection may open calls up to its share. If the share shrinks, its open calls stay."""
     monkeypatch.setattr("ostraka.server.connections.listener.MAX_OPEN_CALLS", 600)
@@ -163,7 +156,6 @@ async def test_endless_calls_share_limited_memory(monkeypatch):
 
 
 @pytest.mark.parametrize("window", [0, f.LARGEST_WINDOW], ids=["window", "socket"])
-@in_loop
 async def test_a_client_that_reads_nothing_is_disconnected_when_memory_is_scarce(window, monkeypatch):
     """The client blocks its HTTP/2 window or its socket. A slow reader is not disconnected."""
     monkeypatch.setattr("ostraka.server.rpc.backpressure.DISCONNECT_THRESHOLD_BYTES", 2 << 20)

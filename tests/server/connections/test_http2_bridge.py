@@ -18,7 +18,7 @@ from ostraka.transport.http2 import frames as f
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
 from tests.server.connections.tls_settings import alice, config
-from tests.server.ports import PUT, STATUS, Port, a_port, in_loop
+from tests.server.ports import PUT, STATUS, Port, a_port
 from tests.transport.http2.wire import GREETING, call, cut, data, headers, request
 
 
@@ -61,7 +61,6 @@ async def connect(port: Port) -> Client:
     return Client(*await port.open())
 
 
-@in_loop
 async def test_one_connection_carries_pages_and_grpc_calls():
     async with a_port() as port:
         client = await connect(port)
@@ -78,7 +77,6 @@ async def test_one_connection_carries_pages_and_grpc_calls():
 
 
 @pytest.mark.parametrize("has_length", [False, True])
-@in_loop
 async def test_a_body_arrives_in_parts(has_length):
     value = bytes(range(256)) * 1000
     body = json.dumps({"key": "aw==", "value": base64.b64encode(value).decode()}).encode()
@@ -98,7 +96,6 @@ async def test_a_body_arrives_in_parts(has_length):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_response_waits_for_a_slow_client():
     async with a_port() as port:
         for key in range(40):
@@ -116,7 +113,6 @@ async def test_a_response_waits_for_a_slow_client():
 
 
 @pytest.mark.parametrize("how", ["reset", "disconnect"])
-@in_loop
 async def test_a_watch_ends_with_its_stream(how):
     async with a_port() as port:
         client = await connect(port)
@@ -132,7 +128,6 @@ async def test_a_watch_ends_with_its_stream(how):
 
 
 @pytest.mark.parametrize(("method", "path"), [("GET", "/version HTTP/1.1"), ("G T", "/"), ("GET", "/\xe4")])
-@in_loop
 async def test_a_request_that_http_1_can_not_express_is_reset(method, path):
     async with a_port() as port:
         client = await connect(port)
@@ -142,7 +137,6 @@ async def test_a_request_that_http_1_can_not_express_is_reset(method, path):
         assert (await client.response(3)).fields[":status"] == "200"
 
 
-@in_loop
 async def test_a_member_that_is_not_ready_answers_health_checks_and_no_calls():
     async with a_port() as port:
         port.world.member.ready = False
@@ -157,7 +151,6 @@ async def test_a_member_that_is_not_ready_answers_health_checks_and_no_calls():
         assert port.listener.http1 is None, "health checks don't load the HTTP/1.1 server"
 
 
-@in_loop
 async def test_a_port_for_monitoring_serves_nothing_else():
     async with a_port() as port:
         port.listener._ticker.cancel()
@@ -172,7 +165,6 @@ async def test_a_port_for_monitoring_serves_nothing_else():
 
 
 @pytest.mark.parametrize(("allowed", "status"), [("alice", "200"), ("bob", "400")])
-@in_loop
 async def test_a_client_with_both_versions_gets_http_2_and_the_rules_for_certificates(tmp_path, allowed, status):
     authority = Authority(tmp_path)
     authority.issue("server", ["127.0.0.1"])
@@ -187,7 +179,6 @@ async def test_a_client_with_both_versions_gets_http_2_and_the_rules_for_certifi
         assert (await client.response(1)).fields[":status"] == status
 
 
-@in_loop
 async def test_an_early_error_does_not_reset_the_stream():
     """Some versions of curl would report the reset in place of the response."""
     async with a_port() as port:
@@ -205,7 +196,6 @@ async def test_an_early_error_does_not_reset_the_stream():
 
 
 @pytest.mark.parametrize(("only", "http", "grpc"), [(Only.GRPC, 404, "0"), (Only.HTTP, 200, "14")])
-@in_loop
 async def test_a_port_may_serve_only_grpc_or_only_http(only, http, grpc):
     async with a_port() as port:
         port.listener._ticker.cancel()

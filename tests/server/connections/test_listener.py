@@ -21,11 +21,12 @@ from ostraka.transport.http2 import PREFACE, Status
 from ostraka.transport.http2.client import ClientConnection, Outcome
 from ostraka.transport.http2.server import ServerCall, ServerConnection
 from ostraka.transport.http2.stream import HALF_CLOSED_REMOTE
-from tests.server.ports import LARGE_PUT, PUT, RANGE, STATUS, Grpc, Port, a_port, in_loop
+from tests.server.ports import LARGE_PUT, PUT, RANGE, STATUS, Grpc, Port, a_port
 from tests.server.scripted import LEADER_TIMEOUT, ME
 
+pytestmark = pytest.mark.real("the kernel's sockets and buffers")
 
-@in_loop
+
 async def test_the_python_client_reaches_a_unix_socket(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     async with a_port(host="unix://localhost:2379"), AsyncClient(["unix://localhost:2379"]) as client:
@@ -33,7 +34,6 @@ async def test_the_python_client_reaches_a_unix_socket(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "unix://client.sock"])
-@in_loop
 async def test_one_port_speaks_both_protocols(host, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     async with a_port(host=host) as port:
@@ -49,7 +49,6 @@ async def test_one_port_speaks_both_protocols(host, tmp_path, monkeypatch):
         )
 
 
-@in_loop
 async def test_the_first_bytes_may_arrive_one_by_one():
     async with a_port() as port:
         reader, writer = await port.open()
@@ -69,7 +68,6 @@ async def test_the_first_bytes_may_arrive_one_by_one():
 @pytest.mark.parametrize(
     "start", [b"P", b"PR", b"PRI * HTTP/1.1\r\n\r\n", b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\n\r\n"]
 )
-@in_loop
 async def test_a_request_that_resembles_the_preface_is_http_1(start):
     async with a_port() as port:
         reader, writer = await port.open()
@@ -80,7 +78,6 @@ async def test_a_request_that_resembles_the_preface_is_http_1(start):
         assert (await reader.readline()).startswith(b"HTTP/1.1 ")
 
 
-@in_loop
 async def test_a_silent_connection_is_closed():
     async with a_port() as port:
         reader, _ = await port.open()
@@ -90,7 +87,6 @@ async def test_a_silent_connection_is_closed():
         assert await reader.read() == b""
 
 
-@in_loop
 async def test_health_has_etcds_format():
     async with a_port() as port:
         asked = asyncio.create_task(port.http("GET /health"))
@@ -109,7 +105,6 @@ async def test_health_has_etcds_format():
         )
 
 
-@in_loop
 async def test_without_a_leader_only_the_serializable_check_succeeds():
     async with a_port() as port:
         port.world.group.leader = 0
@@ -119,7 +114,6 @@ async def test_without_a_leader_only_the_serializable_check_succeeds():
         assert (await port.http("GET /livez"))[::2] == (200, "ok\n")
 
 
-@in_loop
 async def test_a_failed_disk_is_not_healthy():
     async with a_port() as port:
         port.world.host.failed = StorageError("sync failed")
@@ -139,14 +133,12 @@ async def test_a_failed_disk_is_not_healthy():
         ("GET http://host", 404, "404 page not found"),
     ],
 )
-@in_loop
 async def test_other_pages_are_answered(request_, status, text):
     async with a_port() as port:
         found, _, body = await port.http(request_)
         assert found == status and text in body
 
 
-@in_loop
 async def test_metrics_have_etcds_names():
     async with a_port() as port:
         port.world.host.metrics.observe_sync("wal.batch", 0.0003)
@@ -196,7 +188,6 @@ async def test_metrics_have_etcds_names():
 
 
 @pytest.mark.slow
-@in_loop
 async def test_a_slow_reader_gets_limited_memory():
     """A client requests 300 MiB and reads nothing. The server buffers little, and continues when the client reads."""
     async with a_port() as port:
@@ -217,7 +208,6 @@ async def test_a_slow_reader_gets_limited_memory():
         assert protocol.is_reading
 
 
-@in_loop
 async def test_large_values_wait_for_one_another_and_none_is_refused(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 300_000)
     async with a_port() as port:
@@ -250,7 +240,6 @@ async def one_large_value_waits(port: Port) -> Grpc:
     return client
 
 
-@in_loop
 async def test_small_requests_never_wait_for_large_ones(monkeypatch):
     """Some clients end each request with an empty frame, so that it comes in several frames."""
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
@@ -267,7 +256,6 @@ async def test_small_requests_never_wait_for_large_ones(monkeypatch):
         assert len(port.world.engine.proposed) == 1
 
 
-@in_loop
 async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
@@ -288,7 +276,6 @@ async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monk
         await slow.answered(outcomes)
 
 
-@in_loop
 async def test_a_small_request_is_read_behind_many_waiting_large_ones(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
@@ -299,7 +286,6 @@ async def test_a_small_request_is_read_behind_many_waiting_large_ones(monkeypatc
         assert len(port.world.engine.proposed) == 1
 
 
-@in_loop
 async def test_no_large_value_waits_without_a_leader(monkeypatch):
     """The group refuses each one after a while. One after the other, that would take minutes."""
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
@@ -312,7 +298,6 @@ async def test_no_large_value_waits_without_a_leader(monkeypatch):
         await port.until(lambda: len(port.world.engine.proposed) == 2)
 
 
-@in_loop
 async def test_large_values_do_not_wait_for_candidates(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
@@ -326,7 +311,6 @@ async def test_large_values_do_not_wait_for_candidates(monkeypatch):
         assert not second, "the second candidate waits until the first one resigns"
 
 
-@in_loop
 async def test_a_paused_transport_pauses_its_connection():
     async with a_port() as port:
         client = await port.grpc()
@@ -350,7 +334,6 @@ def held_by_connections() -> Counter[str]:
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("aborts", [False, True])
-@in_loop
 async def test_a_closed_connection_frees_its_memory_at_once(aborts):
     """The cyclic garbage collector runs too rarely: half-read replies are large."""
     async with a_port() as port:
@@ -372,7 +355,6 @@ async def test_a_closed_connection_frees_its_memory_at_once(aborts):
             gc.enable()
 
 
-@in_loop
 async def test_a_ping_is_answered_while_a_call_waits():
     async with a_port() as port:
         client = await port.grpc()
@@ -384,7 +366,6 @@ async def test_a_ping_is_answered_while_a_call_waits():
         await client.answered(answers)
 
 
-@in_loop
 async def test_stopping_lets_an_open_call_finish():
     async with a_port() as port:
         client = await port.grpc()
@@ -401,7 +382,6 @@ async def test_stopping_lets_an_open_call_finish():
 
 
 @pytest.mark.parametrize("turns", range(6))
-@in_loop
 async def test_a_connection_that_is_accepted_during_the_stop_is_closed(turns):
     """The event loop needs several turns to accept a connection, and the stop may begin in any of them."""
     async with a_port() as port:
@@ -414,7 +394,6 @@ async def test_a_connection_that_is_accepted_during_the_stop_is_closed(turns):
             assert not port.listener.connections
 
 
-@in_loop
 async def test_stopping_loses_no_reply_despite_unread_bytes():
     """The unread bytes may be window updates. A socket closed with unread bytes would drop its outgoing data."""
     async with a_port() as port:
@@ -454,7 +433,6 @@ def test_the_preface_selects_the_protocol():
     ],
     ids=["one", "three", "1.0", "by hand", "with a body", "half a body"],
 )
-@in_loop
 async def test_a_client_that_closes_its_sending_side_gets_its_replies(said, answers):
     """`nc -N` and some health checks do that."""
     async with a_port() as port:
@@ -464,7 +442,6 @@ async def test_a_client_that_closes_its_sending_side_gets_its_replies(said, answ
         assert (await reader.read()).count(b"HTTP/1.1 ") == answers
 
 
-@in_loop
 async def test_a_late_reply_reaches_a_client_that_closed_its_sending_side():
     async with a_port() as port:
         port.world.group.leader = ME
@@ -480,7 +457,6 @@ async def test_a_late_reply_reaches_a_client_that_closed_its_sending_side():
 
 
 @pytest.mark.parametrize("start", [b"GET /hea", b"GET /version HTTP/1.1\r\nhost: x\r\n", b"POST /v3/kv"])
-@in_loop
 async def test_an_incomplete_request_times_out(start, monkeypatch):
     """Without a timeout, 256 such connections would make all later requests for /health fail."""
     monkeypatch.setattr("ostraka.server.connections.http.REQUEST_TICKS", 1)
@@ -491,7 +467,6 @@ async def test_an_incomplete_request_times_out(start, monkeypatch):
         assert (await port.http("GET /version"))[0] == 200
 
 
-@in_loop
 async def test_an_idle_connection_is_closed_only_if_connections_are_scarce(monkeypatch):
     """Patroni sends a request every ten seconds, and treats a closed connection as an error."""
     monkeypatch.setattr("ostraka.server.connections.http.REQUEST_TICKS", 1)
@@ -514,7 +489,6 @@ async def test_an_idle_connection_is_closed_only_if_connections_are_scarce(monke
         await other.read()
 
 
-@in_loop
 async def test_a_long_request_is_not_cut_off(monkeypatch):
     monkeypatch.setattr("ostraka.server.connections.http.REQUEST_TICKS", 0)
     async with a_port() as port:
@@ -530,7 +504,6 @@ async def test_a_long_request_is_not_cut_off(monkeypatch):
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(("size", "each"), [(1 << 20, 8), (60 << 10, 200)])
-@in_loop
 async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):
     """Each client stays below its own limit, so only the common limit protects the memory."""
     most = 20 << 20
@@ -558,7 +531,6 @@ async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):
         assert again[0].status == Status.OK
 
 
-@in_loop
 async def test_grpc_waits_until_the_member_is_ready():
     """As with etcd, clients see no reply from such a server, and use another one."""
     async with a_port() as port:

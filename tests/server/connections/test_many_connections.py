@@ -7,7 +7,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.server.connections.eviction import MAX_SWAPS_PER_TICK, ConnectionTable, Use
 from ostraka.server.process.resources import connections_allowed, memory_bytes
-from tests.server.ports import STATUS, a_port, in_loop
+from tests.server.ports import STATUS, a_port
 
 WATCH = b'{"create_request": {"key": "aw=="}}'
 
@@ -31,7 +31,6 @@ async def call_over_http(port):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_hundreds_of_watches_over_http_leave_room_for_other_requests():
     async with a_port(max_connections=1000) as port:
         for _ in range(300):
@@ -42,7 +41,7 @@ async def test_hundreds_of_watches_over_http_leave_room_for_other_requests():
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs a second loopback address")
 @pytest.mark.parametrize("leak", [call_over_grpc, call_over_http, watch_over_http])
-@in_loop
+@pytest.mark.real("connections from several addresses of the loopback")
 async def test_an_address_that_leaks_connections_locks_nobody_out(leak):
     async with a_port(max_connections=10) as port:
         first = await call_over_grpc(port)
@@ -56,7 +55,6 @@ async def test_an_address_that_leaks_connections_locks_nobody_out(leak):
         await first.answered(first.send(STATUS, etcd.StatusRequest()))
 
 
-@in_loop
 async def test_ticks_skip_quiet_connections():
     async with a_port() as port:
         await call_over_grpc(port)

@@ -10,7 +10,7 @@ from ostraka.errors import Corruption, NotLeader
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.connections.plain_http import read_get
 from ostraka.server.connections.probes import Probes
-from tests.server.ports import Port, a_port, in_loop
+from tests.server.ports import Port, a_port
 from tests.server.scripted import ME, OTHER
 
 ALL = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
@@ -27,7 +27,6 @@ async def asked(port: Port, path: str) -> tuple[int, str]:
     return status, body
 
 
-@in_loop
 async def test_a_member_that_serves_is_alive_and_ready():
     async with a_port() as port:
         assert await asked(port, "/livez") == await asked(port, "/readyz") == (200, "ok\n")
@@ -44,7 +43,6 @@ async def test_a_member_that_serves_is_alive_and_ready():
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("leader", [ME, 0])
-@in_loop
 async def test_probes_get_the_same_answer_before_the_http1_server_is_loaded(leader):
     async with a_port() as port:
         port.world.group.leader = leader
@@ -64,7 +62,6 @@ async def test_probes_get_the_same_answer_before_the_http1_server_is_loaded(lead
         listener.http1 = http1
 
 
-@in_loop
 async def test_a_client_that_gives_up_a_probe_does_no_harm(caplog):
     async with a_port() as port:
         listener, http1 = port.listener, port.listener.http1
@@ -79,7 +76,6 @@ async def test_a_client_that_gives_up_a_probe_does_no_harm(caplog):
     assert not caplog.records
 
 
-@in_loop
 async def test_input_after_a_probe_is_ignored():
     async with a_port() as port:
         listener, http1 = port.listener, port.listener.http1
@@ -100,7 +96,6 @@ def test_a_long_path_is_read_quickly():
 
 
 @pytest.mark.parametrize("host", ["x/y", "x?", "x#"])
-@in_loop
 async def test_a_probe_with_an_invalid_host_is_answered(host):
     async with a_port() as port:
         reader, writer = await port.open()
@@ -108,7 +103,6 @@ async def test_a_probe_with_an_invalid_host_is_answered(host):
         assert (await reader.read()).endswith(b"ok\n")
 
 
-@in_loop
 async def test_without_a_leader_a_member_is_alive_and_not_ready(monkeypatch):
     async with a_port() as port:
         port.world.group.leader = 0
@@ -120,7 +114,6 @@ async def test_without_a_leader_a_member_is_alive_and_not_ready(monkeypatch):
         assert (await asked(port, "/readyz/linearizable_read?exclude=linearizable_read"))[0] == 503
 
 
-@in_loop
 async def test_a_member_without_state_is_alive_and_reports_the_reason():
     async with a_port() as port:
         port.world.member.ready = False
@@ -132,7 +125,6 @@ async def test_a_member_without_state_is_alive_and_reports_the_reason():
                 assert status == 503 and reason in body
 
 
-@in_loop
 async def test_a_leader_without_a_quorum_is_alive_and_not_ready(monkeypatch):
     async with a_port() as port:
         asking = asyncio.ensure_future(port.http("GET /readyz"))
@@ -145,7 +137,6 @@ async def test_a_leader_without_a_quorum_is_alive_and_not_ready(monkeypatch):
 
 
 @pytest.mark.parametrize("path", ["/livez", "/readyz", "/readyz/data_corruption"])
-@in_loop
 async def test_damaged_data_fail_both_checks(path):
     async with a_port() as port:
         port.world.host.failed = Corruption("table 7 is damaged at byte 9")
@@ -153,7 +144,6 @@ async def test_damaged_data_fail_both_checks(path):
         assert status == 503 and "failed: table 7 is damaged at byte 9" in body
 
 
-@in_loop
 async def test_a_learner_is_not_ready():
     async with a_port() as port:
         port.world.group.meta = SnapshotMeta(1, 0, 0, Members((OTHER,), learners=(ME,)))
@@ -162,7 +152,6 @@ async def test_a_learner_is_not_ready():
         assert (await asked(port, "/livez"))[0] == 200
 
 
-@in_loop
 async def test_checks_are_counted():
     async with a_port() as port:
         for path in ("/livez", "/livez", "/readyz", "/health", "/health?serializable=true"):

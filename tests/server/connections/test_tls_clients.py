@@ -23,10 +23,10 @@ from ostraka.transport.tls_acceptor import MAX_HANDSHAKES
 from tests.certificates import Authority
 from tests.server.connections.tls_settings import alice, config
 from tests.server.machines import until
-from tests.server.ports import STATUS, a_port, in_loop
+from tests.server.ports import STATUS, a_port
 from tests.timeouts import NEVER_REACHED
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.real("TLS on the kernel's sockets")]
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,6 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.mark.parametrize("client_cert_auth", [True, False])
-@in_loop
 async def test_the_common_name_is_a_user_name_only_with_client_cert_auth(authority, client_cert_auth):
     credentials = Credentials(config(authority, client_cert_auth=client_cert_auth))
     async with a_port(credentials=credentials) as port:
@@ -51,7 +50,6 @@ async def test_the_common_name_is_a_user_name_only_with_client_cert_auth(authori
 
 
 @pytest.mark.parametrize("with_tls", [False, True])
-@in_loop
 async def test_a_port_can_be_closed_twice(authority, with_tls):
     async with a_port(credentials=Credentials(config(authority)) if with_tls else None) as port:
         port.tls = alice(authority) if with_tls else None
@@ -61,7 +59,6 @@ async def test_a_port_can_be_closed_twice(authority, with_tls):
 
 
 @pytest.mark.parametrize("reason", ["revoked", "host name", "CommonName"])
-@in_loop
 async def test_a_client_that_is_not_allowed_learns_why(authority, reason, caplog):
     options, said = {
         "revoked": ({"crl_file": authority.revoke(authority.directory / "alice.crt")}, "was revoked"),
@@ -81,7 +78,6 @@ async def test_a_client_that_is_not_allowed_learns_why(authority, reason, caplog
     assert said in caplog.text
 
 
-@in_loop
 async def test_a_client_with_tls_at_a_plain_port_gets_an_answer(caplog):
     async with a_port() as port:
         reader, writer = await port.open()
@@ -92,7 +88,6 @@ async def test_a_client_with_tls_at_a_plain_port_gets_an_answer(caplog):
     assert "127.0.0.1: this port has no TLS" in caplog.text
 
 
-@in_loop
 async def test_a_renewed_revocation_list_applies_to_the_next_connection(authority: Authority, tmp_path: Path):
     crl = tmp_path / "clients.crl"
     crl.write_bytes(authority.revoke().read_bytes())
@@ -103,7 +98,6 @@ async def test_a_renewed_revocation_list_applies_to_the_next_connection(authorit
         assert (await port.http("GET /health"))[0] == 400
 
 
-@in_loop
 async def test_a_refused_connection_ends_so_that_the_client_can_use_a_new_certificate(authority):
     async with a_port(credentials=Credentials(config(authority, allowed_cns=("bob",)))) as port:
         port.tls = alice(authority)
@@ -113,7 +107,6 @@ async def test_a_refused_connection_ends_so_that_the_client_can_use_a_new_certif
             client.http2.feed(await client.reader.read(1 << 16), 0)
 
 
-@in_loop
 async def test_each_revocation_list_applies_to_the_certificates_of_its_ca(authority, tmp_path):
     one, two, three = (Authority(tmp_path / name, name, issuer=authority) for name in ("one", "two", "three"))
     for each in (one, two, three):
@@ -133,7 +126,6 @@ async def test_each_revocation_list_applies_to_the_certificates_of_its_ca(author
             assert (await port.http("GET /version"))[0] == status
 
 
-@in_loop
 async def test_a_broken_renewal_does_not_delay_a_revocation(tmp_path):
     authority = Authority(tmp_path)
     cert, _ = authority.issue("server", ["127.0.0.1"])
@@ -145,7 +137,6 @@ async def test_a_broken_renewal_does_not_delay_a_revocation(tmp_path):
         assert (await port.http("GET /version"))[0] == 400
 
 
-@in_loop
 async def test_the_number_of_connections_with_tls_is_limited(authority, caplog):
     caplog.set_level(logging.INFO)
     async with a_port(max_connections=2, credentials=Credentials(config(authority))) as port:
@@ -160,7 +151,6 @@ async def test_the_number_of_connections_with_tls_is_limited(authority, caplog):
             await client.answered(client.send(STATUS, etcd.StatusRequest()))
 
 
-@in_loop
 async def test_many_slow_handshakes_do_not_abort_each_other_while_the_node_has_room(authority):
     raise_file_limit()
     count = MAX_HANDSHAKES + 10
@@ -173,7 +163,6 @@ async def test_many_slow_handshakes_do_not_abort_each_other_while_the_node_has_r
 
 
 @pytest.mark.parametrize("is_early", [False, True], ids=["after the first", "beside the first"])
-@in_loop
 async def test_a_revoked_client_gains_nothing_by_resuming_its_session(authority, is_early):
     """A resumed handshake has no chain of certificates to check."""
     credentials = Credentials(config(authority, crl_file=authority.revoke(authority.directory / "alice.crt")))

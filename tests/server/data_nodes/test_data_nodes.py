@@ -31,7 +31,7 @@ from tests.process.security.secured import ADMIN, address, init
 from tests.server.forwarded_calls import call, flags, prepare, running
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
 from tests.server.machines import until
-from tests.server.ports import TEST_TIMEOUT, in_loop
+from tests.server.ports import TEST_TIMEOUT
 from tests.timeouts import WHILE_STARTING
 
 PUT = "/etcdserverpb.KV/Put"
@@ -45,7 +45,6 @@ async def refusal(arguments):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path, monkeypatch):
     async with running(flags(tmp_path, "m", "--zone=west")) as member:
         own = flags(tmp_path, "d", f"--join={member.url}", "--zone=east")
@@ -72,7 +71,6 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
     async with (
@@ -93,7 +91,6 @@ async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monke
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
     async with (
@@ -117,7 +114,6 @@ async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(t
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_an_identity_is_never_used_twice(tmp_path):
     async with running(flags(tmp_path, "m")) as member:
         own = flags(tmp_path, "d", f"--join={member.url}")
@@ -135,7 +131,6 @@ async def test_an_identity_is_never_used_twice(tmp_path):
             assert new.member.id != node.member.id
 
 
-@in_loop
 async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
     async with running(flags(tmp_path, "m")) as member:
         config, joined = await prepare(flags(tmp_path, "d", f"--join={member.url}"))
@@ -147,7 +142,6 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_member_refuses_a_revoked_key_behind_a_data_node_that_lags(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(address())
@@ -177,7 +171,6 @@ async def test_a_member_refuses_a_revoked_key_behind_a_data_node_that_lags(tmp_p
                     await call(client, path, **fields)
 
 
-@in_loop
 async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(bootstrap, "JOIN_TIMEOUT", 0)
     async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=WHILE_STARTING) as client:
@@ -205,7 +198,6 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
         "--listen-client-urls=https://127.0.0.1:{free} --cert-file={file} --key-file={file}",
     ],
 )
-@in_loop
 async def test_a_node_that_could_not_start_is_not_added(tmp_path, wrong):
     (tmp_path / "empty").touch()
     async with running(flags(tmp_path, "m")) as member:
@@ -214,7 +206,6 @@ async def test_a_node_that_could_not_start_is_not_added(tmp_path, wrong):
         assert len(member.group.query(c.ListNodes())) == 1
 
 
-@in_loop
 async def test_a_member_does_not_get_the_peer_url_of_a_data_node(tmp_path):
     """The data node would be refused at its next start with another zone or version."""
     async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=WHILE_STARTING) as client:
@@ -228,7 +219,6 @@ async def test_a_member_does_not_get_the_peer_url_of_a_data_node(tmp_path):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
     ca = Authority(tmp_path / "ca")
     (cert, key), ann = ca.issue("root", ["127.0.0.1"]), ca.issue("ann")  # A node's own name must give no rights.

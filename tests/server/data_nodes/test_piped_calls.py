@@ -29,10 +29,10 @@ from tests.process.security.secured import ADMIN, address, init
 from tests.server.forwarded_calls import call, flags, running
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
 from tests.server.machines import until
-from tests.server.ports import PUT, RANGE, Grpc, in_loop
+from tests.server.ports import PUT, RANGE, Grpc
 from tests.timeouts import FOR_BULK_WORK, NEVER_REACHED, WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.real("the kernel's pipes and their buffers")]
 
 
 WATCH = "/etcdserverpb.Watch/Watch"
@@ -110,7 +110,6 @@ def frequent_checks(monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
 
 
-@in_loop
 async def test_the_member_checks_each_client_and_accounts_its_calls(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(address())
@@ -149,7 +148,6 @@ async def test_the_member_checks_each_client_and_accounts_its_calls(tmp_path, mo
                 await call(root, PUT, key=b"k", value=b"other")
 
 
-@in_loop
 async def test_a_client_that_reads_nothing_stalls_no_other(tmp_path):
     values = [Random(number).randbytes(STREAM_WINDOW) for number in range(6)]
     async with plain_servers(tmp_path) as piped, piped.client() as client, piped.from_elsewhere() as stalled:
@@ -186,7 +184,6 @@ async def test_a_client_that_reads_nothing_stalls_no_other(tmp_path):
         assert seen == values
 
 
-@in_loop
 async def test_errors_tell_if_a_member_that_refuses_or_hangs_got_the_call(tmp_path, monkeypatch):
     monkeypatch.setattr(pipe, "HEARTBEAT_INTERVAL", 0.02)
     monkeypatch.setattr(calls, "FIRST_RETRY_PAUSE", NEVER_REACHED)
@@ -219,7 +216,6 @@ async def test_errors_tell_if_a_member_that_refuses_or_hangs_got_the_call(tmp_pa
         assert {each.key for each in stored.kvs} - {b"sent"} == {b"first", b"last"}
 
 
-@in_loop
 async def test_the_member_evicts_and_accounts_by_the_address_of_the_client(tmp_path):
     async with plain_servers(tmp_path) as piped, piped.client() as one, piped.client() as two:
         for client in (one, two):
@@ -238,7 +234,6 @@ async def test_the_member_evicts_and_accounts_by_the_address_of_the_client(tmp_p
         assert [(await call(client, PUT, key=b"k")).header.revision for client in (one, two)] == [5, 6]
 
 
-@in_loop
 async def test_a_quiet_watch_causes_no_pings_and_an_unused_tunnel_ends(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", forwarding.IDLE_TIMEOUT)
 
@@ -271,7 +266,6 @@ async def test_a_quiet_watch_causes_no_pings_and_an_unused_tunnel_ends(tmp_path,
         assert piped.upstreams() == []
 
 
-@in_loop
 async def test_the_data_node_serves_a_sharded_keyspace_itself(tmp_path):
     async with plain_servers(tmp_path) as piped:
         async with piped.client() as client:

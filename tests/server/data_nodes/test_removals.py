@@ -11,7 +11,6 @@ from ostraka.translation.refusals import DEPARTING
 from tests.server.forwarded_calls import call
 from tests.server.machines import Machines, until
 from tests.server.placed_keyspace import PUT
-from tests.server.ports import in_loop
 from tests.server.sharded import ORDERS
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
@@ -22,7 +21,6 @@ pytestmark = pytest.mark.cluster
 REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 
 
-@in_loop
 async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)

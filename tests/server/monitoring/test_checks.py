@@ -29,7 +29,6 @@ from ostraka.transport.certificates.renewals import Renewals
 from ostraka.transport.tls import Credentials, TlsConfig
 from tests.certificates import DAY, Authority
 from tests.server.machines import Machines, keyspace_on, until
-from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 GIB = 1 << 30
@@ -191,7 +190,6 @@ def findings(machine, for_root=True):
 
 
 @pytest.mark.slow
-@in_loop
 async def test_all_tools_show_the_same_findings(tmp_path, capsys):
     (tmp_path / "file").touch()
     async with Machines(tmp_path) as machines:
@@ -224,7 +222,6 @@ async def test_all_tools_show_the_same_findings(tmp_path, capsys):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_path):
     async with Machines(tmp_path) as machines:
         await (member := machines.new("m", "--auto-compaction-retention=1ms")).start()
@@ -240,7 +237,6 @@ async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_p
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_quota_warns_before_it_refuses_puts(tmp_path):
     async with Machines(tmp_path) as machines:
         await (member := machines.new("m", "--quota-backend-bytes=2000000")).start()
@@ -251,7 +247,6 @@ async def test_a_quota_warns_before_it_refuses_puts(tmp_path):
         assert "space" in findings(member) and "alarm" not in findings(member)
 
 
-@in_loop
 async def test_the_watchdog_is_not_fed_while_a_process_hangs():
     notifier, sent = SystemdNotifier({"NOTIFY_SOCKET": "unused", "WATCHDOG_USEC": "1000"}), []
     notifier.send, answers = sent.append, [True, False, False, True]

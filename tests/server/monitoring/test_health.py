@@ -13,7 +13,6 @@ from ostraka.node.health import MAX_QUARANTINE, MIN_QUARANTINE, Condition, NodeH
 from ostraka.server.connections.probes import Probes
 from ostraka.server.monitoring.delays import Delays, Reading
 from ostraka.translation.refusals import ENDED_BY_STALL, STALLED, TIMED_OUT
-from tests.server.ports import in_loop
 from tests.server.scripted import World
 
 PUT = "/etcdserverpb.KV/Put"
@@ -101,7 +100,6 @@ def test_a_node_in_quarantine_says_so_to_the_probes_of_clients():
 
 
 @pytest.mark.parametrize("path", ["/livez", "/readyz", "/health"])
-@in_loop
 async def test_the_probes_of_a_stalled_node_fail_at_once(path):
     world = World()
     world.host.health.enter(Condition.STALLED)

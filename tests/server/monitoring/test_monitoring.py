@@ -20,7 +20,6 @@ from ostraka.server.monitoring.vitals import Vitals
 from ostraka.sharding.commands import OwnedRange
 from ostraka.transport.peers import wire
 from tests.server.machines import until
-from tests.server.ports import in_loop
 from tests.server.running import Run, configuration
 from tests.server.scripted import World
 from tests.server.users import enable, log_in
@@ -83,7 +82,6 @@ def test_names_and_keys_are_only_for_root(path, needs_root):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, caplog):
     caplog.set_level(logging.INFO, "ostraka.events")
     config = configuration(tmp_path, bcrypt_cost=4, slow_call_time=SECRET_KEYS_TIME)  # Slow calls show their keys.
@@ -157,7 +155,6 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("kind", MALFORMED)
-@in_loop
 async def test_a_malformed_report_is_only_counted(tmp_path, kind):
     async with Run(configuration(tmp_path)) as run:
         await run.server.serves_clients.wait()

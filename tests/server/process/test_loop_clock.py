@@ -3,14 +3,17 @@ import random
 import re
 from pathlib import Path
 
+import pytest
+
 from ostraka.model.ids import MILLISECOND
 from ostraka.server.connections import listener
 from ostraka.server.process import loop_clock
 from ostraka.server.process.loop_clock import LoopClock
-from tests.server.ports import TEST_TIMEOUT, in_loop
+from tests.server.ports import TEST_TIMEOUT
+
+pytestmark = pytest.mark.real("the timers of a real event loop")
 
 
-@in_loop
 async def test_a_timer_never_fires_early():
     clock = LoopClock(asyncio.get_running_loop())
     rung = asyncio.get_running_loop().create_future()
@@ -23,7 +26,6 @@ async def test_a_timer_never_fires_early():
         assert await rung >= when
 
 
-@in_loop
 async def test_last_callbacks_run_at_the_end_of_the_same_turn():
     loop = asyncio.get_running_loop()
     clock = LoopClock(loop)
@@ -44,7 +46,6 @@ async def test_last_callbacks_run_at_the_end_of_the_same_turn():
     assert heard == ["first", "second", "last", "last of this one", "the loop's next", "next turn"]
 
 
-@in_loop
 async def test_a_failing_callback_does_not_stop_the_others():
     loop = asyncio.get_running_loop()
     complaints: list[object] = []

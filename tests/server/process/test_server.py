@@ -31,13 +31,14 @@ from ostraka.server.process.server import Server, full_disk_advice
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.peers import wire
-from tests.server.ports import TEST_TIMEOUT, Grpc, Port, in_loop
+from tests.server.ports import TEST_TIMEOUT, Grpc, Port
 from tests.server.running import Run, configuration
 from tests.storage.open_files import few_files, write_many_files
 
+pytestmark = pytest.mark.real("the threads, files and limits of a real process")
+
 
 @pytest.mark.cluster
-@in_loop
 async def test_the_process_raises_its_limit_of_open_files(tmp_path):
     config = configuration(tmp_path)
     write_many_files(config.data_dir / TABLE_DIRECTORY, 100)
@@ -45,7 +46,6 @@ async def test_the_process_raises_its_limit_of_open_files(tmp_path):
         Server(asyncio.get_running_loop(), config).close()
 
 
-@in_loop
 async def test_a_failed_disk_stops_the_process_with_the_cause(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
@@ -60,7 +60,6 @@ async def test_a_failed_disk_stops_the_process_with_the_cause(tmp_path):
         StorageError("the table in data/table failed: IO error: data/table/000023.sst: Permission denied"),
     ],
 )
-@in_loop
 async def test_a_member_that_may_not_read_its_files_names_the_next_step(tmp_path, monkeypatch, caplog, error):
     """The error is simulated, because the tests may run as root, who may read all files."""
     monkeypatch.setattr(main, "Server", Mock(side_effect=error))
@@ -71,7 +70,6 @@ async def test_a_member_that_may_not_read_its_files_names_the_next_step(tmp_path
     )
 
 
-@in_loop
 async def test_the_first_http1_connection_loads_the_http1_server(tmp_path, monkeypatch, caplog):
     make, attempts = Server._make_http1, []
 
@@ -96,7 +94,6 @@ async def test_the_first_http1_connection_loads_the_http1_server(tmp_path, monke
         await port.disconnect()
 
 
-@in_loop
 async def test_http_is_served_while_all_threads_of_the_loop_are_busy(tmp_path):
     loop, over = asyncio.get_running_loop(), threading.Event()
     loop.set_default_executor(ThreadPoolExecutor(1))
@@ -111,7 +108,6 @@ async def test_http_is_served_while_all_threads_of_the_loop_are_busy(tmp_path):
             await port.disconnect()
 
 
-@in_loop
 async def test_only_bugs_in_the_node_stop_the_process(tmp_path, caplog):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
@@ -129,7 +125,6 @@ async def test_only_bugs_in_the_node_stop_the_process(tmp_path, caplog):
         assert "two leaders" in caplog.text
 
 
-@in_loop
 async def test_a_bug_on_the_disk_thread_stops_the_process(tmp_path, monkeypatch):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
@@ -142,7 +137,6 @@ async def test_a_bug_on_the_disk_thread_stops_the_process(tmp_path, monkeypatch)
         assert "a fault of this program: KeyError: 'a file that was never opened'" in await run.reason()
 
 
-@in_loop
 async def test_a_disowned_member_stops_with_advice(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
@@ -150,7 +144,6 @@ async def test_a_disowned_member_stops_with_advice(tmp_path):
         assert await run.reason() == "the other members refuse this one: disk 7 is registered for it"
 
 
-@in_loop
 async def test_a_disk_that_is_not_the_registered_one_is_refused(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
@@ -160,7 +153,6 @@ async def test_a_disk_that_is_not_the_registered_one_is_refused(tmp_path):
         assert "is registered for it" in conflict(identity.member, identity.disk ^ 1)
 
 
-@in_loop
 async def test_a_member_that_the_cluster_refuses_stops(tmp_path):
     """The member's disk is empty, but another disk is registered under its name."""
     config = configuration(tmp_path)
@@ -183,7 +175,6 @@ async def answer(config: ServerConfig) -> Outcome:
         grpc.writer.close()
 
 
-@in_loop
 async def test_clients_are_served_only_once_there_is_a_state(tmp_path, monkeypatch, caplog):
     """A member never answers from an empty state, whether it is new, or its table was replaced or not flushed."""
     monkeypatch.setattr(server_module, "UNREADY_LOG_INTERVAL", 0.01)
@@ -212,7 +203,6 @@ async def test_clients_are_served_only_once_there_is_a_state(tmp_path, monkeypat
         assert (await answer(config)).status == 0 and run.server.member.ready
 
 
-@in_loop
 async def test_a_request_reaches_the_disk_and_back(tmp_path):
     config = configuration(tmp_path)
     endpoint = config.listen_client_urls[0]
@@ -228,7 +218,6 @@ async def test_a_request_reaches_the_disk_and_back(tmp_path):
         assert directory_size(config.data_dir / "table") > 0
 
 
-@in_loop
 async def test_a_failed_start_closes_what_it_opened(tmp_path):
     config = configuration(tmp_path, existing=True)
     loop = asyncio.get_running_loop()
@@ -243,7 +232,6 @@ async def test_a_failed_start_closes_what_it_opened(tmp_path):
             Server(loop, taken)
 
 
-@in_loop
 async def test_a_url_for_all_addresses_contains_the_others_with_its_port(tmp_path):
     [port] = free_ports(1)
     urls = (f"http://0.0.0.0:{port}", f"http://127.0.0.1:{port}", f"http://[::1]:{port}")
@@ -251,7 +239,6 @@ async def test_a_url_for_all_addresses_contains_the_others_with_its_port(tmp_pat
     Server(asyncio.get_running_loop(), config).close()
 
 
-@in_loop
 async def test_further_addresses_serve_only_metrics_and_health_checks(tmp_path):
     [number] = free_ports(1)
     async with Run(configuration(tmp_path, listen_metrics_urls=(f"http://127.0.0.1:{number}",))) as run:
@@ -264,14 +251,12 @@ async def test_further_addresses_serve_only_metrics_and_health_checks(tmp_path):
         await port.disconnect()
 
 
-@in_loop
 async def test_an_unusable_data_directory_is_reported_with_advice(tmp_path):
     (tmp_path / "data").write_text("a file")
     with pytest.raises(ConfigurationError, match=r"--data-dir: .*data can't be used: File exists; give a directory"):
         Server(asyncio.get_running_loop(), configuration(tmp_path))
 
 
-@in_loop
 async def test_an_error_while_closing_is_logged_and_the_rest_is_closed(tmp_path, caplog):
     """The table is flushed when it is closed. If that fails on a full disk, the first error must still be reported."""
     config = configuration(tmp_path)
@@ -298,7 +283,6 @@ def test_clients_leave_enough_file_descriptors_for_the_storage():
     assert raise_file_limit() == resource.getrlimit(resource.RLIMIT_NOFILE)[0] >= 50
 
 
-@in_loop
 async def test_a_process_without_free_file_descriptors_goes_on(tmp_path):
     """The event loop reports that it can't accept connections. That is no bug of the node."""
     async with Run(configuration(tmp_path)) as run:

@@ -13,8 +13,10 @@ import pytest
 
 from ostraka.errors import StorageError
 from ostraka.server.process.systemd import SystemdNotifier
-from tests.server.ports import TEST_TIMEOUT, in_loop
+from tests.server.ports import TEST_TIMEOUT
 from tests.server.running import Run, configuration
+
+pytestmark = pytest.mark.real("systemd's socket for datagrams")
 
 
 @pytest.fixture
@@ -37,7 +39,6 @@ async def messages_until(listener: socket.socket, last: str) -> list[str]:
 
 
 @pytest.mark.parametrize("process", ["", "own", "1"])
-@in_loop
 async def test_systemd_learns_when_the_server_is_ready_runs_and_stops(
     systemd: socket.socket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, process: str
 ) -> None:
@@ -51,7 +52,6 @@ async def test_systemd_learns_when_the_server_is_ready_runs_and_stops(
     assert ("WATCHDOG=1" in messages) == (process != "1"), "the watchdog of process 1 is not for this server"
 
 
-@in_loop
 async def test_systemd_is_not_told_of_a_stop_before_the_restart_after_a_full_disk(
     systemd: socket.socket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -63,7 +63,6 @@ async def test_systemd_is_not_told_of_a_stop_before_the_restart_after_a_full_dis
     assert await messages_until(systemd, "WATCHDOG=1") == ["WATCHDOG=1"]
 
 
-@in_loop
 async def test_a_server_works_although_systemd_does_not_listen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))
     async with Run(configuration(tmp_path)) as run:

@@ -24,7 +24,6 @@ from ostraka.server.waiting.ports import WaitingPorts
 from ostraka.transport.http2 import PREFACE, frames
 from ostraka.transport.urls import endpoint
 from tests.server.machines import until
-from tests.server.ports import in_loop
 from tests.server.running import Run, configuration
 from tests.timeouts import WHILE_STARTING
 from tests.virtual.coroutines import run_virtually
@@ -69,7 +68,6 @@ async def assert_commands_say(config, text, capsys):
         ({}, asyncio.Future, "check --join"),
     ],
 )
-@in_loop
 async def test_a_node_without_data_tells_the_commands_the_browser_and_its_log(
     config, flags, join, text, capsys, caplog
 ):
@@ -83,7 +81,6 @@ async def test_a_node_without_data_tells_the_commands_the_browser_and_its_log(
     await asyncio.wait([waiting])
 
 
-@in_loop
 async def test_a_member_that_is_not_added_points_to_the_findings_before_the_flag(config):
     with ExitStack() as stack, closing(WaitingPorts(config)) as waiting:
         member = EmptyMember(config, hello_of(config), waiting, stack)
@@ -91,13 +88,11 @@ async def test_a_member_that_is_not_added_points_to_the_findings_before_the_flag
     assert advice.index("other findings") < advice.index("if none explains it") < advice.index("--auto-join")
 
 
-@in_loop
 async def test_a_founder_without_a_leader_names_the_missing_member(config, capsys):
     async with Run(config):
         await assert_commands_say(config, f"start the members at {config.initial_cluster['other'][0]}", capsys)
 
 
-@in_loop
 async def test_a_silent_location_is_reported_and_does_not_keep_the_process(config, monkeypatch):
     answers = threading.Event()
     search = founding.search
@@ -125,7 +120,6 @@ def test_grpc_is_answered_only_if_no_other_member_can_serve(config):
     run_virtually(scene())
 
 
-@in_loop
 async def test_only_a_valid_request_of_a_program_is_a_consent_and_texts_stay_text(config):
     put = b"PUT /waiting HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2\r\n"
     with closing(WaitingPorts(config)) as waiting:
@@ -137,7 +131,6 @@ async def test_only_a_valid_request_of_a_program_is_a_consent_and_texts_stay_tex
         assert waiting.consent is not None
 
 
-@in_loop
 async def test_a_command_that_can_not_act_says_why_and_leaves_no_consent_behind(config, capsys):
     with closing(WaitingPorts(config)) as waiting:
         await waiting.show(waits_for("its location", "repair it", outage=True))

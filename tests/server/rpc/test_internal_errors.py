@@ -18,7 +18,7 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Route
 from tests.conftest import replaces_compiled_code
 from tests.server.http_client import http
-from tests.server.ports import Port, a_port, in_loop
+from tests.server.ports import Port, a_port
 from tests.server.running import Run, configuration
 from tests.server.scripted import World
 
@@ -60,7 +60,6 @@ def guarded_world() -> World:
 @pytest.mark.parametrize(
     "calls", [UNARY_CALLS, pytest.param(LONG_CALLS, marks=replaces_compiled_code)], ids=["unary", "long"]
 )
-@in_loop
 async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path, caplog, monkeypatch):
     """Each call fails where it sends its reply: in its handler, or in one of the callbacks that continue it."""
     async with Run(configuration(tmp_path, bcrypt_cost=4)) as run:
@@ -99,7 +98,6 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_an_error_in_apply_stops_the_member(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.server.serves_clients.wait()
@@ -111,7 +109,6 @@ async def test_an_error_in_apply_stops_the_member(tmp_path):
 
 
 @pytest.mark.parametrize("place", ["handler", "stream", "reading", "writing"])
-@in_loop
 async def test_an_error_behind_the_gateway_fails_only_its_request(place, monkeypatch):
     async with a_port() as port:
         world, fail = port.world, Mock(side_effect=TypeError("secret"))

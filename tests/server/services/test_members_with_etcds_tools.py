@@ -19,7 +19,7 @@ from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.process,
+    pytest.mark.real("etcd's server and tools"),
     pytest.mark.timeout(150),
     pytest.mark.skipif(
         "pbft" in OURS, reason="etcdctl has no keys to give: see tests/process/pbft/test_pbft_members.py"

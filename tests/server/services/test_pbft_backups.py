@@ -13,13 +13,11 @@ from ostraka.cli.backup import commands
 from ostraka.database import mvcc
 from ostraka.database.commands import VERSION_13, Put, ReadStatus
 from tests.server.machines import Machines, kill, ostraka, start, until
-from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.slow
 
 
-@in_loop
 async def test_stopped_directories_confirm_a_backup_and_a_new_cluster_continues_above_it(tmp_path):
     backup = tmp_path / "backup.db"
     async with Machines(tmp_path / "old", "--consensus=pbft") as machines:
@@ -44,7 +42,7 @@ async def test_stopped_directories_confirm_a_backup_and_a_new_cluster_continues_
             assert held.token > 10**15 > seen, "the members' clocks give the revision"
 
 
-@in_loop
+@pytest.mark.real("one command must not share the test's patches")
 async def test_a_running_cluster_certifies_a_backup_against_false_rows_and_signatures(
     tmp_path, monkeypatch, capsys, caplog
 ):

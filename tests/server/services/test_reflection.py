@@ -14,7 +14,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from ostraka.api import etcd, schema
 from ostraka.api.services import METHODS
 from ostraka.server.services.reflection import VERSIONS
-from tests.server.ports import a_port, in_loop
+from tests.server.ports import a_port
 from tests.server.scripted import World
 
 
@@ -29,7 +29,7 @@ async def with_grpc(talk: Callable[[grpc.Channel], None]) -> None:
         await asyncio.to_thread(run)
 
 
-@in_loop
+@pytest.mark.real("gRPC's own client")
 async def test_grpcs_own_client_finds_every_service_and_its_messages():
     def talk(channel: grpc.Channel) -> None:
         database = ProtoReflectionDescriptorDatabase(channel)
@@ -46,7 +46,7 @@ async def test_grpcs_own_client_finds_every_service_and_its_messages():
     await with_grpc(talk)
 
 
-@in_loop
+@pytest.mark.real("gRPC's own client")
 async def test_health_is_checked_and_watched():
     def talk(channel: grpc.Channel) -> None:
         stub = health_pb2_grpc.HealthStub(channel)

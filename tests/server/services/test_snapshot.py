@@ -15,7 +15,6 @@ from ostraka.server.auth.jwt_tokens import JwtSettings, JwtTokens
 from ostraka.server.services.cluster import snapshot
 from ostraka.transport.http2.errors import Status
 from tests.server.machines import Machines
-from tests.server.ports import in_loop
 from tests.server.scripted import ME, URLS, Listening, World
 from tests.server.users import enable, log_in
 
@@ -142,7 +141,6 @@ def test_the_reason_of_a_failure_is_sent(reason, passes):
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_keyspace_is_saved_although_one_of_its_groups_has_no_entry_yet(tmp_path):
     """Unlike Raft, Multi-Paxos needs no entry after an election."""
     async with Machines(tmp_path, "--consensus=multipaxos") as machines:

@@ -26,7 +26,7 @@ from ostraka.server.process.membership.identity import cluster_id, member_id
 from ostraka.server.process.version import SERVER_VERSION
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.real("etcd's server and tools")
 
 
 @pytest.fixture(scope="module")

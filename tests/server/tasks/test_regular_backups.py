@@ -29,7 +29,6 @@ from tests.database.dict_table import DictTable
 from tests.node.in_memory import make_node
 from tests.node.scripted import ManualDisk, ManualNetwork
 from tests.server.machines import Machines, ostraka, start, until
-from tests.server.ports import in_loop
 from tests.server.scripted import SteppedClock
 
 EPOCH = 10**9  # The members' time at the start, in seconds.
@@ -279,7 +278,6 @@ def test_a_held_cluster_saves_its_full_backups_less_often():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])
-@in_loop
 async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path, monkeypatch, size, flag):
     monkeypatch.setattr(schedule, "START_DELAY", 0)
     async with Machines(tmp_path, flag) as machines:
@@ -298,7 +296,6 @@ async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path,
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_a_late_report_of_a_removed_member_is_forgotten(tmp_path):
     """Otherwise the schedule would wait for this member's backup for ever."""
     async with Machines(tmp_path) as machines:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 
 import grpc
 import pytest
-from tests.server.ports import Port, a_port, in_loop
+from tests.server.ports import Port, a_port
 
 from ostraka.api import etcd
 from ostraka.transport.http2 import frames as f
@@ -70,14 +70,14 @@ VALUES = {
 
 
 @pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
-@in_loop
+@pytest.mark.real("gRPC's own client")
 async def test_a_large_compressed_value_is_put_and_read(value: bytes) -> None:
     async with serving() as (_, client):
         await client.put(value)
         assert await client.get() == value
 
 
-@in_loop
+@pytest.mark.real("gRPC's own client")
 async def test_a_message_above_the_limit_is_refused_and_the_connection_stays() -> None:
     async with serving() as (port, client):
         await client.put(b"before")
@@ -91,7 +91,7 @@ async def test_a_message_above_the_limit_is_refused_and_the_connection_stays() -
 
 
 @pytest.mark.cluster
-@in_loop
+@pytest.mark.real("gRPC's own client")
 async def test_large_messages_of_many_clients_are_decompressed_one_after_the_other() -> None:
     async with serving() as (port, client):
         clients = [client, *(GzipClient(port) for _ in range(4))]

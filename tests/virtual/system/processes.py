@@ -162,7 +162,9 @@ def exit_at_once(world, code):
 @replaces(os, "fork", "execv")
 @replaces(subprocess.Popen, "_get_handles")
 def refuse_real_process(world, *_):
-    raise NotImplementedError("a real process can't take part in virtual time")
+    raise NotImplementedError(
+        "a real process can't take part in virtual time: see `pytest.mark.real` in CONTRIBUTING.md"
+    )
 
 
 @replaces(os, "putenv", "unsetenv")

@@ -13,12 +13,10 @@ from ostraka.database.commands import ListPlacements
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
 from tests.server.machines import Machines, keyspace_on, kill, new_url, start, until
-from tests.server.ports import in_loop
 
 pytestmark = pytest.mark.cluster
 
 
-@in_loop
 async def test_a_data_node_moves_before_or_after_the_command(tmp_path, caplog):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)
@@ -40,7 +38,6 @@ async def test_a_data_node_moves_before_or_after_the_command(tmp_path, caplog):
         assert await node.has(keyspace="orders")
 
 
-@in_loop
 async def test_a_copy_at_another_address_calls_nobody_and_an_outdated_one_undoes_no_move(tmp_path):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)
@@ -62,7 +59,6 @@ async def test_a_copy_at_another_address_calls_nobody_and_an_outdated_one_undoes
         assert member.server.group.query(c.FindNode(node.id)).peer_urls == (copy.peer,)
 
 
-@in_loop
 async def test_two_data_nodes_swap_their_addresses(tmp_path):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)
@@ -78,7 +74,7 @@ async def test_two_data_nodes_swap_their_addresses(tmp_path):
 
 
 @pytest.mark.slow
-@in_loop
+@pytest.mark.real("the worker processes of a server")
 async def test_further_processes_follow_their_server(tmp_path):
     async with Machines(tmp_path, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:
         [member] = await machines.found(1)
@@ -96,7 +92,6 @@ async def test_further_processes_follow_their_server(tmp_path):
         assert await member.has(keyspace="orders")
 
 
-@in_loop
 async def test_only_the_first_start_needs_a_name_of_join_to_resolve(tmp_path, monkeypatch):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)

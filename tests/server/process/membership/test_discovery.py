@@ -19,7 +19,7 @@ from ostraka.server.waiting import ports
 from ostraka.server.waiting.rule import Search, Tip
 from ostraka.transport.peers import tcp
 from tests.server.machines import Machines, add_member, kill, start, until
-from tests.server.ports import TEST_TIMEOUT, in_loop
+from tests.server.ports import TEST_TIMEOUT
 from tests.server.running import Run, configuration
 from tests.timeouts import WHILE_STARTING
 
@@ -46,13 +46,11 @@ def quick(monkeypatch):
     monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 0.2)
 
 
-@in_loop
 async def test_a_single_member_founds_if_nobody_calls(tmp_path):
     [config] = members(tmp_path, 1)
     assert await discover(config, hello_of(config)) is None
 
 
-@in_loop
 async def test_a_majority_without_data_waits_for_the_last_member(tmp_path, caplog):
     *two, last = members(tmp_path, 3)
     waiting = [asyncio.create_task(discover(each, hello_of(each))) for each in two]
@@ -67,7 +65,6 @@ async def test_a_majority_without_data_waits_for_the_last_member(tmp_path, caplo
     await asyncio.gather(*rest, return_exceptions=True)
 
 
-@in_loop
 async def test_a_late_founder_keeps_its_place_in_the_running_cluster(tmp_path):
     first, second, late = members(tmp_path, 3)
     async with Run(first) as run, Run(second), asyncio.timeout(TEST_TIMEOUT):
@@ -77,7 +74,6 @@ async def test_a_late_founder_keeps_its_place_in_the_running_cluster(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("has_majority", [True, False])
-@in_loop
 async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeypatch, caplog, has_majority):
     async with Machines(tmp_path, "--auto-join") as machines:
         [founder], second, third = await machines.found(1), machines.new("b"), machines.new("c")
@@ -99,7 +95,6 @@ async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeyp
 
 
 @pytest.mark.cluster
-@in_loop
 async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorded(tmp_path, caplog):
     config_file, record = tmp_path / "ostraka.yaml", tmp_path / "ostraka.yaml.members"
     config_file.write_text("auto-join: true")
@@ -123,7 +118,6 @@ async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorde
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b'{"token": "t", "peer_urls": ["?"]}'])
-@in_loop
 async def test_a_damaged_record_stops_a_founder_until_it_is_deleted(tmp_path, content):
     config = msgspec.structs.replace(*members(tmp_path, 1), auto_join=True, config_file=tmp_path / "ostraka.yaml")
     record = members_file.beside(config.config_file)
@@ -134,7 +128,6 @@ async def test_a_damaged_record_stops_a_founder_until_it_is_deleted(tmp_path, co
     assert await discover(config, hello_of(config)) is None
 
 
-@in_loop
 async def test_the_calls_of_a_data_node_do_not_keep_a_founder_waiting(tmp_path, monkeypatch, caplog):
     decide = discovery.EmptyMember.decide
 
@@ -153,7 +146,6 @@ async def test_the_calls_of_a_data_node_do_not_keep_a_founder_waiting(tmp_path, 
 
 
 @pytest.mark.parametrize("own_host", ["127.0.0.1", "other.invalid"])
-@in_loop
 async def test_a_member_with_another_cluster_id_counts_only_if_it_calls_this_url(tmp_path, monkeypatch, own_host):
     """A recovered cluster has another id. So has a stranger, whose member had this IP address before."""
     note, asked = discovery.EmptyMember._note_caller, []
@@ -176,7 +168,6 @@ async def test_a_member_with_another_cluster_id_counts_only_if_it_calls_this_url
     assert bool(asked[0]) == (own_host == "127.0.0.1")
 
 
-@in_loop
 async def test_a_call_during_the_search_for_backups_counts(tmp_path, monkeypatch, caplog):
     caller, config = members(tmp_path, 2)
     alone = {"initial_cluster": {config.name: config.listen_peer_urls}, "auto_join": True, "auto_restore": True}
@@ -194,7 +185,7 @@ async def test_a_call_during_the_search_for_backups_counts(tmp_path, monkeypatch
 
 
 @pytest.mark.parametrize("is_whole", [True, False])
-@in_loop
+@pytest.mark.real("the times of files")
 async def test_a_waiting_member_starts_from_a_late_volume_but_not_from_a_copy_in_progress(tmp_path, caplog, is_whole):
     config, _ = members(tmp_path, 2)
     volume = tmp_path / "volume"
@@ -215,7 +206,6 @@ async def test_a_waiting_member_starts_from_a_late_volume_but_not_from_a_copy_in
         await asyncio.wait([waiting])
 
 
-@in_loop
 async def test_founders_learn_of_a_replacement_from_the_backup_that_only_the_new_member_has(tmp_path, monkeypatch):
     first, second, removed, new = members(tmp_path, 4)
 

@@ -16,7 +16,6 @@ from ostraka.transport.peers import tcp, wire
 from ostraka.transport.peers.key_proof import KeyProof
 from ostraka.transport.peers.network import Channel
 from tests.server.machines import Machines, ostraka, until
-from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.slow
@@ -65,7 +64,6 @@ def test_a_signed_hello_serves_only_its_own_connection_and_direction():
     assert not proves(later, oracle.sign(hello(1))), "the answer of member 1 to a relayed challenge"
 
 
-@in_loop
 async def test_a_member_cannot_pose_as_another_or_stop_it_with_an_invalid_address(tmp_path, caplog):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         victim, faulty, *others = sorted(await upgraded(machines), key=lambda each: -each.id)
@@ -85,7 +83,6 @@ async def test_a_member_cannot_pose_as_another_or_stop_it_with_an_invalid_addres
             assert reason in caplog.text and identity.member not in victim.server.host.connected
 
 
-@in_loop
 async def test_a_convicted_member_is_reported_until_one_change_swaps_it_at_its_address(tmp_path):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         lost, witness, *others = await upgraded(machines)
@@ -117,7 +114,6 @@ async def test_a_convicted_member_is_reported_until_one_change_swaps_it_at_its_a
         await until(lambda: finding not in witness.server.host.problems)
 
 
-@in_loop
 async def test_a_member_with_a_changed_byte_in_its_log_heals(tmp_path, caplog):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         damaged, *_ = await machines.found(4)

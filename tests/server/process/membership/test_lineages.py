@@ -15,7 +15,6 @@ from ostraka.database.cluster import lineage
 from ostraka.transport.peers import tcp
 from tests.server.forwarded_calls import patient_forwarding  # noqa: F401
 from tests.server.machines import Machines, add_member, kill, new_url, ostraka, start, until
-from tests.server.ports import in_loop
 from tests.server.running import complaint
 
 pytestmark = pytest.mark.cluster
@@ -81,7 +80,6 @@ async def assert_restores_all(member, printed):
 
 
 @pytest.mark.slow
-@in_loop
 async def test_all_data_is_saved_after_the_member_has_lost_its_latest_directory(tmp_path):
     async with Machines(tmp_path) as machines:
         member, node = await outdate_a_copy(machines)
@@ -127,7 +125,6 @@ async def test_all_data_is_saved_after_the_member_has_lost_its_latest_directory(
         await start_with(node, "new")
 
 
-@in_loop
 async def test_members_that_are_restored_one_by_one_refuse_a_member_of_an_earlier_restore(tmp_path):
     async def write(*members):
         for each in members:
@@ -166,7 +163,6 @@ async def test_members_that_are_restored_one_by_one_refuse_a_member_of_an_earlie
         assert await first.has()
 
 
-@in_loop
 async def test_a_founder_that_starts_empty_beside_its_grown_cluster_serves_nothing(tmp_path):
     async with Machines(tmp_path) as machines:
         [founder], others = await machines.found(1), [machines.new("b"), machines.new("c")]
@@ -184,7 +180,6 @@ async def test_a_founder_that_starts_empty_beside_its_grown_cluster_serves_nothi
         assert await founder.has()
 
 
-@in_loop
 async def test_an_empty_founder_and_a_member_without_a_majority_both_report_their_meeting(tmp_path):
     async with Machines(tmp_path) as machines:
         [founder], other = await machines.found(1), machines.new("b")
@@ -196,7 +191,6 @@ async def test_an_empty_founder_and_a_member_without_a_majority_both_report_thei
         await until(lambda: all("another lineage" in str(each.server.host.problems) for each in (founder, other)))
 
 
-@in_loop
 async def test_a_clone_stops_and_is_reported(tmp_path):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)

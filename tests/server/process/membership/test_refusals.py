@@ -8,7 +8,6 @@ import pytest
 from ostraka.server.process.membership.bootstrap import REMOVED_FILE
 from ostraka.transport.peers import tcp
 from tests.server.machines import Machines, kill, ostraka, start, until
-from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.slow
@@ -20,7 +19,6 @@ def early_calls(monkeypatch):
 
 
 @pytest.mark.parametrize(("claim", "answer"), [("was_removed", True), ("disk_conflict", "a lie")])
-@in_loop
 async def test_one_member_that_refuses_the_others_for_good_ends_none(tmp_path, caplog, claim, answer):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         faulty, victim, *others = machines.plan(4)
@@ -40,7 +38,6 @@ async def test_one_member_that_refuses_the_others_for_good_ends_none(tmp_path, c
         assert not list(tmp_path.glob(f"*/{REMOVED_FILE}"))
 
 
-@in_loop
 async def test_wrong_marks_of_an_earlier_release_are_ignored_and_a_true_removal_is_proven(tmp_path):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         removed, *others = members = await machines.found(5)

@@ -7,13 +7,11 @@ import pytest
 from ostraka.consensus.shared import log_recovery
 from ostraka.storage.table.damage import mark_damaged
 from tests.server.machines import Machines, add_member, kill, restored, start, until
-from tests.server.ports import in_loop
 
 pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
-@in_loop
 async def test_a_cluster_that_grew_from_one_member_repairs_its_first_two(tmp_path, monkeypatch, engine):
     async with Machines(tmp_path, f"--consensus={engine}") as machines:
         [founder] = await restored(machines, 1)
@@ -40,7 +38,6 @@ async def test_a_cluster_that_grew_from_one_member_repairs_its_first_two(tmp_pat
         assert await founder.has("second")
 
 
-@in_loop
 async def test_a_cluster_that_shrank_keeps_the_damaged_table_in_place(tmp_path):
     async with Machines(tmp_path) as machines:
         first, _, third = await restored(machines, 3)
@@ -53,7 +50,6 @@ async def test_a_cluster_that_shrank_keeps_the_damaged_table_in_place(tmp_path):
         assert not (first.directory / "table.damaged").exists()
 
 
-@in_loop
 async def test_a_restored_member_starts_with_a_log_directory_that_does_not_exist_yet(tmp_path):
     async with Machines(tmp_path) as machines:
         [member] = await restored(machines, 1, f"--wal-dir={tmp_path / 'fast' / 'wal'}")

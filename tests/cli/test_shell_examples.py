@@ -42,6 +42,7 @@ ELSEWHERE = {
     "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py
     "docs/start/consistency.md": r"ostraka check ",  # tests/labs/test_lessons.py
     "docs/start/distributed_transactions.md": r"ostraka check ",  # The same.
+    "docs/start/write_raft.md": r"",  # tests/labs/raft/test_command.py
     "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
 }
 HISTORY = (

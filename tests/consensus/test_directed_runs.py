@@ -12,8 +12,8 @@ from ostraka.simulation.plugin import SEEDS
 from ostraka.testing import engine_contract as contract
 from ostraka.testing.directed_runs import (
     DirectedCluster,
+    let_two_candidates_compete,
     replace_entries_of_an_old_term,
-    restart_between_two_candidates,
 )
 
 pytestmark = pytest.mark.cluster
@@ -45,7 +45,7 @@ def test_the_contract_fails_a_raft_that_commits_an_old_term_by_counting(monkeypa
 
 
 @pytest.mark.parametrize("name", ENGINES)
-@pytest.mark.parametrize("run", [restart_between_two_candidates, replace_entries_of_an_old_term])
+@pytest.mark.parametrize("run", [let_two_candidates_compete, replace_entries_of_an_old_term])
 def test_only_pbft_skips_a_run_since_it_starts_without_an_election(name, run):
-    skips = name == "pbft" and run is restart_between_two_candidates
+    skips = name == "pbft" and run is let_two_candidates_compete
     assert run(DirectedCluster(ENGINES[name], seed=0)) != skips

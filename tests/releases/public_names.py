@@ -13,7 +13,14 @@ from enum import EnumType
 from importlib import import_module
 from typing import TypeVar
 
-EXPORTING_MODULES = ("ostraka", "ostraka.admin", "ostraka.client", "ostraka.recipes", "ostraka.embed")
+EXPORTING_MODULES = (
+    "ostraka",
+    "ostraka.admin",
+    "ostraka.client",
+    "ostraka.recipes",
+    "ostraka.embed",
+    "ostraka.labs.raft",
+)
 """Modules whose `__all__` is public."""
 
 WHOLE_MODULES = """

@@ -9,7 +9,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Collection
 from itertools import permutations
-from typing import Final
+from typing import Final, Literal
 
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, NodeId
@@ -88,11 +88,13 @@ class DirectedCluster(EngineCluster):
         self.start(n)
 
 
-def restart_between_two_candidates(cluster: DirectedCluster, restart_winner: bool = False) -> bool:
+def let_two_candidates_compete(
+    cluster: DirectedCluster, restart: Literal["voter", "winner", "nobody"] = "voter"
+) -> bool:
     """A member helps one candidate to win, restarts, and then gets the request of a rival. (Raft §5.2, Figure 2)
 
-    If it has forgotten its vote, both candidates lead, and commit different entries at one index. `restart_winner`:
-    that member is the winner, which has voted for itself. Returns False if the engine has no two candidates.
+    If it has forgotten its vote, both candidates lead, and commit different entries at one index. That member may
+    also be the winner, which has voted for itself. Returns False if the engine has no two candidates.
     """
     cluster.faults.slowest_save = SLOW_SAVE
     winner = cluster.await_role("candidate", cluster.members, FIRST_ELECTION)
@@ -109,11 +111,12 @@ def restart_between_two_candidates(cluster: DirectedCluster, restart_winner: boo
     cluster.await_role("leader", [winner], ROUND_TRIPS)
 
     # No entry of the winner has arrived yet. With one, a member would refuse the rival because of its log.
-    restarted = winner if restart_winner else voter
-    cluster.connect((rival, restarted))
-    cluster.restart(restarted)
+    asked = winner if restart == "winner" else voter
+    cluster.connect((rival, asked))
+    if restart != "nobody":
+        cluster.restart(asked)
     cluster.delay()
-    cluster.release(rival, restarted)
+    cluster.release(rival, asked)
     cluster.await_role("leader", [rival], ROUND_TRIPS)
 
     for leader in (winner, rival):

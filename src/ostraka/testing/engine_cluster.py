@@ -7,7 +7,7 @@ loses, delays, duplicates and reorders messages. It checks that each token ends 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
@@ -163,11 +163,15 @@ class EngineCluster:
         happened, member.inbox = member.inbox, []
         member.turn_at = None
         engine = member.engine
-        for effect in engine.step(happened, self.now + member.clock):
+        for effect in self.step(member, happened):
             self.carry_out(member, effect)
         if self.invariants is not None:
             self.invariants.observe(engine)
         self.wake_later(member)
+
+    def step(self, member: EngineMember, happened: Sequence[events.Event]) -> list[Effect]:
+        wanted: list[Effect] = member.engine.step(happened, self.now + member.clock)
+        return wanted
 
     def wake_later(self, member: EngineMember) -> None:
         engine, life = member.engine, member.life
@@ -269,8 +273,13 @@ class EngineCluster:
         return [self.random.randint(0, slowest) for _ in range(copies) if self.random.random() >= self.faults.loss]
 
     def arrive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
-        if (sender, to) not in self.cut:
+        if (sender, to) in self.cut:
+            self.lose(sender, to, data)
+        else:
             self.receive(sender, to, data)
+
+    def lose(self, sender: NodeId, to: NodeId, data: bytes) -> None:
+        """A cut link drops a message. A subclass may record this."""
 
     def receive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
         member = self.members[to]

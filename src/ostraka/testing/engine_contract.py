@@ -13,8 +13,8 @@ from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Members
 from ostraka.testing.directed_runs import (
     DirectedCluster,
+    let_two_candidates_compete,
     replace_entries_of_an_old_term,
-    restart_between_two_candidates,
 )
 from ostraka.testing.engine_cluster import EngineCluster, FaultRates
 
@@ -172,7 +172,7 @@ def test_a_quorum_that_is_back_after_a_power_cut_goes_on(engine: Consensus, gap:
 
 def test_a_member_remembers_its_vote_after_a_crash(engine: Consensus, seed: int) -> None:
     cluster = DirectedCluster(engine, seed)
-    if not restart_between_two_candidates(cluster):
+    if not let_two_candidates_compete(cluster):
         pytest.skip("this test is for engines that elect their first leader among candidates")
     check_agreement(cluster)
 

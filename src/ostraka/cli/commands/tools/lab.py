@@ -9,6 +9,7 @@ import textwrap
 import webbrowser
 from collections.abc import Sequence
 from contextlib import closing, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +17,7 @@ from rich.console import Console
 
 from ostraka import is_compiled
 from ostraka.cli import from_source
-from ostraka.cli.paths import path_text
+from ostraka.cli.paths import path_argument, path_text
 from ostraka.cli.printing import print_table
 from ostraka.errors import OstrakaError
 from ostraka.labs import NAMES, load
@@ -28,6 +29,12 @@ from ostraka.labs.printing import lines_of, table_of
 from ostraka.model.ids import SECOND
 
 WIDTH: Final = 100  # Maximum width of the text.
+OWN_RAFT: Final = "raft"  # The lab in which the learner writes the code.
+
+_OWN_RAFT_HELP: Final = """\
+Write Raft yourself, in six stages. The lesson is docs/start/write_raft.md.
+  ostraka lab raft --new my_raft.py     writes the skeleton
+  ostraka lab raft --grade my_raft.py   grades it, and explains the first mistake"""
 
 _EPILOG: Final = """\
 On a terminal, Enter shows the next step, and Ctrl-C ends the lab. Elsewhere, all steps are printed at once.
@@ -40,6 +47,8 @@ def lab(arguments: Sequence[str]) -> int:
     if options.lab is None:
         _print_labs()
         return 0
+    if options.lab == OWN_RAFT:
+        return _own_raft(options)
     chosen = load(options.lab)
     exercise = next((each for each in chosen.exercises if each.name == options.exercise), None)
     if options.exercise is not None and exercise is None:
@@ -69,6 +78,26 @@ def lab(arguments: Sequence[str]) -> int:
     return 0
 
 
+def _own_raft(options: argparse.Namespace) -> int:
+    from ostraka.cli.commands.tools.raft_lab import grade, write_skeleton
+
+    has_page = options.html is not None or options.open
+    show_page = partial(_write_page, file=options.html, opens=options.open) if has_page else None
+    try:
+        if options.grade is not None:
+            return 0 if grade(options.grade, show_page) else 1
+        if options.new is not None:
+            write_skeleton(options.new)
+        else:
+            print(_OWN_RAFT_HELP)
+    except BrokenPipeError:
+        raise
+    except (OstrakaError, OSError) as error:
+        print(f"ostraka lab: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="ostraka lab",
@@ -76,8 +105,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         epilog=_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
+    names = (*NAMES, OWN_RAFT)
     parser.add_argument(
-        "lab", nargs="?", choices=NAMES, metavar="LAB", help=f"one of {', '.join(NAMES)}; default: list all"
+        "lab", nargs="?", choices=names, metavar="LAB", help=f"one of {', '.join(names)}; default: list all"
     )
     parser.add_argument("--all", action="store_true", help="print all steps at once")
     parser.add_argument(
@@ -91,7 +121,17 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--html", type=path_text, metavar="FILE", help="also write the lab as a page that plays without a server"
     )
     parser.add_argument("--open", action="store_true", help="open the page in the browser")
-    return parser.parse_args(arguments)
+    own = parser.add_mutually_exclusive_group()
+    own.add_argument("--new", type=path_argument, metavar="FILE", help="for `raft`: write the skeleton to fill in")
+    own.add_argument(
+        "--grade", type=path_argument, metavar="FILE", help="for `raft`: grade your Raft; a page shows its failed run"
+    )
+    options = parser.parse_args(arguments)
+    if options.lab != OWN_RAFT and (options.new or options.grade):
+        parser.error("--new and --grade belong to `ostraka lab raft`")
+    if options.lab == OWN_RAFT and (options.view or options.exercise):
+        parser.error("`ostraka lab raft` has no --view and no --break: --grade FILE --open shows a failed run")
+    return options
 
 
 def _print_labs() -> None:
@@ -100,6 +140,7 @@ def _print_labs() -> None:
         found = load(name)
         print(f"  {name:13} {found.title}")
         print(f"  {'':13} --break {', '.join([each.name for each in found.exercises])}")
+    print(f"  {OWN_RAFT:13} Write Raft yourself\n  {'':13} --new FILE, --grade FILE")
 
 
 def _print_run(name: str, chosen: Lab, run: LabRun, by_steps: bool) -> None:

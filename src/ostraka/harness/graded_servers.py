@@ -1,0 +1,101 @@
+"""The last stage of `ostraka lab raft`: etcdctl writes to three servers with the reader's Raft, and the leader dies."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from http.client import HTTPException
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from ostraka.harness.cluster import SERVE, Cluster, ClusterFailed, MemberProcess, environment
+from ostraka.labs.raft.grader.rules import Mistake
+
+WRITES: Final = 3  # Acknowledged writes before the kill, and after it.
+TIMEOUT: Final = 60.0  # Seconds for each part of the stage.
+ADVICE: Final = (
+    "Real servers differ from the simulation: they have random 64-bit ids, share no variables, and send larger "
+    "commands. Their logs show an exception of your code, and what it prints."
+)
+
+
+def run_servers(module: str, source: bytes) -> Iterator[str]:
+    """Yields what happens. `module`: the name under which this process has loaded the source. Raises Mistake."""
+    folder = Path(tempfile.mkdtemp(prefix="ostraka-raft-"))
+    (folder / f"{module}.py").write_bytes(source)
+    path = os.pathsep.join(filter(None, (str(folder), os.environ.get("PYTHONPATH"))))
+    try:
+        with Cluster(folder, 3, consensus=f"{module}:ENGINE", command=("env", f"PYTHONPATH={path}", *SERVE)) as cluster:
+            cluster.start()
+            yield from _write_through_a_kill(cluster)
+    except ClusterFailed as error:
+        raise Mistake(f"{error}\nThe servers' data and logs are in {folder}.", ADVICE) from error
+    except BaseException:
+        shutil.rmtree(folder)
+        raise
+    shutil.rmtree(folder)
+
+
+def _write_through_a_kill(cluster: Cluster) -> Iterator[str]:
+    etcdctl = shutil.which("etcdctl")
+    if etcdctl is None:
+        yield "etcdctl is not installed, so `ostraka put` and `ostraka get` take its place."
+    client = [etcdctl] if etcdctl else list(SERVE[:-1])
+    numbers = count(1)
+    acknowledged: set[str] = set()
+
+    def call(nodes: list[MemberProcess], *arguments: str) -> subprocess.Popen[str]:
+        command = [*client, *arguments, "--endpoints", ",".join(node.endpoint for node in nodes)]
+        variables = {name: value for name, value in environment().items() if not name.startswith("ETCDCTL_")}
+        return subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    def write(nodes: list[MemberProcess], victim: MemberProcess | None = None) -> None:
+        wanted, deadline = len(acknowledged) + WRITES, time.monotonic() + TIMEOUT
+        while len(acknowledged) < wanted:
+            value = f"value-{next(numbers)}"
+            put = call(nodes, "put", f"lesson/{value}", value)
+            if victim is not None:
+                victim.kill()
+            output, _ = put.communicate()
+            cluster.check(nodes)
+            if put.returncode == 0:
+                acknowledged.add(value)
+            elif time.monotonic() > deadline:
+                raise ClusterFailed(f"Writes still fail after {TIMEOUT:.0f} s: {output.strip()}")
+
+    write(cluster.nodes)
+    leader = _leader(cluster)
+    yield f"{WRITES} writes are acknowledged. The leader {leader.name} is killed as the next one begins."
+    write([node for node in cluster.nodes if node is not leader], victim=leader)
+    yield f"The other two acknowledge {WRITES} more. {leader.name} restarts."
+    cluster.launch(leader)
+    cluster.await_ready()
+    for node in cluster.nodes:
+        deadline = time.monotonic() + TIMEOUT
+        while True:
+            get = call([node], "get", "lesson/", "--prefix", "--print-value-only")
+            output, _ = get.communicate()
+            cluster.check()
+            if get.returncode == 0 or time.monotonic() > deadline:
+                break
+        if missing := acknowledged - set(output.split()):
+            raise ClusterFailed(f"A read at {node.name} lacks {', '.join(sorted(missing))}. It returns: {output}")
+    yield f"A read at each server returns all {len(acknowledged)} values."
+
+
+def _leader(cluster: Cluster) -> MemberProcess:
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        cluster.check()
+        for node in cluster.nodes:
+            with suppress(OSError, HTTPException):
+                if "\netcd_server_is_leader 1" in node.fetch("/metrics")[1]:
+                    return node
+        time.sleep(0.1)
+    raise ClusterFailed(f"No server leads after {TIMEOUT:.0f} s.")

@@ -1,0 +1,9 @@
+"""The grader of the reader's Raft. Start reading at `grading`.
+
+- `stages`    the runs of stages 1 to 5, on the cluster of the engines' contract
+- `observed`  that cluster, with a story and a trace
+- `rules`     Raft's invariants, checked on the state of the members
+- `guard`     explains an exception or an endless loop in the reader's code
+
+Stage 6 needs real processes: see `ostraka.harness.graded_servers`.
+"""

@@ -1,0 +1,75 @@
+"""Grading: loads the reader's file, runs the simulated stages, and describes the first run that fails."""
+
+from __future__ import annotations
+
+import sys
+from itertools import groupby
+from pathlib import Path
+from types import ModuleType
+from typing import Final, NamedTuple
+
+from ostraka.labs.raft.grader.guard import guarded
+from ostraka.labs.raft.grader.observed import ObservedCluster, seconds
+from ostraka.labs.raft.grader.rules import Mistake
+from ostraka.labs.raft.grader.stages import Stage
+from ostraka.labs.raft.replica import ENGINE_NAME
+from ostraka.model.engine import Consensus
+from ostraka.simulation.tools import trace, trace_formats
+
+MODULE: Final = "graded_raft"  # The file's own name may be no module name, or that of another module.
+STORY_LINES: Final = 14
+
+
+class FailedRun(NamedTuple):
+    """A simulated run, stopped at a mistake."""
+
+    summary: str
+    mistake: Mistake
+    cluster: ObservedCluster
+
+    def story(self) -> list[str]:
+        lines = [f"{seconds(each.at):>9}  {each.text}" for each in self.cluster.story]
+        return lines if len(lines) <= STORY_LINES else [f"{'':9}  ...", *lines[-STORY_LINES:]]
+
+    def table(self) -> list[list[str]]:
+        """The members at the end, after a row of headings."""
+        rows = [["member", "role", "term", "voted_for", "leader_id", "commit_index", "log (index: term)"]]
+        for n, state in self.cluster.states.items():
+            role = state.role if self.cluster.members[n].engine else "down"
+            parts = []
+            for term, indexes in groupby(range(1, len(state.log)), lambda index: state.log[index].term):  # noqa: B023
+                first, *rest = indexes
+                parts.append(f"{first}-{rest[-1]}: {term}" if rest else f"{first}: {term}")
+            cells = (role, state.term, state.voted_for, state.leader_id, state.commit, ", ".join(parts))
+            rows.append([f"n{n}", *map(str, cells)])
+        return rows
+
+    def page(self) -> str:
+        mistake = self.mistake
+        violated = trace.Violated(self.cluster.now, mistake.what, self.summary, mistake.rule, mistake.paper)
+        return trace_formats.html([*self.cluster.events, violated])
+
+
+def load(file: Path, source: bytes) -> Consensus:
+    """Run the reader's file as `MODULE`, and return its engine. Raises Mistake."""
+    module = sys.modules[MODULE] = ModuleType(MODULE)
+    module.__file__ = str(file)
+    with guarded(str(file)):
+        exec(compile(source, file, "exec", dont_inherit=True), vars(module))
+    engine = getattr(module, "ENGINE", None)
+    if not isinstance(engine, Consensus) or engine.name != ENGINE_NAME:
+        raise Mistake(f"{file} has no engine of this lab.", "It must end with ENGINE = make_engine(...).")
+    return engine
+
+
+def first_failure(engine: Consensus, stage: Stage, first_seed: int = 0) -> FailedRun | None:
+    """Make the runs of a stage until one fails. The same file always gives the same result."""
+    for run, sizes in stage.runs.items():
+        for seed, nodes in enumerate(sizes, first_seed):
+            cluster = ObservedCluster(engine, seed, nodes, stage.checks_logs)
+            try:
+                cluster.heal()
+                run(cluster)
+            except Mistake as mistake:
+                return FailedRun(run.__doc__ or "", mistake, cluster)
+    return None

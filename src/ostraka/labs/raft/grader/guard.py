@@ -1,0 +1,68 @@
+"""A guard around the reader's code. It turns an exception or an endless loop into a `Mistake` with the lines."""
+
+from __future__ import annotations
+
+import signal
+import time
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from ostraka.labs.raft.grader.rules import Mistake
+
+MAX_CPU_SECONDS = 2.0  # For one step. CPU time does not depend on the machine's load, and stands still in a debugger.
+MAX_FRAMES: Final = 4
+NO_WAITING: Final = (
+    "A handler must not wait. Nothing arrives and no time passes until it returns. Keep what you need in an attribute, "
+    "and continue in the handler of the reply."
+)
+_OWN_CODE: Final = str(Path(__file__).parents[3])
+
+
+class _EndlessLoop(BaseException):
+    """Raised in the reader's code by a timer. An `except Exception` there does not catch it."""
+
+
+def _interrupt(number: int, frame: object) -> None:
+    raise _EndlessLoop
+
+
+def _refuse_sleep(seconds: float) -> None:
+    """Replaces `time.sleep`. A loop that sleeps would take very long to use up its CPU time."""
+    raise RuntimeError(f"time.sleep can't be used. {NO_WAITING}")
+
+
+@contextmanager
+def guarded(subject: str) -> Iterator[None]:
+    """Run the reader's code in the main thread. `subject` begins the sentence of the `Mistake`."""
+    previous = signal.signal(signal.SIGVTALRM, _interrupt)
+    sleep = time.sleep
+    time.sleep = _refuse_sleep  # type: ignore[assignment]
+    try:
+        try:
+            signal.setitimer(signal.ITIMER_VIRTUAL, MAX_CPU_SECONDS)
+            yield
+        finally:
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            signal.signal(signal.SIGVTALRM, previous)
+            time.sleep = sleep
+    except Mistake:
+        raise
+    except _EndlessLoop as error:
+        raise Mistake(
+            f"{subject} is in an endless loop: it has not returned after {MAX_CPU_SECONDS:g} s.{_lines(error)}",
+            NO_WAITING,
+        ) from None
+    except (Exception, SystemExit) as error:
+        raise Mistake(f"{subject} raises {type(error).__name__}: {error}{_lines(error)}", "") from error
+
+
+def _lines(error: BaseException) -> str:
+    """The last calls outside of Ostraka and the `with` statement, as in a traceback."""
+    frames = traceback.extract_tb(error.__traceback__)
+    of_reader = [each for each in frames if not each.filename.startswith(_OWN_CODE) and each.name != "__exit__"]
+    return "".join(
+        f"\n    {each.filename}:{each.lineno}, in {each.name}\n        {each.line}" for each in of_reader[-MAX_FRAMES:]
+    )

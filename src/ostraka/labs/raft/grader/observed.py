@@ -1,0 +1,249 @@
+"""The cluster of the engines' contract, observed: it checks Raft's rules, and keeps a story and a trace of its run."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import partial
+from typing import Final
+
+from ostraka.labs.raft.grader.guard import guarded
+from ostraka.labs.raft.grader.rules import Mistake, Rules, State, names, state_of
+from ostraka.labs.raft.member import Entry
+from ostraka.labs.raft.replica import common_length, decode_command
+from ostraka.model import effects, events
+from ostraka.model.engine import Consensus
+from ostraka.model.ids import SECOND, Instant, NodeId, Token
+from ostraka.model.requests import unpack
+from ostraka.simulation.tools import trace
+from ostraka.testing.directed_runs import DirectedCluster
+from ostraka.testing.engine_cluster import EngineMember
+
+MAX_MESSAGES: Final = 50_000  # In one run. The solution sends at most a few thousand.
+ENDLESS_REPLIES: Final = (
+    "Messages must die down when all logs are equal. Send AppendEntries in response to a reply only if that follower "
+    "still lacks entries, and never reply to a reply otherwise."
+)
+
+
+class _Frame(bytes):
+    """An encoded message, which knows its event in the trace."""
+
+    sent: trace.Sent
+
+
+class ObservedCluster(DirectedCluster):
+    """Each method may raise `Mistake`. The members begin to run with `heal`."""
+
+    def __init__(self, consensus: Consensus, seed: int, nodes: int, checks_logs: bool) -> None:
+        everyone = tuple(range(1, nodes + 1))
+        self.rules: Final = Rules(everyone, checks_logs)
+        self.states: Final = self.rules.states
+        self.events: Final[list[trace.Event]] = [trace.Run(0, seed, consensus.name, "the grader", everyone, ())]
+        self.story: Final[list[trace.Explained]] = []
+        self.messages = 0
+        self._calls: Final[dict[Token, trace.Called]] = {}
+        self._is_created = False
+        super().__init__(consensus, seed, nodes)
+        self._is_created = True  # The report of a mistake needs this object, so its constructor runs no handler.
+
+    def tell(self, text: str) -> None:
+        """Add a sentence to the story."""
+        self.story.append(trace.Explained(self.now, text))
+        self.events.append(self.story[-1])
+
+    # The members.
+
+    def start(self, n: NodeId, recovering_log: bool = False) -> None:
+        if self._is_created:
+            self.events.append(trace.Started(self.now, n))
+            with guarded(f"n{n}"):
+                super().start(n)
+
+    def crash(self, n: NodeId) -> None:
+        if self.members[n].engine is not None:
+            self.events.append(trace.Died(self.now, n))
+            self.tell(f"n{n} crashes.")
+            for token in [token for token, (owner, _) in self.open.items() if owner == n]:
+                self._answered(token, "crashed")
+            super().crash(n)
+
+    def step(self, member: EngineMember, happened: Sequence[events.Event]) -> list[effects.Effect]:
+        n, replica = member.id, member.engine
+        if not happened:  # Only the first step of a life has no event.
+            self._restored(n, state_of(replica.member, State()), is_first=member.life == 1)
+        try:
+            with guarded(f"n{n}"):
+                wanted = super().step(member, happened)
+        except Mistake:
+            if replica.handling is not None:
+                self.tell(f"n{n} gets {type(replica.handling).__name__}: {trace.fields_of(replica.handling)}")
+            self.states[n] = state_of(replica.member, self.states[n])  # An invalid attribute is the likelier cause.
+            raise
+        state = state_of(replica.member, self.states[n])
+        if member.saving or any(isinstance(effect, effects.Save) for effect in wanted):
+            # A commit that follows a save does not count before the save is durable.
+            state = state._replace(commit=min(state.commit, max(self.states[n].commit, replica.status().commit)))
+        self._changed(n, state)
+        return wanted
+
+    def _restored(self, n: NodeId, state: State, is_first: bool) -> None:
+        before = self.states[n]
+        lost = []
+        if state.term != before.term:
+            lost.append(f"its term {before.term}")
+        if before.voted_for and (state.term, state.voted_for) != (before.term, before.voted_for):
+            lost.append(f"its vote for n{before.voted_for}")
+        if (kept := common_length(before.log, state.log)) <= before.last:
+            lost.append(_entries(kept, before.last))
+        if not is_first:
+            self.tell(f"n{n} restarts{', and has lost ' if lost else ''}{' and '.join(lost)}.")
+        self._trace_state(n, before._replace(role=""), state)
+        self.rules.restarted(n, state)
+
+    def _changed(self, n: NodeId, state: State) -> None:
+        before = self.states[n]
+        if state == before:
+            return
+        if state.role == "leader" and (before.role, before.term) != ("leader", state.term):
+            voters = [each for each, other in self.states.items() if (other.term, other.voted_for) == (state.term, n)]
+            votes = f", with the votes of {names(voters)}" if len(voters) > 1 else ""
+            self.tell(f"n{n} becomes the leader of term {state.term}{votes}.")
+        committed = len(self.rules.committed)
+        if self.rules.checks_logs and committed <= state.commit:
+            text = f"n{n} commits the entries up to "
+            if self.story and self.story[-1].text.startswith(text):
+                self.story.pop()
+            self.tell(f"{text}{state.commit}.")
+        self._trace_state(n, before, state)
+        self.rules.changed(n, state)
+
+    def _trace_state(self, n: NodeId, before: State, state: State) -> None:
+        if (state.role, state.term) != (before.role, before.term):
+            self.events.append(trace.RoleEntered(self.now, n, state.role, state.term))
+        new = range(common_length(before.log, state.log), len(state.log))
+        entries = tuple(trace.LogEntry(index, *_describe(state.log[index])) for index in new)
+        vote = f"voted for n{state.voted_for} in term {state.term}" if state.voted_for else ""
+        self.events.append(trace.LogChanged(self.now, n, state.last, state.commit, state.commit, entries, vote))
+
+    def apply(self, member: EngineMember, commit: effects.Commit) -> None:
+        if self.rules.checks_logs:
+            super().apply(member, commit)
+            if len(set(self.executed)) < len(self.executed):
+                raise Mistake("A command is in the log twice.", "The leader appends each command once.", "§5.3")
+
+    # The network.
+
+    def connect(self, *sides: Collection[NodeId]) -> None:
+        before = self.cut
+        super().connect(*sides)
+        if self.cut == before:
+            return
+        for kind, links in ((trace.Healed, before - self.cut), (trace.Cut, self.cut - before)):
+            if links:
+                self.events.append(kind(self.now, tuple(sorted(links))))
+        connected = ", and ".join(names(side) for side in sides if len(side) > 1)
+        if not self.cut:
+            self.tell("All members are connected again.")
+        else:
+            self.tell(f"The network connects only {connected}." if connected else "All links are cut.")
+
+    def heal(self) -> None:
+        self.connect(self.members)
+        self.delay()
+        super().heal()
+
+    def delay(self, *senders: NodeId) -> None:
+        for n in senders:
+            role, term, *_ = self.states[n]
+            self.tell(f"n{n} is a {role} in term {term}. Its messages get stuck in the network.")
+        super().delay(*senders)
+
+    def release(self, sender: NodeId, to: NodeId) -> None:
+        self.tell(f"The stuck messages of n{sender} reach n{to}.")
+        super().release(sender, to)
+
+    def transmit(self, member: EngineMember, send: effects.Send) -> None:
+        self.messages += 1
+        if self.messages > MAX_MESSAGES:
+            raise Mistake(f"The members have sent more than {MAX_MESSAGES} messages.", ENDLESS_REPLIES)
+        (to,) = send.to
+        frame = _Frame(self.encode(send.message))
+        name, fields = type(send.message).__name__, trace.fields_of(send.message)
+        frame.sent = trace.Sent(self.now, self.messages, member.id, to, name, fields, 0)
+        self.events.append(frame.sent)
+        delays = self.draw_delays()
+        for delay in delays:
+            self.later(delay, partial(self.arrive, member.id, to, frame))
+        if not delays:
+            self.lose(member.id, to, frame)
+
+    def receive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
+        assert isinstance(data, _Frame)
+        self.events.append(trace.Arrived(self.now, data.sent.id, sender, to, data.sent.message))
+        super().receive(sender, to, data)
+
+    def lose(self, sender: NodeId, to: NodeId, data: bytes) -> None:
+        assert isinstance(data, _Frame)
+        why = "the link is cut" if (sender, to) in self.cut else "at random"
+        self.events.append(trace.Lost(self.now, data.sent.id, sender, to, data.sent.message, why))
+
+    # The clients.
+
+    def write(self, n: NodeId, count: int = 1) -> None:
+        if self.rules.checks_logs:
+            self.tell(f"n{n} gets {'a write' if count == 1 else f'{count} writes'}.")
+            super().write(n, count)
+
+    def propose(self, n: NodeId, count: int = 1) -> list[Token]:
+        tokens = super().propose(n, count)
+        for token in tokens:
+            self._called(token, n, f"write {token}")
+        return tokens
+
+    def read(self, n: NodeId) -> Token | None:
+        token = super().read(n)
+        if token is not None:
+            self._called(token, n, "read")
+        return token
+
+    def answer_reads(self, member: EngineMember) -> None:
+        applied, executed = member.state
+        for index, token, _ in member.reads:
+            if index <= applied.index and len(executed) < self.floor[token]:
+                raise Mistake(
+                    f"A read at n{member.id} is stale. It began at {seconds(self._calls[token].at)}, and is answered "
+                    f"with the entries up to {applied.index}. By then, a later write had been acknowledged.",
+                    "Before a leader answers a read, it must have committed an entry of its own term. And a majority "
+                    "must have replied in this term to a message that the leader sent after the read arrived.",
+                    "§8",
+                )
+        super().answer_reads(member)
+
+    def end(self, token: Token, how: str) -> None:
+        super().end(token, how)
+        self._answered(token, how)
+
+    def _called(self, token: Token, n: NodeId, asks: str) -> None:
+        self._calls[token] = trace.Called(self.now, token, f"client of n{n}", n, asks)
+        self.events.append(self._calls[token])
+
+    def _answered(self, token: Token, how: str) -> None:
+        call = self._calls[token]
+        done = {"Commit": True, "ReadAt": True, "Rejected": False}.get(how)
+        self.events.append(trace.Answered(self.now, token, call.client, call.node, "done" if done else how, done))
+
+
+def seconds(time: Instant) -> str:
+    return f"{time / SECOND:.3f} s"
+
+
+def _entries(first: int, last: int) -> str:
+    return f"entry {first}" if first == last else f"entries {first} to {last}"
+
+
+def _describe(entry: Entry) -> tuple[str, str]:
+    """The term and the content of an entry."""
+    if not entry.command:
+        return str(entry.term), "no-op"
+    _, batch = decode_command(entry.command)
+    return str(entry.term), ", ".join(f"write {each.payload.decode()}" for each in unpack(batch.requests))

@@ -1,0 +1,367 @@
+"""The simulated stages. Each has directed runs for its usual mistakes, and then random faults.
+
+A stage must not need the rules of a later one. So stage 1 ignores the logs, stage 2 lets only members with equal logs
+compete, and no member crashes before stage 4. A run's docstring is shown to the reader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple
+
+from ostraka.labs.raft.grader.observed import ENDLESS_REPLIES, ObservedCluster
+from ostraka.labs.raft.grader.rules import Mistake, names
+from ostraka.model.ids import NodeId, Token
+from ostraka.testing import directed_runs
+from ostraka.testing.directed_runs import MAX_WAIT, ROUND_TRIPS, SLOW_SAVE
+from ostraka.testing.engine_cluster import FaultRates
+
+ALL_TIMERS: Final = 2100  # Virtual milliseconds in which each election timer runs out.
+MAX_IDLE_MESSAGES: Final = 500  # For each member, during `ALL_TIMERS`. Heartbeats and their replies need about 40.
+ATTEMPTS: Final = 6  # A request may fail at a change of leader. Each attempt may take five election timeouts.
+WAITED: Final = f"After {MAX_WAIT // 1000} s"
+
+# Waiting for progress.
+
+
+def elect(cluster: ObservedCluster, side: Collection[NodeId] = ()) -> NodeId:
+    """Run until these connected members follow one leader, and return it. Default: all members."""
+    side, states = side or cluster.members, cluster.states
+
+    def newest_leader() -> NodeId:
+        return max((n for n in side if states[n].role == "leader"), key=lambda n: states[n].term, default=0)
+
+    def dissenters(leader: NodeId) -> list[NodeId]:
+        agreed = ("follower", states[leader].term, leader)
+        return [n for n in side if n != leader and (states[n].role, states[n].term, states[n].leader_id) != agreed]
+
+    if cluster.until(lambda: (leader := newest_leader()) and not dissenters(leader)):
+        return newest_leader()
+    if not cluster.messages:
+        raise Mistake(
+            f"{WAITED}, no member has sent a message.",
+            "In on_election_timeout, a member begins the next term as a candidate, votes for itself, and sends "
+            "RequestVote to each peer.",
+            "§5.2",
+        )
+    if leader := newest_leader():
+        raise Mistake(
+            f"{WAITED}, the leader n{leader} is not followed by {names(dissenters(leader))}.",
+            "A leader sends AppendEntries in on_heartbeat. Unless its term is outdated, the receiver adopts the term, "
+            "becomes a follower, sets leader_id, and resets its election timer.",
+            "§5.1, §5.2",
+        )
+    comparison = " Of two logs, one is always up to date enough: compare the last terms, and only then the lengths."
+    raise Mistake(
+        f"{WAITED}, {names(side)} have no leader, although they are a connected majority.",
+        "A member that sees a higher term adopts it, and can vote again. A candidate counts its own vote, and leads as "
+        f"soon as it has a majority. A refused request resets no timer.{comparison if cluster.chosen else ''}",
+        "§5.2, §5.4.1" if cluster.chosen else "§5.2",
+    )
+
+
+def succeeds(cluster: ObservedCluster, side: Collection[NodeId], request: Callable[[NodeId], Token | None]) -> bool:
+    """Repeat a request until it succeeds. The function gets the leader."""
+    for _ in range(ATTEMPTS):
+        token = request(elect(cluster, side)) or 0
+        cluster.until(lambda: token in cluster.ended)  # noqa: B023 [it is called at once]
+        if cluster.ended.get(token) in ("Commit", "ReadAt"):
+            return True
+    return False
+
+
+def commit(cluster: ObservedCluster, side: Collection[NodeId] = (), at: NodeId = 0) -> NodeId:
+    """Write at a member, by default the leader. Run until these members have applied it, and return their leader."""
+    side, states = side or cluster.members, cluster.states
+    is_done = succeeds(cluster, side, lambda leader: cluster.propose(at or leader)[0])
+    written = len(cluster.chosen)
+    if is_done and cluster.until(lambda: all(cluster.members[n].state[0].index >= written for n in side)):
+        return elect(cluster, side)
+    leader = elect(cluster, side)
+    own = states[leader]
+    if behind := [n for n in side if states[n].log != own.log]:
+        what = f"the log of the leader n{leader} has not reached {names(behind)}"
+        rule = (
+            "With each heartbeat, a leader sends the entries from next_index on. After a refusal it lowers next_index, "
+            "but never below 1. After a success it raises it. A follower replaces entries that conflict."
+        )
+    elif own.commit < own.last:
+        what = f"{names(side)} have entry {own.last}, but the leader n{leader} has not committed it"
+        rule = "A leader sets commit_index to the last entry of its term that a majority has. It counts itself, too."
+    elif behind := [n for n in side if states[n].commit < own.commit]:
+        what = f"the commit_index {own.commit} of the leader n{leader} has not reached {names(behind)}"
+        rule = "Each AppendEntries carries leader_commit, also one without entries. The follower sets its commit_index."
+    else:
+        what = f"the leader n{leader} has not added a client's write to its log"
+        rule = "In on_command, the leader appends Entry(self.current_term, command) to self.log."
+    raise Mistake(f"{WAITED}, {what}.", rule, "§5.3")
+
+
+def read(cluster: ObservedCluster, at: NodeId, side: Collection[NodeId] = ()) -> None:
+    if not succeeds(cluster, side, lambda _: cluster.read(at)):
+        raise Mistake(
+            f"{WAITED}, a read at n{at} has no answer, although n{elect(cluster, side)} leads a majority.",
+            "The leader calls answer_read for each read from on_read. A new leader appends a no-op, so that it commits "
+            "an entry of its term even if no client writes.",
+            "§8",
+        )
+
+
+def rest(cluster: ObservedCluster) -> None:
+    """Check that a cluster without faults and clients keeps its leader, and is quiet."""
+    leader = elect(cluster)
+    term, limit = cluster.states[leader].term, MAX_IDLE_MESSAGES * len(cluster.members)
+    messages = cluster.messages
+    if cluster.until(lambda: cluster.messages - messages > limit, ALL_TIMERS):
+        raise Mistake(f"The idle members have sent more than {limit} messages within two seconds.", ENDLESS_REPLIES)
+    if restless := [n for n, state in cluster.states.items() if state.term != term]:
+        raise Mistake(
+            f"Nothing has failed, but n{leader} does not stay the leader: the term has grown at {names(restless)}.",
+            "A leader sends AppendEntries to each peer in on_heartbeat. The receiver calls reset_election_timer.",
+            "§5.2",
+        )
+
+
+# Stage 1.
+
+
+def failover(cluster: ObservedCluster) -> None:
+    """The members elect a leader. It is cut off, and later returns."""
+    rest(cluster)
+    others = cluster.others(elect(cluster))
+    cluster.connect(others)
+    elect(cluster, others)
+    cluster.heal()
+    elect(cluster)
+
+
+def two_candidates(cluster: ObservedCluster) -> None:
+    """Two candidates of one term ask the same member for its vote."""
+    directed_runs.let_two_candidates_compete(cluster, restart="nobody")
+
+
+def no_majority(cluster: ObservedCluster) -> None:
+    """No part of the network has a majority, and many messages arrive twice."""
+    cluster.faults.doubling = 0.5
+    cluster.connect((1, 2), (3, 4))
+    if leader := cluster.await_role("leader", cluster.members, 2 * ALL_TIMERS):
+        raise Mistake(
+            f"n{leader} leads, although it reaches only one of the {len(cluster.members) - 1} other members.",
+            "A candidate needs the votes of more than half of all members. A reply that arrives twice counts once.",
+            "§5.2",
+        )
+
+
+def late_votes(cluster: ObservedCluster) -> None:
+    """A candidate gets the votes of its first term only in its second."""
+    candidate = cluster.await_role("candidate", cluster.members) or 1
+    term, voters = cluster.states[candidate].term, cluster.others(candidate)
+    cluster.delay(*voters)
+    cluster.run(ROUND_TRIPS)
+    cluster.delay()
+    cluster.connect()
+    cluster.until(lambda: cluster.states[candidate].term > term, ALL_TIMERS)
+    for voter in voters:
+        cluster.release(voter, candidate)
+    cluster.run(ROUND_TRIPS)
+
+
+def random_faults(cluster: ObservedCluster, crashes: bool = False, reads: bool = False) -> None:
+    """The network splits at random. It loses, delays and duplicates messages."""
+    dice, everyone = cluster.random, list(cluster.members)
+    for _ in range(6):
+        loss, slowest = dice.choice((0.0, 0.1, 0.3)), dice.choice((2, 30, 300))
+        cluster.faults = FaultRates(loss, 0.1, slowest, SLOW_SAVE if crashes else 0)
+        some = {*dice.sample(everyone, dice.randint(0, 1)), cluster.leader() or 1} if dice.random() < 0.7 else set()
+        cluster.connect(some, cluster.others(*some))
+        for _ in range(6):
+            if cluster.rules.checks_logs:
+                cluster.propose(dice.choice(everyone))
+            if reads:
+                cluster.read(dice.choice(everyone))
+            cluster.run(dice.choice((5, 50, 1000)))
+            if crashes and dice.random() < 0.2:
+                cluster.restart(dice.choice(everyone))
+    cluster.heal()
+    if cluster.rules.checks_logs:
+        commit(cluster)
+    elect(cluster)
+
+
+# Stage 2.
+
+
+def writes(cluster: ObservedCluster) -> None:
+    """Clients write at each member. A follower misses some writes, and returns."""
+    for n in cluster.members:
+        leader = commit(cluster, at=n)
+    cluster.connect(cluster.others(cluster.others(leader)[0]))
+    cluster.write(leader, 20)
+    cluster.run(ROUND_TRIPS)
+    cluster.heal()
+    commit(cluster)
+    rest(cluster)
+
+
+def unreliable_network(cluster: ObservedCluster) -> None:
+    """Clients write while messages are lost, duplicated and reordered."""
+    leader = elect(cluster)
+    cluster.faults = FaultRates(loss=0.15, doubling=0.1, slowest=50)
+    for _ in range(20):
+        cluster.propose(leader)
+        cluster.run(cluster.random.choice((1, 20, 100)))
+    cluster.heal()
+    commit(cluster)
+
+
+def conflicting_entries(cluster: ObservedCluster) -> None:
+    """A leader is cut off, and appends entries. It returns after two elections, and must replace them."""
+    first = commit(cluster)
+    others = cluster.others(first)
+    cluster.connect(others)
+    cluster.write(first, 4)
+    commit(cluster, others)
+    commit(cluster, others)
+    cluster.connect()  # After another election, the leader's next_index lies behind the conflict.
+    cluster.run(ALL_TIMERS)
+    cluster.connect(others)
+    leader = elect(cluster, others)
+    cluster.heal()
+    cluster.run(ROUND_TRIPS)
+    commit(cluster, at=leader)
+
+
+# Stage 3.
+
+
+def short_log(cluster: ObservedCluster) -> None:
+    """A member misses a committed entry. Then the leader is cut off."""
+    leader = elect(cluster)
+    informed, behind = cluster.others(leader)
+    cluster.connect((leader, informed))
+    commit(cluster, (leader, informed))
+    cluster.connect((informed, behind))
+    commit(cluster, (informed, behind))
+
+
+def long_old_log(cluster: ObservedCluster) -> None:
+    """A former leader has the longest log, but lacks a committed entry of a later term."""
+    first = elect(cluster)
+    others = cluster.others(first)
+    cluster.connect(others)
+    cluster.write(first, 5)
+    remaining = cluster.others(commit(cluster, others))
+    cluster.connect(remaining)
+    commit(cluster, remaining)
+
+
+def figure_8(cluster: ObservedCluster) -> None:
+    """Entries of an old term reach a majority, while another member has an entry of a later term."""
+    directed_runs.replace_entries_of_an_old_term(cluster)
+    cluster.heal()
+    commit(cluster)
+
+
+# Stage 4.
+
+
+def voter_restarts(cluster: ObservedCluster) -> None:
+    """A member votes, crashes at once, and is then asked by another candidate of the same term."""
+    directed_runs.let_two_candidates_compete(cluster, restart="voter")
+
+
+def winner_restarts(cluster: ObservedCluster) -> None:
+    """A member wins an election, crashes at once, and is then asked by another candidate of the same term."""
+    directed_runs.let_two_candidates_compete(cluster, restart="winner")
+
+
+def power_cut(cluster: ObservedCluster) -> None:
+    """All members crash at the moment at which a write is acknowledged."""
+    cluster.faults.slowest_save = SLOW_SAVE
+    leader = elect(cluster)
+    side = (leader, cluster.others(leader)[0])
+    cluster.connect(side)
+    succeeds(cluster, side, lambda leader: cluster.propose(leader)[0])
+    for n in cluster.members:
+        cluster.crash(n)
+    cluster.heal()
+    commit(cluster)
+
+
+def random_crashes(cluster: ObservedCluster) -> None:
+    """Members crash at random, while the network splits, and loses, delays and duplicates messages."""
+    random_faults(cluster, crashes=True)
+
+
+# Stage 5.
+
+
+def reads(cluster: ObservedCluster) -> None:
+    """Clients read at each member, before and after writes."""
+    for n in cluster.members:
+        read(cluster, n)
+        commit(cluster)
+
+
+def deposed_leader(cluster: ObservedCluster) -> None:
+    """A leader is cut off and replaced. It gets a read, and then replies that were sent long before."""
+    first = commit(cluster)
+    others = cluster.others(first)
+    cluster.delay(*others)
+    cluster.run(ROUND_TRIPS)
+    cluster.delay()
+    cluster.connect(others)
+    commit(cluster, others)
+    cluster.tell(f"n{first} gets a read.")
+    cluster.read(first)
+    cluster.run(ROUND_TRIPS)
+    for n in others:
+        cluster.release(n, first)
+    cluster.run(ROUND_TRIPS)
+
+
+def new_leader(cluster: ObservedCluster) -> None:
+    """A new leader gets a read. It has the last write, but does not know yet that it is committed."""
+    first = commit(cluster)
+    informed, behind = cluster.others(first)
+    cluster.connect((first, informed))
+    cluster.write(first, 20)
+    succeeds(cluster, (first, informed), lambda leader: cluster.propose(leader)[0])
+    cluster.connect((informed, behind))
+    cluster.await_role("leader", [informed])
+    cluster.tell(f"n{informed} gets a read.")
+    cluster.read(informed)
+    read(cluster, informed, (informed, behind))
+
+
+def random_reads(cluster: ObservedCluster) -> None:
+    """Clients read and write, while members crash and the network fails at random."""
+    random_faults(cluster, crashes=True, reads=True)
+
+
+class Stage(NamedTuple):
+    title: str
+    runs: dict[Callable[[ObservedCluster], None], tuple[int, ...]]  # The sizes of clusters. Each has its own seed.
+    checks_logs: bool = True
+
+
+STAGES: Final = (
+    Stage(
+        "one leader for each term",
+        {failover: (3, 5), two_candidates: (3, 3), no_majority: (4, 5), late_votes: (3, 3), random_faults: (3, 4, 5)},
+        checks_logs=False,
+    ),
+    Stage("a replicated log", {writes: (3, 5), unreliable_network: (3, 4, 5), conflicting_entries: (3, 3)}),
+    Stage(
+        "no committed entry is lost",
+        {short_log: (3,) * 6, long_old_log: (3,) * 6, figure_8: (3, 3), random_faults: (3, 3, 4, 5)},
+    ),
+    Stage(
+        "crashes",
+        {voter_restarts: (3,) * 8, winner_restarts: (3,) * 8, power_cut: (3,) * 8, random_crashes: (3, 3, 4, 5)},
+    ),
+    Stage(
+        "reads that are never stale",
+        {reads: (3,), deposed_leader: (3, 5), new_leader: (3, 3), random_reads: (3, 3, 4, 5)},
+    ),
+)

@@ -1,0 +1,170 @@
+"""`ostraka lab raft`, as the lesson uses it."""
+
+import ast
+import json
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.labs.raft.grader import guard
+from tests.labs.raft.variants import MUTANTS, ROOT, SOLUTION, changed
+from tests.releases.public_names import public_names
+
+PAGE = (ROOT / "docs/start/write_raft.md").read_text()
+SKELETON = ROOT / "src/ostraka/labs/raft/skeleton.py"
+FIRST_VOTE = "self.votes = {self.id}"
+
+
+@pytest.fixture
+def lab(tmp_path, monkeypatch, capsys):
+    """Run the command in an empty folder. Returns its exit code and its output."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("COLUMNS", "120")
+
+    def run(*arguments):
+        code = main(["lab", "raft", *arguments])
+        return code, "".join(capsys.readouterr())
+
+    return run
+
+
+@pytest.fixture
+def grade(lab):
+    def run(changes, *arguments):
+        Path("my_raft.py").write_text(changed(changes))
+        return lab("--grade", "my_raft.py", *arguments)
+
+    return run
+
+
+def test_the_new_skeleton_is_silent_and_is_told_where_to_begin(lab):
+    code, output = lab("--new", "my raft.py")
+    assert code == 0
+    code, output = lab(*shlex.split(output.splitlines()[-1])[3:])
+    assert code == 1
+    assert "no member has sent a message" in output and "on_election_timeout" in output
+
+
+def test_a_new_skeleton_replaces_no_file(lab):
+    Path("my_raft.py").write_text("mine")
+    code, output = lab("--new", "my_raft.py")
+    assert (code, Path("my_raft.py").read_text()) == (1, "mine")
+    assert "exists" in output
+
+
+def test_a_missing_file_is_not_created(lab):
+    code, output = lab("--grade", "typo.py")
+    assert code == 1 and "--new typo.py" in output and not Path("typo.py").exists()
+
+
+@pytest.mark.parametrize("arguments", [["election", "--new", "a.py"], ["raft", "--view"], ["raft", "--break", "a"]])
+def test_options_of_another_lab_are_refused(arguments, capsys):
+    with pytest.raises(SystemExit):
+        main(["lab", *arguments])
+    assert "ostraka lab raft" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("file", [SKELETON, SOLUTION], ids=["skeleton", "solution"])
+def test_only_public_names_are_imported(file):
+    imports = [each for each in ast.parse(file.read_text()).body if isinstance(each, ast.ImportFrom)]
+    [own] = [each for each in imports if each.module.startswith("ostraka")]
+    assert {each.name for each in own.names} <= set(public_names()[own.module])
+
+
+@pytest.mark.cluster
+def test_the_lesson_shows_the_real_report(grade):
+    [report] = re.findall(r"\$ ostraka lab raft --grade my_raft.py\n(Stage 1.*?)```", PAGE, re.DOTALL)
+    code, output = grade(MUTANTS["votes for any log"].changes)
+    assert (code, output.split()) == (1, report.split())
+
+
+def test_the_page_has_the_messages_and_the_violation(grade):
+    code, _ = grade(MUTANTS["votes twice"].changes, "--html", "run.html")
+    events = [json.loads(line) for line in re.findall(r'\{"event":.*', Path("run.html").read_text())]
+    assert code == 1
+    assert {"run", "sent", "arrived", "cut", "stands", "log", "explained"} <= {each["event"] for each in events}
+    assert "have both become the leader" in events[-1]["what"]
+
+
+@pytest.mark.parametrize(
+    ("code", "explanation", "names_the_line"),
+    [
+        ("self.log[7]", "raises IndexError", True),
+        ("exit()", "raises SystemExit", True),
+        ("while self.role != 'leader': pass", "is in an endless loop", True),
+        ("while self.role != 'leader': __import__('time').sleep(0.1)", "must not wait", True),
+        ("self.send(self.id, RequestVote(1, 0, 0))", "one of self.peers", True),
+        ("self.send(self.peers[0], RequestVote(1, None, 0))", "declared types", True),
+        ("self.send(self.peers[0], {'term': 1})", "make_engine", True),
+        ("self.answer_read(3)", "an argument of on_read", True),
+        ("self.role = 'Candidate'", "self.role is 'Candidate'", False),
+        ("self.voted_for = True", "self.voted_for is True", False),
+        ("self.log.append((1, None))", "self.log[1] is (1, None)", False),
+        ("self.log.append(Entry(1, b'no-op')); self.commit_index = 1", "None for a no-op", False),
+        ("self.log = []", "Entry(0) at index 0", False),
+    ],
+)
+def test_wrong_code_in_a_handler_is_explained(grade, monkeypatch, code, explanation, names_the_line):
+    if "pass" in code:
+        monkeypatch.setattr(guard, "MAX_CPU_SECONDS", 0.2)
+    exit_code, output = grade({FIRST_VOTE: f"{FIRST_VOTE}\n        {code}"})
+    assert exit_code == 1 and explanation in " ".join(output.split())
+    assert bool(re.search(rf"my_raft.py:\d+, in on_election_timeout\n *{re.escape(code)}", output)) == names_the_line
+
+
+@pytest.mark.parametrize(
+    ("changes", "explanation"),
+    [
+        ({"class Raft(RaftMember):": "class Raft(RaftMember)"}, "SyntaxError"),
+        ({"ENGINE =": "engine ="}, "ENGINE = make_engine"),
+        ({"def on_start": "def __init__"}, "create its attributes in on_start"),
+        ({"def last_index": "def role"}, "AttributeError"),
+    ],
+)
+def test_a_file_that_does_not_load_is_explained(grade, changes, explanation):
+    code, output = grade(changes)
+    assert code == 1 and explanation in " ".join(output.split())
+
+
+@pytest.mark.slow
+def test_the_simulator_runs_the_solution_as_the_lesson_says():
+    [command] = re.findall(r"(?m)^ostraka (simulate .*) --seeds", PAGE)
+    assert main([*command.replace("my_raft", SOLUTION.stem).split(), "--seed", "1"]) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_solution_passes_all_stages_with_etcdctl(grade, monkeypatch):
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
+    assert shutil.which("etcdctl")
+    code, output = grade({})
+    assert code == 0, output
+    assert output.count(": passed") == 6 and "not installed" not in output
+
+
+@pytest.fixture
+def only_last_stage(monkeypatch, tmp_path):
+    """Skip the simulated stages, on a machine without etcdctl."""
+    monkeypatch.setattr("ostraka.cli.commands.tools.raft_lab.STAGES", ())
+    monkeypatch.setattr(shutil, "which", lambda name: None)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_last_stage_works_without_etcdctl_and_leaves_no_files(grade, only_last_stage, tmp_path):
+    code, output = grade({})
+    assert code == 0 and "etcdctl is not installed" in output, output
+    assert not list(tmp_path.glob("ostraka-raft-*"))
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_last_stage_shows_the_exception_of_a_server(grade, only_last_stage):
+    code, output = grade({"self.append(command)": "assert b'value-' not in command, 'oops'; self.append(command)"})
+    assert code == 1 and "AssertionError: oops" in output and "in on_command" in output, output

@@ -1,0 +1,47 @@
+"""The simulated stages pass each correct Raft, and explain each usual mistake in its own stage."""
+
+import pytest
+
+from tests.labs.raft.variants import CORRECT, MUTANTS, UNFINISHED, engine_with, failure_in
+from tests.seeds import IS_SOAK, with_long_searches
+
+STAGES = range(1, 6)
+CLASSIC = {
+    "ignores the previous term",
+    "truncates without a conflict",
+    "commits beyond the message",
+    "votes for any log",
+    "commits an old term by counting",
+    "does not save its vote",
+    "saves entries after the reply",
+    "reads at once",
+}
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_mistake_is_explained_in_its_stage(name):
+    stage, explanation, changes = MUTANTS[name]
+    assert explanation in failure_in(stage, engine_with(changes))
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("stage", UNFINISHED)
+def test_a_stage_needs_no_rule_of_a_later_one(stage):
+    engine = engine_with(UNFINISHED[stage])
+    assert failure_in(stage - 1, engine) == ""
+    assert failure_in(stage, engine) != ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", with_long_searches(MUTANTS, *MUTANTS.keys() - CLASSIC))
+def test_a_mistake_passes_the_stages_before_its_own(name):
+    engine = engine_with(MUTANTS[name].changes)
+    assert not any(failure_in(stage, engine) for stage in range(1, MUTANTS[name].stage))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first_seed", range(0, 100, 10) if IS_SOAK else [0])
+@pytest.mark.parametrize("name", CORRECT)
+def test_a_correct_raft_passes(name, first_seed):
+    engine = engine_with(CORRECT[name])
+    assert [failure_in(stage, engine, first_seed) for stage in STAGES] == [""] * len(STAGES)

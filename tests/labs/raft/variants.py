@@ -1,0 +1,160 @@
+"""Variants of the lesson's solution: usual mistakes, and other ways to write a correct Raft."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+from ostraka.labs.raft.grader.grading import first_failure, load
+from ostraka.labs.raft.grader.stages import STAGES
+
+ROOT = Path(__file__).parents[3]
+SOLUTION = ROOT / "examples/raft_solution.py"
+
+
+def changed(changes):
+    """The solution, with each key replaced by its value."""
+    source = SOLUTION.read_text()
+    for old, new in changes.items():
+        assert old in source, old
+        source = source.replace(old, new)
+    return source
+
+
+def engine_with(changes):
+    return load(Path("variant.py"), changed(changes).encode())
+
+
+def failure_in(stage, engine, first_seed=0):
+    """The text that explains the failure of a stage, or ""."""
+    failed = first_failure(engine, STAGES[stage - 1], first_seed)
+    return f"{failed.mistake.what} {failed.mistake.rule} ({failed.mistake.paper})" if failed else ""
+
+
+class Mutant(NamedTuple):
+    stage: int
+    explanation: str  # A part of the grader's text that leads to the mistake.
+    changes: dict[str, str]
+
+
+UP_TO_DATE = "(request.last_log_term, request.last_log_index) >= (self.log[-1].term, self.last_index)"
+CONFLICT = "if index > self.last_index or self.log[index].term != entry.term:"
+OWN_TERM = " and self.log[index].term == self.current_term"
+SAVED_ENTRIES = "        self.save()\n        match = prev + len(request.entries)\n"
+CONFIRMED_ENTRIES = "AppendEntriesReply(self.current_term, True, match, request.read_round))\n"
+SAVED_VOTE = "self.voted_for = sender\n            self.save()\n"
+SENT_VOTE = "RequestVoteReply(self.current_term, granted))\n"
+NO_OP = "self.append(None)"
+KNOWS_COMMITS = "if self.log[self.commit_index].term != self.current_term:"
+NEW_READ = "self.reads.append((self.read_round, read))"
+FOLLOWER_COMMIT = "self.commit_index = max(self.commit_index, min(request.leader_commit, match))"
+PREVIOUS_DIFFERS = " or self.log[prev].term != request.prev_log_term"
+
+MUTANTS = {
+    "votes twice": Mutant(1, "at most one candidate in a term", {" and self.voted_for in (None, sender)": ""}),
+    "keeps its vote in a new term": Mutant(1, "can vote again", {"            self.voted_for = None\n": ""}),
+    "counts a duplicated vote": Mutant(
+        1, "arrive twice", {"self.votes = {self.id}": "self.votes = [self.id]", "votes.add(": "votes.append("}
+    ),
+    "counts an old vote": Mutant(
+        1, "may be late", {'is_current and self.role == "candidate"': 'self.role == "candidate"'}
+    ),
+    "takes half for a majority": Mutant(
+        1, "more than half", {"(len(self.peers) + 1) // 2 + 1": "len(self.peers) // 2 + 1"}
+    ),
+    "does not step down": Mutant(
+        1, "becomes a follower", {'self.voted_for = None\n            self.role = "follower"': "self.voted_for = None"}
+    ),
+    "keeps its timer at a heartbeat": Mutant(
+        1, "reset_election_timer", {"sender\n        self.reset_election_timer()": "sender"}
+    ),
+    "replies for ever": Mutant(1, "die down", {"if before != self.next_index[sender] <= self.last_index:": "if True:"}),
+    "ignores the previous term": Mutant(2, "prev_log_term", {PREVIOUS_DIFFERS: ""}),
+    "truncates without a conflict": Mutant(
+        2,
+        "only from the first conflict",
+        {SAVED_ENTRIES: "        self.log[prev + 1 :] = request.entries\n" + SAVED_ENTRIES},
+    ),
+    "keeps a conflicting entry": Mutant(2, "conflict", {CONFLICT: "if index > self.last_index:"}),
+    "appends entries twice": Mutant(
+        2, "none twice", {CONFLICT: "if True:", "log[index:] = [entry]": "log.append(entry)"}
+    ),
+    "commits beyond the message": Mutant(
+        2, "prev_log_index + len(entries)", {"min(request.leader_commit, match)": "request.leader_commit"}
+    ),
+    "commits without a majority": Mutant(
+        2,
+        "when a majority has confirmed",
+        {"self.reached_by_majority(self.last_index, self.match_index)": "self.last_index"},
+    ),
+    "never goes back in the log": Mutant(2, "lowers next_index", {"min(before, reply.match_index + 1)": "before"}),
+    "tells no follower of a commit": Mutant(2, "carries leader_commit", {FOLLOWER_COMMIT: "pass"}),
+    "votes for any log": Mutant(3, "§5.4.1", {UP_TO_DATE: "True"}),
+    "votes for the longer log": Mutant(3, "§5.4.1", {UP_TO_DATE: "request.last_log_index >= self.last_index"}),
+    "votes by the last term alone": Mutant(3, "§5.4.1", {UP_TO_DATE: "request.last_log_term >= self.log[-1].term"}),
+    "wants a later and longer log": Mutant(
+        3, "§5.4.1", {UP_TO_DATE: UP_TO_DATE + " and request.last_log_index >= self.last_index"}
+    ),
+    "commits an old term by counting": Mutant(3, "Figure 8", {OWN_TERM: ""}),
+    "commits an old term without a no-op": Mutant(
+        3, "Figure 8", {OWN_TERM: "", NO_OP: "pass", "MAX_ENTRIES = 16": "MAX_ENTRIES = 10**9"}
+    ),
+    "does not save its vote": Mutant(4, "saves its term and its vote", {SAVED_VOTE: "self.voted_for = sender\n"}),
+    "saves its vote after the reply": Mutant(
+        4, "before it sends", {SAVED_VOTE: "self.voted_for = sender\n", SENT_VOTE: SENT_VOTE + "        self.save()\n"}
+    ),
+    "does not save its candidacy": Mutant(4, "vote for itself", {"self.id\n        self.save()": "self.id"}),
+    "saves entries after the reply": Mutant(
+        4,
+        "saves entries before it confirms",
+        {
+            SAVED_ENTRIES: SAVED_ENTRIES.replace("self.save()", "pass"),
+            CONFIRMED_ENTRIES: CONFIRMED_ENTRIES + "        self.save()\n",
+        },
+    ),
+    "does not save as a leader": Mutant(4, "leader saves its own", {"command))\n        self.save()": "command))"}),
+    "reads at once": Mutant(5, "is stale", {NEW_READ: "self.answer_read(read)"}),
+    "reads before its first commit": Mutant(5, "committed an entry of its own term", {KNOWS_COMMITS: "if False:"}),
+    "reads after an old reply": Mutant(
+        5, "sent after the read", {"[sender], reply.read_round)": "[sender], self.read_round)"}
+    ),
+    "appends no no-op": Mutant(5, "appends a no-op", {NO_OP: "pass"}),
+}
+
+CORRECT = {
+    "the solution": {},
+    "without a limit for messages": {"MAX_ENTRIES = 16": "MAX_ENTRIES = 10**9"},
+    "with one entry for each heartbeat": {
+        "MAX_ENTRIES = 16": "MAX_ENTRIES = 1",
+        "min(before, reply.match_index + 1)": "before - 1",
+        "if before != self.next_index[sender] <= self.last_index:": "if False:",
+        "self.save()\n        self.on_heartbeat()": "self.save()",
+    },
+    "with a message for each reply of a lagging follower": {"if before != self.next_index": "if self.next_index"},
+    "with Figure 2's words for a follower's commit": {
+        FOLLOWER_COMMIT: "if request.leader_commit > self.commit_index: "
+        "self.commit_index = min(request.leader_commit, match)"
+    },
+    "with reads through the log": {
+        NEW_READ: "self.append(None); self.reads.append((self.last_index, read))",
+        "self.reached_by_majority(self.read_round, self.confirmed_round)": "self.commit_index",
+    },
+    "with a leader that sends before it saves": {
+        "self.save()\n        self.on_heartbeat()": "self.on_heartbeat()\n        self.save()"
+    },
+    "with a timer that each new term resets": {
+        "self.leader_id = None\n            self.save()": "self.reset_election_timer()\n            self.save()"
+    },
+    "with a leader that saves only when it commits": {
+        "command))\n        self.save()": "command))",
+        "            self.commit_index = index": "            self.save()\n            self.commit_index = index",
+    },
+    "with pipelining": {
+        "        term, commit =": "        self.next_index[peer] += len(entries)\n        term, commit =",
+        "= self.match_index[sender] + 1\n": "= max(before, self.match_index[sender] + 1)\n",
+    },
+}
+
+UNFINISHED = {5: {NO_OP: "pass", NEW_READ: "pass"}}
+"""For each stage, the changes that remove its rules and those of all later stages."""
+UNFINISHED[4] = UNFINISHED[5] | {"self.save()": "pass"}
+UNFINISHED[3] = UNFINISHED[4] | {UP_TO_DATE: "True", OWN_TERM: ""}
+UNFINISHED[2] = UNFINISHED[3] | {"self.append(command)": "pass"}

@@ -6,6 +6,7 @@ import ast
 import asyncio
 import re
 import shutil
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -19,6 +20,7 @@ from ostraka.backup import bucket_file
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
 from ostraka.backup.saving.export import backup, read_state
 from ostraka.cli.__main__ import main
+from ostraka.errors import AlreadyExists
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.flushing import Flusher
 from ostraka.server.process import platform
@@ -26,11 +28,13 @@ from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.log.log_end import noted_sequence
 from ostraka.storage.table import rocks, rocks_store
 from tests.backup.data_directories import values
+from tests.backup.people import CITIES, Person, people_of
 from tests.database.local_database import LocalDatabase
 from tests.server.machines import until
 
 USE_NEWEST_FORMAT = rocks_store.RocksStore.use_newest_format
 KEYS = [b"key%03d" % number for number in range(300)]
+PASSWORD = "secret"
 DOUBTS = "THESE KEYS MAY BE MISSING, OUTDATED, OR BACK AFTER THEIR DELETION:"
 
 
@@ -60,6 +64,22 @@ class Member:
         endpoints = ",".join(self.client.endpoints)
         assert not await asyncio.to_thread(main, f"bucket create hits --type counter --endpoints {endpoints}".split())
         await self.client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(TTL=3000, ID=7))
+
+    async def enable_users(self):
+        endpoints = f"--endpoints={','.join(self.client.endpoints)}"
+        for command in (f"user add root:{PASSWORD}", "user grant-role root root", "auth enable"):
+            assert not await asyncio.to_thread(main, [*command.split(), endpoints])
+        await self.shop.close()
+        self.client = ostraka.AsyncClient(self.client.endpoints, user="root", password=PASSWORD)
+        self.shop = ostraka.AsyncClient(self.client.endpoints, user="root", password=PASSWORD, keyspace="shop")
+
+    async def write_people(self):
+        """Rows move to other cities, and take the seats that others have left."""
+        for people in map(people_of, (self.client, self.shop)):
+            for number in self.dice.sample(range(12), 6):
+                note = self.dice.randbytes(self.dice.choice([10, 2500])).hex()
+                with suppress(AlreadyExists):
+                    await people.put(Person(number, self.dice.choice(CITIES), self.dice.randrange(20), note))
 
     async def write(self, count):
         self.content.default[b"leased"] = b"1"
@@ -125,6 +145,7 @@ def directories(root: Path, kind: str) -> tuple[Content, Content]:
     `after flush 0` to `after flush 5` are earlier copies.
 
     `kind`: "plain", "indexed", or "upgraded": the first writes are from before the history had its own files.
+    The last two also have users, and the collection `people` in both keyspaces. It is not part of the `Content`.
     Returns the content at the crash, when the copies begin, and that of the last flush before.
     """
 
@@ -138,6 +159,10 @@ def directories(root: Path, kind: str) -> tuple[Content, Content]:
                 if turn == (kind == "upgraded"):
                     await member.use_newest_format()
                 await member.write(120)
+                if kind != "plain":
+                    await member.write_people()
+                    if turn == 1:
+                        await member.enable_users()
                 if turn == 2:
                     await member.client.compact((await member.client.get(b"leased")).mod_revision)
                     await member.merge()
@@ -157,6 +182,7 @@ def directories(root: Path, kind: str) -> tuple[Content, Content]:
             await member.merge()
             member.copy(root / "merged", listed)
             await member.shop.close()
+            await member.client.close()
             return content, flushed
 
     with pytest.MonkeyPatch.context() as patch:
@@ -209,7 +235,7 @@ def recovered(directory: Path, output: Path, capsys) -> Result:
 
 def wrong_keys(result: Result, expected: Content, part: str) -> set:
     found, wanted = getattr(result.content, part), getattr(expected, part)
-    return {key for key in {*found, *wanted} if found.get(key) != wanted.get(key)}
+    return {key for key in {*found, *wanted} if found.get(key) != wanted.get(key) and not key.startswith(b"people/@")}
 
 
 def _in_backup(path):

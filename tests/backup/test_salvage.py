@@ -16,15 +16,16 @@ from ostraka.cli.__main__ import main
 from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, DeleteRange, Put
 from ostraka.database.deletions import steps
 from ostraka.database.rows.table import MvccTable
-from ostraka.errors import Corruption
+from ostraka.errors import Corruption, Refused
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import APPLIED, Descriptor
 from ostraka.storage.log.segment import read_undamaged
 from ostraka.storage.salvage.manifest import read_versions
 from ostraka.storage.table.damage import mark_damaged
 from ostraka.storage.table.rocks_store import RocksStore
-from tests.backup.damaged_members import DOUBTS, KEYS, directories, recovered, wrong_keys
+from tests.backup.damaged_members import DOUBTS, KEYS, PASSWORD, directories, recovered, wrong_keys
 from tests.backup.data_directories import write
+from tests.backup.people import check_indexes, root_password
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.seeds import IS_SOAK
@@ -88,7 +89,8 @@ def contents_of(directory):
 
 @pytest.mark.parametrize("seed", range(600 if IS_SOAK else 15))
 def test_each_key_is_right_or_in_a_named_range(members, seed, tmp_path, capsys):
-    root, expected, _ = members(("plain", "indexed", "upgraded")[seed % 3])
+    kind = ("plain", "indexed", "upgraded")[seed % 3]
+    root, expected, _ = members(kind)
     dice = Random(seed)
     source = dice.choice(["crashed"] * 6 + ["copied", "merged"])
     old = shutil.copytree(root / source, tmp_path / "old")
@@ -98,6 +100,24 @@ def test_each_key_is_right_or_in_a_named_range(members, seed, tmp_path, capsys):
     for part in PARTS:
         assert wrong_keys(result, expected, part) <= result.doubted[part], f"{part}, {faults}\n{result.report}"
     assert contents_of(old) == before
+    if kind != "plain":
+        check_after_printed_steps(tmp_path / "new", result.report)
+
+
+def check_after_printed_steps(new, report):
+    """A stranger reads nothing, and rows and indexes agree."""
+    password = root_password(report) or PASSWORD
+    with ostraka.connect(new) as stranger:
+        with pytest.raises(Refused, match="user name is empty"):
+            stranger.range(b"\0", b"\0")
+        with ostraka.connect(new, user="root", password=password) as client:
+            check_indexes(client)
+        commands = re.findall(r"ostraka (keyspace \w+ shop .*)", report)
+        for command in commands:
+            assert main([*shlex.split(command), f"--endpoints={new}", f"--user=root:{password}"]) == 0
+        if commands:
+            with ostraka.connect(new, user="root", password=password, keyspace="shop") as client:
+                check_indexes(client)
 
 
 def cut(path, dice):

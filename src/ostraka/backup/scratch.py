@@ -6,6 +6,7 @@ interrupted restores would leave no room for the next attempt.
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import sys
@@ -14,6 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Final
+
+from ostraka.errors import StorageError
 
 if sys.platform != "win32":
     import fcntl
@@ -33,6 +36,21 @@ def scratch_directory() -> Iterator[Path]:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 os.rename(lock.name, Path(directory, _LOCK))
         yield Path(directory)
+
+
+@contextmanager
+def naming_full_tmpdir() -> Iterator[None]:
+    """For work that writes only to TMPDIR. If that is full, raise a StorageError that says so."""
+    try:
+        yield
+    except (OSError, StorageError) as error:
+        # RocksDB's errors have only a text.
+        if any(os.strerror(code) in str(error) for code in (errno.ENOSPC, errno.EDQUOT)):
+            raise StorageError(
+                f"{gettempdir()} is full: set TMPDIR to a directory with room for a copy of the data; nothing was "
+                "changed"
+            ) from error
+        raise
 
 
 def _delete_if_abandoned(directory: Path) -> None:

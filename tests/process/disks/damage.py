@@ -32,3 +32,9 @@ def flip(path: Path, *offsets: int) -> None:
     for offset in offsets:
         content[offset] ^= 0x10
     path.write_bytes(content)
+
+
+def make_unreadable(file: Path) -> None:
+    """Make reads of the file fail with EIO, like a bad sector."""
+    file.unlink()
+    file.symlink_to("/proc/self/mem")

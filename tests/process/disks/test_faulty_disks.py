@@ -13,7 +13,7 @@ from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import FAST, Start
-from tests.process.disks.damage import SEGMENT, flip, log_after_failure
+from tests.process.disks.damage import SEGMENT, flip, log_after_failure, make_unreadable
 from tests.process.disks.lying_server import COMPACTS, SERVER
 from tests.process.recorder import Recorder, fetch, leader, put, settled, until, verify
 
@@ -106,12 +106,6 @@ def test_a_member_stops_if_its_log_cannot_be_restored(start: Start) -> None:
 
 def damage_whole_file(file: Path) -> None:
     flip(file, *range(0, file.stat().st_size, 50))
-
-
-def make_unreadable(file: Path) -> None:
-    """Make reads of the file fail with EIO, like a bad sector."""
-    file.unlink()
-    file.symlink_to("/proc/self/mem")
 
 
 def put_and_damage(cluster: Cluster, node: MemberProcess, short: bool, damage: Callable[[Path], None]) -> None:

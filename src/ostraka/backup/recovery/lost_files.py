@@ -1,4 +1,4 @@
-"""Substitutes for a survivor's files `identity` and `birth`, from its log. Their loss must not cost its data."""
+"""A survivor's small files. Their loss must not cost its data, so its log replaces `identity` and `birth`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,22 @@ from ostraka.node.snapshots.state_location import record_decoder
 from ostraka.storage.birth_record import Birth, read_birth
 from ostraka.storage.disk import Files
 from ostraka.storage.identity import Identity, read_identity
+from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.log.segment import Record
 from ostraka.storage.log.wal import owner_of_log
+from ostraka.storage.table.damage import is_bad_sector
+
+
+class SurvivingFiles(DirectoryFiles):
+    """A small file with a bad sector reads as empty, which counts as damage. The log's reader skips such sectors."""
+
+    def read(self, name: str, size: int = -1, offset: int = 0) -> bytes:
+        try:
+            return super().read(name, size, offset)
+        except OSError as error:
+            if "wal" in name or not is_bad_sector(error):
+                raise
+            return b""
 
 
 def find_identity(files: Files) -> Identity | None:

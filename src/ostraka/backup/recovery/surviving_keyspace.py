@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from ostraka.backup.etcd_file.bbolt import Buckets, with_digest
 from ostraka.backup.etcd_file.contents import without_history
 from ostraka.backup.recovery.salvage.losses import Losses
+from ostraka.backup.recovery.salvage.structures import Structures, pairs_in
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
 from ostraka.backup.recovery.survivors import Recovered, shows_loss
 from ostraka.backup.saving.export_keyspace import KeyspaceState
@@ -37,6 +38,7 @@ from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis
 from ostraka.node.sharding.keyspaces import machines
 from ostraka.sharding.commands import (
     ABORTED,
+    ALL_KEYS,
     HeldRanges,
     Holding,
     ListHeldRanges,
@@ -107,16 +109,19 @@ class SurvivingKeyspace:
         else:
             self.has_gaps |= not self._is_complete
 
-    def backup(self, is_newest: bool = False) -> Iterator[bytes]:
-        """A backup of the keyspace, in pieces, for `ostraka keyspace restore`.
+    def backup(self, is_newest: bool = False) -> tuple[Iterator[bytes], Structures]:
+        """A backup of the keyspace, in pieces, for `ostraka keyspace restore`, and its structures in doubt.
 
         `is_newest`: with all versions of a torn keyspace, also those of incomplete transactions.
         """
         revision = self._newest if is_newest else self.revision
         state = KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges)
-        if self.losses.history:
-            return with_digest(partial(without_history, partial(_without_repeats, state), revision))
-        return with_digest(state.with_history)
+        present = partial(without_history, partial(_without_repeats, state), revision)
+        has_parts_of_transactions = is_newest or self.has_gaps or self.lost_groups
+        structures = Structures(Losses([*ALL_KEYS]) if has_parts_of_transactions else self.losses, pairs_in(present))
+        if structures.collections:
+            return with_digest(lambda: structures.reset_in_backup(present())), structures
+        return with_digest(present if self.losses.history else state.with_history), structures
 
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.sources_of(group), self._recovered.placements.groups.get(group)

@@ -9,7 +9,7 @@ loss: see `shows_loss`. Writes that only absent members had leave no trace. The 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
@@ -20,9 +20,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ostraka.backup.recovery.divergence import changes, continues, require_no_fork, require_one_lineage
-from ostraka.backup.recovery.lost_files import find_birth, find_identity
+from ostraka.backup.recovery.lost_files import SurvivingFiles, find_birth, find_identity
 from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.salvage.store import Salvaged, salvage
+from ostraka.backup.recovery.salvage.structures import Structures
+from ostraka.backup.recovery.salvage.users import needs_lock
 from ostraka.backup.recovery.salvage.versions import (
     GROUPS,
     SurvivingLog,
@@ -32,8 +34,9 @@ from ostraka.backup.recovery.salvage.versions import (
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restoring.new_directory import require_finished
 from ostraka.backup.restoring.restore import PartialCommits, raise_revision
+from ostraka.backup.scratch import naming_full_tmpdir
 from ostraka.consensus.engines import ENGINES
-from ostraka.database import lease
+from ostraka.database import lease, mvcc
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
 from ostraka.database.cluster import backup_series, buckets, catalog, keyspaces
@@ -66,13 +69,14 @@ from ostraka.node.snapshots.state_location import (
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import read_hard_states
-from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
+from ostraka.storage.log.log_directory import log_directory
 from ostraka.storage.log.log_end import noted_sequence
 from ostraka.storage.log.segment import Record
 from ostraka.storage.log.wal import read_set_aside, read_undamaged_records
 from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_writing
 from ostraka.storage.salvage.manifest import has_unlisted_files
-from ostraka.storage.table.damage import is_damage_of_files, marked_damage, require_no_fault_of_the_process
+from ostraka.storage.table.backing import Pair
+from ostraka.storage.table.damage import ASIDE, is_damage_of_files, marked_damage, require_no_fault_of_the_process
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -92,6 +96,7 @@ class Survivor(msgspec.Struct):
     set_aside: list[list[Record]]  # The same for a damaged log that the node has replaced.
     own_log: SurvivingLog  # Without the log that was set aside.
     has_log_end: bool  # True if the file `log-end` would show that the log was shortened.
+    table_name: str = TABLE_DIRECTORY  # The directory of its table, within `path`.
     store: ReadOnlyStore | None = None
     table: Table | None = None
     table_damage: str = ""
@@ -103,6 +108,10 @@ class Survivor(msgspec.Struct):
     def engine(self) -> str:
         """The name of the cluster's consensus engine."""
         return self.birth.consensus.partition(":")[0]
+
+    @property
+    def table_path(self) -> Path:
+        return self.path / self.table_name
 
     @property
     def is_data_node(self) -> bool:
@@ -183,7 +192,7 @@ def read_survivor(path: Path) -> Survivor:
             f"the log of {path} is not in {log_directory(path)}: copy its files wal-* to {path}, and delete the file "
             f"log-directory there"
         )
-    files = DirectoryFiles(path)
+    files = SurvivingFiles(path)
     identity = find_identity(files)
     if identity is None:
         raise ConfigurationError(f"{path} is not a data directory of Ostraka: give the --data-dir of a member")
@@ -216,19 +225,33 @@ def read_survivor(path: Path) -> Survivor:
         path, identity, birth, runs, damage, max(dates, default=None), records, set_aside, own_log, has_log_end
     )
     _open_table(survivor)
+    if _awaits_refill(survivor):
+        survivor.table_name += ASIDE
+        survivor.store = survivor.table = None
+        _open_table(survivor)
     return survivor
 
 
+def _awaits_refill(survivor: Survivor) -> bool:
+    """True if a start has set a damaged table aside, and neither the new table nor the log has its data."""
+    if survivor.applied is not None or not (survivor.path / (TABLE_DIRECTORY + ASIDE)).is_dir():
+        return False
+    path = survivor.table_path
+    # A damaged table may only look empty. Its files are newer than those that were set aside.
+    is_empty = not (any(path.glob("*.sst")) if survivor.table_damage else has_unlisted_files(path))
+    return is_empty and not _log_of(survivor).continues({})
+
+
 def _open_table(survivor: Survivor) -> None:
-    path = survivor.path / TABLE_DIRECTORY
-    survivor.table_damage = marked_damage(path)
+    survivor.table_damage = marked_damage(survivor.table_path)
     if survivor.table_damage:
         return
-    try:
-        _use_store(survivor, open_without_writing(path))
-    except StorageError as error:
-        require_no_fault_of_the_process(error)
-        survivor.table_damage = str(error)
+    with naming_full_tmpdir():
+        try:
+            _use_store(survivor, open_without_writing(survivor.table_path))
+        except StorageError as error:
+            require_no_fault_of_the_process(error)
+            survivor.table_damage = str(error)
 
 
 def _use_store(survivor: Survivor, store: ReadOnlyStore) -> None:
@@ -247,7 +270,7 @@ def _salvage_unless_whole(survivors: Sequence[Survivor]) -> None:
         if not damage[-1]:
             return
     for each, reason in zip(survivors, damage, strict=True):
-        path = each.path / TABLE_DIRECTORY
+        path = each.table_path
         marked = marked_damage(path)
         each.table_damage = reason
         each.salvaged = salvage(path, _log_of(each), is_distrusted=bool(marked) and not is_damage_of_files(marked))
@@ -257,7 +280,7 @@ def _salvage_unless_whole(survivors: Sequence[Survivor]) -> None:
 def _hidden_damage(survivor: Survivor) -> str:
     """The damage of a table that could be opened; "" if there is none. All its rows are read."""
     assert survivor.store is not None, "it is open"
-    path, rows = survivor.path / TABLE_DIRECTORY, survivor.store.table(GROUPS)
+    path, rows = survivor.table_path, survivor.store.table(GROUPS)
     try:
         for _ in rows.scan(b"", None):
             pass
@@ -350,7 +373,11 @@ class Recovered:
         for entry in self.log.entries:  # The changes stay in memory, since the table is never committed.
             self.database.apply(entry, self.table)
         self.known: Final[KnownMembers] = self.database.read(ListMembers(), self.table)
-        self.revision: Final[int] = self.database.read(ReadStatus(), self.table).revision
+        self.structures: Final = Structures(self.losses, self._pairs())
+        # The reset of indexes in `fill` takes a revision.
+        revision = self.database.read(ReadStatus(), self.table).revision
+        self.revision: Final[int] = revision + 1 if self.structures.collections else revision
+        self.needs_lock: Final = needs_lock(self.database.read(ReadAuth(), self.table), self.losses, self.log.entries)
         undamaged = {each.identity.member for each in self.survivors if self.is_intact(each)}
         is_quorum = have_all_commits(birth.consensus, self.log.members, undamaged)
         if is_quorum:  # Then the entries of the logs count as committed, so they must fit, too.
@@ -363,6 +390,11 @@ class Recovered:
         self.buckets: Final = buckets.known(self.catalog)
         groups = [DEFAULT_GROUP, *[group for each in self.keyspaces for group in each.groups]]
         require_no_fork([each.path for each in self.survivors], [self._tables_of(group) for group in groups])
+
+    def _pairs(self) -> Iterator[Pair]:
+        for _, row in Deletions(TrackedTable(self.table)).table.scan(b"c", b"d"):
+            pair = mvcc.decode_pair(row)
+            yield pair.key, pair.value
 
     def _tables_of(self, group: GroupId) -> dict[Path, Table]:
         found = {}
@@ -461,6 +493,8 @@ class Recovered:
         row = table.get(STATE_KEY)
         state = DatabaseState() if row is None else decode_state(row)
         state.full_members = ()
+        state.revision = self.revision
+        self.structures.reset_in_table(table, commit, self.revision)
         raise_revision(table, commit, state, bump, mark_compacted)
 
 

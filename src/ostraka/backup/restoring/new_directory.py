@@ -34,8 +34,13 @@ from ostraka.storage.table.table import TABLE_DIRECTORY, Table
 FIRST_INDEX: Final = 1
 """The log position of the state. It is not 0, so that a member with an empty log can't continue from there."""
 
+ROOT_PASSWORD_FILE: Final = "root-password"
+"""A file that `ostraka recover` writes if it locks the database. The member warns as long as the file exists."""
+
 _UNFINISHED: Final = "unfinished-table"
-_WRITTEN: Final = re.compile(r"(unfinished-table|table|birth|identity|log-directory|wal|wal-[0-9a-f]+)(\.new)?")
+_WRITTEN: Final = re.compile(
+    r"(unfinished-table|table|birth|identity|log-directory|root-password|wal|wal-[0-9a-f]+)(\.new)?"
+)
 
 Fill = Callable[[Table, Callable[[], None]], None]
 """Writes the state to a table. The second argument commits the rows so far; call it after some MB at the latest."""

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
+import secrets
 from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b
 from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
+import bcrypt
 import msgspec
 
 from ostraka.backup.etcd_file.bbolt import BboltFile
+from ostraka.backup.recovery.salvage.users import lock
 from ostraka.backup.restoring.etcd_directory import RestoredMember
-from ostraka.backup.restoring.new_directory import FIRST_INDEX, write_directory
+from ostraka.backup.restoring.new_directory import FIRST_INDEX, ROOT_PASSWORD_FILE, write_directory
 from ostraka.backup.restoring.restore import Restored, fill
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
@@ -105,11 +109,29 @@ def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | Non
     """
     origin = blake2b(f"{config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
     origin.update(recovered.origin())
-    fill = partial(recovered.fill, bump=bump, mark_compacted=mark_compacted)
+
+    def write(table: Table, commit: Callable[[], None]) -> None:
+        recovered.fill(table, commit, bump, mark_compacted)
+        if recovered.needs_lock:
+            lock(AuthState(TrackedTable(table)), _new_root_password(config))
+
     index = max(recovered.last, FIRST_INDEX)
     member = _new_member(config, origin.digest())
     version = recovered.database.read(ReadStatus(), recovered.table).cluster_version
-    write_directory(config.data_dir, *member, fill, index, recovered.stamp, config.wal_dir, version=version)
+    write_directory(config.data_dir, *member, write, index, recovered.stamp, config.wal_dir, version=version)
+
+
+def _new_root_password(config: ServerConfig) -> bytes:
+    """Write a random password to a file in the new directory, and return its hash. Raises OSError.
+
+    Several first members need the same state, so they get none: the file and the result are empty.
+    """
+    password = secrets.token_hex(16).encode() if len(config.initial_cluster) == 1 else b""
+    with open(config.data_dir / ROOT_PASSWORD_FILE, "xb", opener=partial(os.open, mode=0o600)) as file:
+        file.write(password and password + b"\n")
+        file.flush()
+        os.fsync(file.fileno())
+    return password and bcrypt.hashpw(password, bcrypt.gensalt(config.bcrypt_cost, b"2a"))
 
 
 def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMember) -> None:

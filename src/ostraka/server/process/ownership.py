@@ -13,7 +13,7 @@ import os
 import re
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,7 +25,7 @@ _OWN_PATH: Final = re.compile(
     r"""
     process-\d+ | (process-\d+/)? (
         LOCK | (workers|programs|server)\.lock | workers\.secret | client\.sock
-        | identity | birth | callers | founding | joining | newcomer | rejoin-id | removed
+        | identity | birth | callers | founding | joining | newcomer | rejoin-id | removed | root-password
         | (damaged-)?wal-\d{16} | wal\.(retained|index)-\d{16} | wal\.new
         | (new\.)?hard-state | log-end | log-directory | reserve
         | calls | calls\.initial | events\.jsonl | evidence-[0-9a-f]+
@@ -69,16 +69,15 @@ class NewFiles:
             self._owner = model.stat()
             if os.geteuid() == ROOT and self._owner.st_uid != ROOT:
                 # A file that was there before may be root's on purpose.
-                self._earlier = {(each.name, each.inode) for each in self._files_of_root()}
+                self._earlier = {(each.name, each.inode) for each in _files_of_root(directories)}
                 self._timer = loop.call_later(SEARCH_INTERVAL, self._repeat)
 
     def give_to_owner(self) -> None:
         if self._timer is None:
             return
-        for directory, name, inode in self._files_of_root():
-            if (name, inode) not in self._earlier:
-                with suppress(OSError):  # It was just deleted, or the file system has no owners.
-                    os.chown(name, self._owner.st_uid, self._owner.st_gid, dir_fd=directory, follow_symlinks=False)
+        for each in _files_of_root(self._directories):
+            if (each.name, each.inode) not in self._earlier:
+                _give(each.name, self._owner, each.directory)
 
     def close(self) -> None:
         if self._timer is not None:
@@ -90,19 +89,40 @@ class NewFiles:
         self.give_to_owner()
         self._timer = self._loop.call_later(SEARCH_INTERVAL, self._repeat)
 
-    def _files_of_root(self) -> Iterator[_File]:
-        tops = [Path(os.path.realpath(each)) for each in self._directories]
-        for top in tops:
-            with suppress(OSError):
-                for parent, folders, files, directory in os.fwalk(top):
-                    own = [name for name in (*folders, *files) if _is_own(Path(parent, name), top, tops)]
-                    folders[:] = [name for name in folders if name in own]  # The others are not searched.
-                    for name in own:
-                        with suppress(FileNotFoundError):
-                            found = os.lstat(name, dir_fd=directory)
-                            # A hard link may lead to a file outside of the database.
-                            if found.st_uid == ROOT and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):
-                                yield _File(directory, name, found.st_ino)
+
+@contextmanager
+def owned_like(model: Path, directories: Sequence[Path]) -> Iterator[None]:
+    """If root writes a new database in this block, give it to the owner of `model`.
+
+    A directory that was there before keeps its owner: its path may be another user's link to a directory of root.
+    """
+    new = [each for top in directories for each in (top, *top.parents) if not os.path.lexists(each)]
+    yield
+    if os.geteuid() == ROOT and model.exists() and (owner := model.stat()).st_uid != ROOT:
+        for file in _files_of_root(directories):
+            _give(file.name, owner, file.directory)
+        for directory in new:
+            _give(directory, owner)
+
+
+def _give(path: str | Path, owner: os.stat_result, directory: int | None = None) -> None:
+    with suppress(OSError):  # It was just deleted, or the file system has no owners.
+        os.chown(path, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
+
+
+def _files_of_root(directories: Sequence[Path]) -> Iterator[_File]:
+    tops = [Path(os.path.realpath(each)) for each in directories]
+    for top in tops:
+        with suppress(OSError):
+            for parent, folders, files, directory in os.fwalk(top):
+                own = [name for name in (*folders, *files) if _is_own(Path(parent, name), top, tops)]
+                folders[:] = [name for name in folders if name in own]  # The others are not searched.
+                for name in own:
+                    with suppress(FileNotFoundError):
+                        found = os.lstat(name, dir_fd=directory)
+                        # A hard link may lead to a file outside of the database.
+                        if found.st_uid == ROOT and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):
+                            yield _File(directory, name, found.st_ino)
 
 
 def _is_own(path: Path, top: Path, tops: Sequence[Path]) -> bool:

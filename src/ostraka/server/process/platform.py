@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.backup.recovery.salvage.versions import SurvivingLog, log_positions
-from ostraka.backup.restoring.new_directory import require_finished
+from ostraka.backup.restoring.new_directory import ROOT_PASSWORD_FILE, require_finished
 from ostraka.errors import (
     ConfigurationError,
     Corruption,
@@ -159,6 +159,11 @@ class ServerPlatform(Platform):
             self._require_log_for_unlisted_files(identity, birth)
         self._store = self._open_table(birth, can_refill)
         self._closers.append(self._store.close)
+        if (password := self._config.data_dir / ROOT_PASSWORD_FILE).exists():
+            log.warning(
+                "`ostraka recover` has locked this database, since its users were in doubt: log in as root, and check "
+                f'them (docs/operate/recovery.md, "Users in doubt"); then delete {password}'
+            )
         return self._store
 
     def _require_log_for_unlisted_files(self, identity: Identity, birth: Birth) -> None:

@@ -18,6 +18,8 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
+from ostraka.storage.table.damage import readable_start
+
 _BLOCK_BYTES: Final = 32 << 10
 _HEADER: Final = struct.Struct("<IHB")  # Of a record's fragment: checksum, length and type.
 _WHOLE, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
@@ -100,9 +102,9 @@ def has_unlisted_files(directory: Path) -> bool:
 def _read_manifest(directory: Path) -> bytes:
     manifests = sorted(directory.glob("MANIFEST-*"), key=lambda each: (len(each.name), each.name))
     with suppress(FileNotFoundError):  # CURRENT may be lost, or name a MANIFEST that is newer than the copy.
-        current = (directory / "CURRENT").read_bytes().strip()
+        current = readable_start(directory / "CURRENT").strip()
         manifests = [each for each in manifests if each.name.encode() == current] or manifests
-    return manifests[-1].read_bytes() if manifests else b""
+    return readable_start(manifests[-1]) if manifests else b""
 
 
 def write_manifest(directory: Path, files: Sequence[TableFile]) -> None:

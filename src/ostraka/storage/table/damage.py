@@ -22,6 +22,7 @@ ASIDE: Final = ".damaged"
 """Suffix of the directory of a damaged store."""
 
 _MARK: Final = "DAMAGED"
+_SECTOR_BYTES: Final = 4096
 
 _UNREADABLE: Final = frozenset(getattr(errno, name, errno.EIO) for name in ("EIO", "EBADMSG", "EUCLEAN"))
 """The codes for a bad sector, and for blocks whose checksums the file system itself finds wrong."""
@@ -126,6 +127,23 @@ def _is_unreadable(file: Path) -> bool:
     except OSError as error:
         return error.errno in _UNREADABLE
     return False
+
+
+def readable_start(file: Path) -> bytes:
+    """The content of a file up to its first bad sector. Raises OSError for other failures."""
+    content = bytearray()
+    try:
+        with file.open("rb", buffering=0) as opened:
+            while block := opened.read(_SECTOR_BYTES):
+                content += block
+    except OSError as error:
+        if not is_bad_sector(error):
+            raise
+    return bytes(content)
+
+
+def is_bad_sector(error: OSError) -> bool:
+    return error.errno in _UNREADABLE
 
 
 def set_aside(path: Path) -> Path:

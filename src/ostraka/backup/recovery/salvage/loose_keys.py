@@ -9,14 +9,17 @@ from heapq import merge
 from ostraka.backup.etcd_file.bbolt import Buckets, with_digest
 from ostraka.backup.etcd_file.contents import without_history
 from ostraka.backup.etcd_file.history import History
+from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.salvage.store import LOST_LEASE_TTL
+from ostraka.backup.recovery.salvage.structures import Structures, pairs_in
 from ostraka.backup.saving.export_keyspace import keyspace_buckets
 from ostraka.database import mvcc
 from ostraka.model.machine import TableView
+from ostraka.sharding.commands import ALL_KEYS
 
 
-def newest_versions(tables: Sequence[TableView]) -> Iterator[bytes]:
-    """The backup in pieces. It has the newest version of each key in any of these tables. Raises StorageError."""
+def newest_versions(tables: Sequence[TableView]) -> tuple[Iterator[bytes], Structures]:
+    """The backup in pieces, and its structures. It has each key's newest version in any table. Raises StorageError."""
     revision = 1
     ttls = {}
     for table in tables:
@@ -30,4 +33,6 @@ def newest_versions(tables: Sequence[TableView]) -> Iterator[bytes]:
         history = History(lambda: merge(*[each.scan(b"h", b"i") for each in tables]), revision, 0)
         return keyspace_buckets(0, history, ttls)
 
-    return with_digest(partial(without_history, buckets, revision))
+    present = partial(without_history, buckets, revision)
+    structures = Structures(Losses([*ALL_KEYS]), pairs_in(present))
+    return with_digest(lambda: structures.reset_in_backup(present())), structures

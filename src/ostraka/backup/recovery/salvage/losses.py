@@ -23,6 +23,7 @@ class Losses(msgspec.Struct):
     keys: list[KeyRange] = []  # These keys may be missing or outdated, or be back after their deletion.
     history: bool = False  # Earlier versions of keys are missing.
     settings: bool = False  # The rows beside the keys are in doubt: leases, users, locks of transactions, and so on.
+    users: bool = False  # The rows in doubt include those of users and roles, or the one that enables them.
     position: bool = False  # The log position is unknown, so the log can't continue this table.
 
     @property
@@ -46,13 +47,9 @@ class Losses(msgspec.Struct):
 
         A transaction may depend on any lost key or version. A plain write depends only on leases, users and sessions.
         """
-        if not (self.is_partial or self.history):
-            return
-        for batch in [batch for entry in entries for batch in entry.batches]:
-            with suppress(*UNDECODABLE):  # Such a batch did nothing.
-                for request in unpack(batch.requests):
-                    with suppress(*UNDECODABLE):
-                        self.keys += _written(decode(request.payload), self.settings)
+        if self.is_partial or self.history:
+            for command in commands_in(entries, decode):
+                self.keys += _written(command, self.settings)
 
     def ranges(self) -> list[KeyRange]:
         """The ranges in order, without overlaps."""
@@ -63,6 +60,15 @@ class Losses(msgspec.Struct):
             elif joined[-1].end and (not end or end > joined[-1].end):
                 joined[-1] = KeyRange(joined[-1].start, end)
         return joined
+
+
+def commands_in(entries: Iterable[Entry], decode: Callable[[bytes], object]) -> Iterator[object]:
+    """The commands of these entries."""
+    for batch in [batch for entry in entries for batch in entry.batches]:
+        with suppress(*UNDECODABLE):  # Such a batch did nothing.
+            for request in unpack(batch.requests):
+                with suppress(*UNDECODABLE):
+                    yield decode(request.payload)
 
 
 def _written(part: object, is_in_doubt: bool) -> Iterator[KeyRange]:

@@ -16,7 +16,7 @@ from ostraka.backup.recovery.salvage.keys import KEY_ROWS, RebuiltKeys
 from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.salvage.versions import GROUPS, Choice, SurvivingLog, choose_version, group_prefixes
 from ostraka.backup.restoring.restore import PartialCommits
-from ostraka.backup.scratch import scratch_directory
+from ostraka.backup.scratch import naming_full_tmpdir, scratch_directory
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import SAVED_HISTORY
@@ -56,7 +56,7 @@ def salvage(directory: Path, log: SurvivingLog, is_distrusted: bool) -> Salvaged
 
     `is_distrusted`: its rows may be wrong, although their checksums are right.
     """
-    with scratch_directory() as scratch:
+    with naming_full_tmpdir(), scratch_directory() as scratch:
         choice = choose_version(directory, scratch, log)
         choice = choice._replace(is_guess=choice.is_guess or is_distrusted)
         prefixes = group_prefixes(choice.rows.table(GROUPS))
@@ -84,7 +84,7 @@ class _GroupCopy:
         self._rows: Final = choice.rows
         self._is_guess: Final = choice.is_guess
         self._group: Final = group
-        self._losses: Final = Losses(settings=choice.is_guess)
+        self._losses: Final = Losses(settings=choice.is_guess, users=choice.is_guess)
         self._prefix: Final = self._choose_generation(store.table(DESCRIPTORS), prefixes)
         self._table: Final = store.table(self._prefix)
         self._scratch: Final = store.table(_SCRATCH + self._prefix)
@@ -119,6 +119,7 @@ class _GroupCopy:
         for start, stop in list(pairwise(borders))[::2]:
             self._copy(start, stop)
             losses.settings |= bool(self._rows.holes_in(COMMON_FAMILY, self._prefix + start, self._prefix + stop))
+        losses.users |= bool(self._rows.holes_in(COMMON_FAMILY, self._prefix + b"u", self._prefix + b"v"))
         for key in _CACHES:
             self._table.delete(key)
         keys = RebuiltKeys(self._rows, self._prefix, self._table, self._scratch, losses)

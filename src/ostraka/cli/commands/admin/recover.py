@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import filecmp
+import os
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -15,9 +16,11 @@ from ostraka.backup.bucket_file import SUFFIX
 from ostraka.backup.recovery.confirmed_state import continue_all, latest_confirmed, needed_confirmations
 from ostraka.backup.recovery.salvage.loose_keys import newest_versions
 from ostraka.backup.recovery.salvage.losses import Losses
+from ostraka.backup.recovery.salvage.structures import Structures
 from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
 from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
+from ostraka.backup.restoring.new_directory import ROOT_PASSWORD_FILE
 from ostraka.backup.saving.export import backup
 from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
 from ostraka.cli.paths import path_argument
@@ -28,11 +31,14 @@ from ostraka.database.cluster import nodes
 from ostraka.database.commands import Keyspace, NodeState
 from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
+from ostraka.links import ROOT
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import KeyspaceSettings
 from ostraka.server.backup.restore import continue_cluster
 from ostraka.server.process.config import ServerConfig, parse_cluster
+from ostraka.server.process.ownership import owned_like
 from ostraka.sharding.commands import ALL_KEYS
+from ostraka.storage.disk import LOCK
 from ostraka.text import printable
 
 DESCRIPTION: Final = """\
@@ -43,7 +49,8 @@ Without --data-dir, only report the recoverable state, and the possible losses. 
 the first member of a new cluster. Start that member, and add the others with `ostraka member add`.
 
 If no table is whole, as after damage to a single member, the command saves what is readable. It names the keys that are
-missing or in doubt, and creates a directory with such keys only with --partial.
+missing or in doubt, and creates a directory with such keys only with --partial. If the damage may have disabled
+users, the new cluster needs a login, until root runs `ostraka auth disable`.
 
 For a PBFT cluster, --save writes a backup instead, with the state that f + 1 directories confirm.
 """
@@ -90,14 +97,16 @@ def recover(arguments: Sequence[str]) -> int:
         if options.data_dir is None:
             print("\nNo cluster was created. To create the first member of a new one, add --data-dir NEW_DIRECTORY.")
             return DONE
-        config = _config(options, next(each for each in survivors if not each.is_data_node), recovered)
+        first = next(each for each in survivors if not each.is_data_node)
+        config = _config(options, first, recovered)
         may_lack = not recovered.has_all_commits
         mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
         mark_compacted |= recovered.losses.history  # Reads of earlier revisions would give wrong answers.
         bump = options.bump_revision
         if bump is None and not (may_lack or mark_compacted):
             bump = 0
-        continue_cluster(config, recovered, bump, mark_compacted)
+        with owned_like(first.path / LOCK, config.directories):
+            continue_cluster(config, recovered, bump, mark_compacted)
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
@@ -109,6 +118,8 @@ def recover(arguments: Sequence[str]) -> int:
 
 
 def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
+    if of_root := [shell_word(each) for each in config.directories if os.geteuid() == each.stat().st_uid == ROOT]:
+        print(f"If the member does not run as root, first run: chown -R USER: {' '.join(of_root)}")
     others = [name for name in config.initial_cluster if name != config.name]
     if others:
         print(
@@ -119,6 +130,12 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
         if len(recovered.log.members[-1].everyone()) > 1:
             print("Then add the other members with `ostraka init --add-member` or `ostraka member add`.")
+    if recovered.needs_lock:
+        if others:
+            print('Log in as root. If you can\'t, see docs/operate/users.md, "Reset a forgotten root password".')
+        else:
+            print(f"Log in as root, whose new password is in {shell_word(config.data_dir / ROOT_PASSWORD_FILE)}.")
+        print("Check the users and roles. If the database needs no login, run `ostraka auth disable --user root`.")
     print("Never start the members of the old cluster again.")
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
@@ -191,10 +208,11 @@ def _save_all(recovered: Recovered, directory: Path) -> _Saved:
 
 def _save_loose_keys(recovered: Recovered, groups: Sequence[GroupId], path: Path, saved: _Saved) -> Path:
     tables = [recovered.best_source_of(group).state_of(group)[0] for group in groups]
-    _write(path, newest_versions([each for each in tables if each is not None]))
+    content, structures = newest_versions([each for each in tables if each is not None])
+    _write(path, content)
     saved.is_partial = True
     print(f"\n{path}: the readable keys of the groups {', '.join(map(str, groups))}, without the writes in the log")
-    print("\n".join(_doubts(Losses([*ALL_KEYS]), "  ")))
+    print("\n".join([*_doubts(Losses([*ALL_KEYS]), "  "), *_structures(structures, "  ")]))
     return path
 
 
@@ -216,9 +234,10 @@ def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> Non
             print(f"\nThe keyspace {each.name} is not saved, since none of its groups is left.")
             continue
         path = directory / f"{each.name}{'.partial' if keyspace.lost_groups or keyspace.losses.is_partial else ''}.db"
-        _write(path, keyspace.backup())
+        content, structures = keyspace.backup()
+        _write(path, content)
         print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}")
-        for line in _doubts(keyspace.losses, "  "):
+        for line in [*_doubts(keyspace.losses, "  "), *_structures(structures, "  ")]:
             print(line)
         if each.ledger in keyspace.lost_groups:
             print("  ITS LEDGER IS LOST: transactions may be incomplete or missing, and all leases count as expired.")
@@ -228,9 +247,12 @@ def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> Non
             print("  Transactions after this revision may be missing.")
         if keyspace.is_torn:
             newest = directory / f"{each.name}@torn.db"
-            _write(newest, keyspace.backup(is_newest=True))
+            content, structures = keyspace.backup(is_newest=True)
+            _write(newest, content)
             print("  ITS GROUPS ARE FROM DIFFERENT MOMENTS, so later transactions are left out.")
             print(f"  {newest} has all that is left of them, and may have parts of transactions.")
+            for line in _structures(structures, "    "):
+                print(line)
         _print_restore_commands(recovered, each, path)
 
 
@@ -355,9 +377,26 @@ def _doubts(losses: Losses, indent: str = "") -> Iterator[str]:
         yield from (f"{indent}  {_range_text(*each)}" for each in losses.ranges())
     if losses.settings:
         yield f"{indent}USERS, ROLES, LEASES, REPLICATED OBJECTS AND THE LIST OF KEYSPACES AND BUCKETS ARE IN DOUBT."
-        yield f"{indent}  Check `ostraka auth status` before you let clients in: it may need no login any more."
+        yield f"{indent}  An earlier user, password or permission may be back, and a denied change may have happened."
     if losses.history:
         yield f"{indent}The history is damaged, so only the last version of each key is kept."
+
+
+def _structures(found: Structures, indent: str = "") -> Iterator[str]:
+    """The lines about the collections, queues and sagas that have keys in doubt."""
+
+    def listed(names: set[bytes]) -> str:
+        return ", ".join(map(_key_text, sorted(names)))
+
+    if found.collections:
+        yield f"{indent}THE INDEXES OF THESE COLLECTIONS MUST BE BUILT AGAIN: {listed(found.collections)}"
+        yield f"{indent}  Call `build_indexes()`, or the first write or lookup does. It names any duplicates."
+    if found.queues:
+        yield f"{indent}THESE QUEUES OR PERIODIC JOBS MAY HAVE LOST ITEMS, OR REPEAT THEM: {listed(found.queues)}"
+        yield f"{indent}  Before their workers start, check `ostraka get --prefix NAME/`, and the prefix `__NAME/`."
+    if found.sagas:
+        yield f"{indent}THESE SAGAS MAY HAVE LOST RUNS, OR REPEAT STEPS: {listed(found.sagas)}"
+        yield f"{indent}  Before their workers start, check `ostraka saga NAME`."
 
 
 def _range_text(start: bytes, end: bytes) -> str:
@@ -398,6 +437,9 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     if missing := recovered.missing_members():
         yield printable(f"Missing members: {', '.join(missing.values())}")
     yield from _doubts(recovered.losses)
+    yield from _structures(recovered.structures)
+    if recovered.needs_lock:
+        yield "THE NEW CLUSTER NEEDS A LOGIN, since the old one may have needed one. Root can open it."
     if recovered.has_all_commits and recovered.base.salvaged is not None:
         yield "Despite the damage, no acknowledged write of the default keyspace is missing."
         return

@@ -1,0 +1,39 @@
+"""A salvage opens no database that may have needed a login. Only root can open it, with `ostraka auth disable`.
+
+Evidence: tests/backup/test_after_salvage.py, tests/backup/test_salvage.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ostraka.backup.recovery.salvage.losses import Losses, commands_in
+from ostraka.database.access.auth import ROOT, AuthState
+from ostraka.database.access.users import Role, User
+from ostraka.database.commands import ForServer, ForUser, decode_command
+from ostraka.model.requests import Entry
+from ostraka.sharding.commands import ALL_KEYS
+
+
+def needs_lock(auth: AuthState, losses: Losses, entries: Iterable[Entry]) -> bool:
+    """True if the damage may have opened the database, or has locked root out. `entries`: those after the table."""
+    if not losses.is_partial:
+        return False
+    if auth.enabled:
+        root = auth.user(ROOT)
+        return root is None or ROOT not in root.roles
+    if losses.users:
+        return True
+    # Lost entries may have enabled users. Without any trace of users, all saved data is from the time before that.
+    has_logins = (isinstance(each, ForUser | ForServer) for each in commands_in(entries, decode_command))
+    return losses.ranges() == [*ALL_KEYS] and (bool(auth.users()) or any(has_logins))
+
+
+def lock(auth: AuthState, password: bytes) -> None:
+    """Enable users, and give root all rights. `password`: the hash of its new one; b"": it keeps any that it has."""
+    old = auth.user(ROOT) or User(ROOT)
+    root = User(ROOT, password or old.password, tuple(sorted({*old.roles, ROOT})))
+    users = [root, *[each for each in auth.users() if each.name != ROOT]]
+    roles = auth.roles() if auth.role(ROOT) else [*auth.roles(), Role(ROOT)]
+    auth.tokens.end_all()  # Some may be back after their end.
+    auth.restore(users, roles, enabled=True, revision=auth.revision + 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from ast import literal_eval
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import product
@@ -13,7 +14,7 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from ostraka.client.collections.keys import KeyField, encode_key
+from ostraka.client.collections.keys import KeyField, encode_key, key_as_text
 
 
 def encoded(kind, *values):
@@ -41,6 +42,20 @@ def test_tuples_keep_their_order(name):
     tuples = [tuple(draw(dice) for _ in range(dice.randrange(1, 3))) for _ in range(200)]
     for (one, first), (other, second) in product([(each, encoded(kind, *each)) for each in tuples], repeat=2):
         assert (one < other, one == other[: len(one)]) == (first < second, second.startswith(first)), (one, other)
+
+
+@pytest.mark.parametrize("name", ["strings", "integers", "floats"])
+def test_a_message_shows_a_key_as_a_program_writes_it(name):
+    (kind, draw), dice = VALUES[name], Random(1)
+    for _ in range(200):
+        values = (draw(dice), draw(dice))
+        assert encoded(kind, *literal_eval(key_as_text(encoded(kind, *values)))) == encoded(kind, *values)
+
+
+def test_a_message_shows_other_keys():
+    assert key_as_text(b"b:1#t:2026-03-01T11:00:00.000000#") == "(True, '2026-03-01T11:00:00.000000')"
+    for foreign in (b"", b"plain", b"\xff#", b"p:#", b"m#"):
+        assert key_as_text(foreign) == repr(foreign)
 
 
 def test_the_examples_of_the_specification():

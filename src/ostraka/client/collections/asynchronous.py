@@ -189,7 +189,8 @@ class AsyncCollection(Generic[Row]):
 
         async def insert(t: AsyncTransaction) -> CheckedSchema | None:
             if await t._value(self._indexes.row_prefix + key) is not None:
-                raise AlreadyExists(f"{self.name} has the row {key!r} already: use put() to replace it")
+                given = ", ".join(f"{name}={getattr(row, name)!r}" for name in self._type.key_names)
+                raise AlreadyExists(f"{self.name} has the row {given} already: use put() to replace it")
             schema = await self._indexes.checked_schema(t)
             await self._indexes.write_row(t, key, data, schema)
             return self._indexes.lasting(t, schema)
@@ -205,15 +206,23 @@ class AsyncCollection(Generic[Row]):
         spellings = self._spellings(key)
 
         async def delete(t: AsyncTransaction) -> Row | None:
-            for encoded in spellings:
-                if (data := await t._value(stored_key := self._indexes.row_prefix + encoded)) is not None:
-                    row: Row = (await self._indexes.decode(t, stored_key, data, t._revision_of(stored_key)))[0]
-                    await self._indexes.write_row(t, encoded, None)
-                    return row
-            await self._indexes.check_forms(t)
-            return None
+            if (found := await self._stored_row(t, spellings)) is None:
+                return None
+            encoded, stored = found
+            stored_key = self._indexes.row_prefix + encoded
+            row: Row = (await self._indexes.decode(t, stored_key, stored, t._revision_of(stored_key)))[0]
+            await self._indexes.write_row(t, encoded, None)
+            return row
 
         return await self._change(delete, [(spellings[0], None)])
+
+    async def _stored_row(self, t: AsyncTransaction, spellings: Sequence[bytes]) -> tuple[bytes, bytes] | None:
+        """The encoded key and the JSON of the row with one of these keys, or None."""
+        for encoded in spellings:
+            if (stored := await t._value(self._indexes.row_prefix + encoded)) is not None:
+                return encoded, stored
+        await self._indexes.check_forms(t)
+        return None
 
     async def delete_many(self, **selection: Unpack[Selection]) -> int:
         """Delete the rows of a `Selection`, in many small transactions. Returns their number.
@@ -240,7 +249,8 @@ class AsyncCollection(Generic[Row]):
 
     async def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
-        selection = Selection(index=tuple(values), prefix=tuple(values.values()))
+        names = self._in_index_order(tuple(values))
+        selection = Selection(index=names, prefix=tuple(values[name] for name in names))
         return [row async for rows in self._scan_batches(selection) for row in rows]
 
     async def count(self, **selection: Unpack[Selection]) -> int:
@@ -421,6 +431,16 @@ class AsyncCollection(Generic[Row]):
         if tuple(field.name for field in self._type.key[: len(wanted)]) != wanted:
             raise ValueError(f"no index of {self.name} begins with {names!r}, in this order: add one to indexes=[…]")
         return None
+
+    def _in_index_order(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """These fields in the order of an index or the key that begins with them. Their given order is preferred."""
+        wanted = self._type.stored_names(names)
+        candidates = (*(index.fields for index in self._indexes.declared), self._type.key)
+        orders = [tuple(field.name for field in fields[: len(wanted)]) for fields in candidates]
+        for order in [wanted] if wanted in orders else orders:
+            if sorted(order) == sorted(wanted):
+                return tuple(names[wanted.index(name)] for name in order)
+        raise ValueError(f"no index of {self.name} begins with the fields {names!r}: add one to indexes=[…]")
 
     async def _reading_transaction(self, index: IndexSchema | None) -> AsyncTransaction | None:
         """A transaction in which this index is complete. None: it is not, but the collection is empty."""

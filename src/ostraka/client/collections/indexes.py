@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
+from ostraka.client.collections.keys import KeyField, encode_key, key_as_text, lacks_field, values_of
 from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
 from ostraka.client.results import KeyValue
@@ -72,8 +72,10 @@ class Values(Protocol):
 class IndexEntries:
     """The entries that the rows of one collection need. They follow from a row's JSON, without its class."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, field_names: Mapping[str, str] = {}) -> None:
+        """`field_names`: for messages, the names that a class has for the names in JSON."""
         self.name: Final = name
+        self._field_names: Final = field_names
         self.row_prefix: Final = f"{name}/@row/".encode()
 
     def prefix_of(self, index: IndexSchema) -> bytes:
@@ -99,8 +101,8 @@ class IndexEntries:
         # In an incomplete unique index, the entry may belong to another row with the same values.
         if old is not None and (index.state == "ready" or await t._value(old) == key):
             writes[old] = None
-        if new is not None:
-            await self._require_unused(t, index, new, key)
+        if new is not None and row is not None:
+            await self._require_unused(t, index, new, key, row)
             writes[new] = key
         return writes
 
@@ -113,17 +115,21 @@ class IndexEntries:
             raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
         return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
 
-    async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
-        if index.unique and (owner := await t._value(entry)) not in (None, key):
-            fields = " and ".join(field.name for field in index.fields)
-            raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self.name} can't have the same {fields}")
+    async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes, row: bytes) -> None:
+        if index.unique and (owner := await t._value(entry)) is not None and owner != key:
+            fields = " and ".join(self._field_names.get(field.name, field.name) for field in index.fields)
+            values = tuple(values_of(index.fields, msgspec.json.decode(row)))
+            raise AlreadyExists(
+                f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}: "
+                f"{values[0] if len(values) == 1 else values!r}"
+            )
 
 
 class Indexes(IndexEntries):
     """The indexes of one collection. `declared`: those that this program uses."""
 
     def __init__(self, client: AsyncClient, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
-        super().__init__(name)
+        super().__init__(name, {stored: field.name for stored, field in row_type.searched.items()})
         self._client: Final = client
         self._type: Final = row_type
         self.key: Final = row_type.key
@@ -320,13 +326,15 @@ class Indexes(IndexEntries):
     async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> None:
         keys = [row.key.removeprefix(self.row_prefix) for row in rows]
         entries = []
+        documents = []
         for key, row in zip(keys, rows, strict=True):
             completed = await self.complete_row(t, row.key) if lacks_field(row.value, index.fields) else None
-            entries.append(self.entry(index, key, completed or row.value))
+            documents.append(completed or row.value)
+            entries.append(self.entry(index, key, documents[-1]))
         if index.unique:
             await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
-        for entry, key in zip(entries, keys, strict=True):
-            await self._require_unused(t, index, entry, key)
+        for entry, key, document in zip(entries, keys, documents, strict=True):
+            await self._require_unused(t, index, entry, key, document)
             t._set(entry, key)
 
     async def begin_drop(self, t: AsyncTransaction, name: str) -> None:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, Literal
+from urllib.parse import unquote
 
 import msgspec
 
@@ -63,6 +64,30 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
         if len(encoded) > MAX_KEY_BYTES:
             raise ValueError(f"{field.name} is too long for a key or index, which has at most {MAX_KEY_BYTES} bytes")
     return encoded
+
+
+def key_as_text(encoded: bytes) -> str:
+    """An encoded key for a message, as a program would give it to `get`."""
+    try:
+        texts = [_value_as_text(each) for each in encoded.decode().split("#")[:-1]]
+    except (ArithmeticError, ValueError):
+        texts = []
+    if not texts:  # A plain put has written it.
+        return repr(encoded)
+    return texts[0] if len(texts) == 1 else f"({', '.join(texts)})"
+
+
+def _value_as_text(encoded: str) -> str:
+    tag, _, rest = encoded.partition(":")
+    if tag in ("s", "t"):
+        return repr(unquote(rest))
+    if tag == "b":
+        return repr(rest == "1")
+    if tag == "n":
+        return "0"
+    if tag.startswith("m"):
+        return "-" + _value_as_text("p" + encoded[1:-1].translate(_COMPLEMENT))
+    return f"{Decimal(f'{rest[:1]}.{rest[1:]}e{int(tag[1:]) - EXPONENT_BIAS}'):f}"
 
 
 def in_order(encoded: bytes, parse: Callable[[str], Any]) -> bytes:

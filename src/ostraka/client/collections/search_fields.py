@@ -81,6 +81,11 @@ class SearchField:
         """A search value as the JSON of a row has it. `is_bound`: it is the start or end of a range."""
         if value is None:
             return None
+        if type(value) not in self._classes and is_model(type(value)):  # Other records raise ValueError.
+            warn_once(
+                f"the search value for {self._row_class.__name__}.{self.name} is a whole {type(value).__name__}, so "
+                f"its text is searched: give the value of a field, as in row.{self.name}"
+            )
         try:
             typed = self._typed(value)
         except ValueError:  # No row has it, but it may be a bound between rows, such as "" for a date.

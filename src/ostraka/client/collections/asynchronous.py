@@ -25,7 +25,7 @@ from ostraka.client.collections.slips import advice_on_bound, advice_on_names, c
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import Answer, AsyncTransaction
+from ostraka.client.transactions import UNCOMMITTED, Answer, AsyncTransaction
 from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
@@ -200,6 +200,37 @@ class AsyncCollection(Generic[Row]):
             await self._change(insert, [(key, data)])
         elif not await self._new_rows.try_insert(key, data):
             self._new_rows.assumed = await self._change(insert, [(key, data)])
+
+    async def update(self, key: RowKey, /, **fields: Any) -> Row | None:
+        """Change these fields of a row, and return the new row: `update(7, state="paid")`. None: there is no such row.
+
+        Raises the errors of `put`, and ValueError for an unknown field or another key.
+        """
+        if isinstance(key, self._type.row_class):
+            raise TypeError(f"update takes the key of a row, not the row: give its {', '.join(self._type.key_names)}")
+        self._type.require_fields(fields)
+        if not fields:
+            return await self.get(key)
+        spellings = self._spellings(key)
+
+        async def update(t: AsyncTransaction) -> Row | None:
+            if (found := await self._stored_row(t, spellings)) is None:
+                return None
+            encoded, stored = found
+            stored_key = self._indexes.row_prefix + encoded
+            # This reader keeps a varying default that the transaction has already seen.
+            row, _ = await self._reader_in(t).row(stored_key, stored, t._revision_of(stored_key))
+            self._type.assign(row, fields)
+            new_key, replacing = self._type.encode(row)
+            if new_key not in spellings:
+                names = ", ".join(self._type.key_names)
+                raise ValueError(f"update can't change the key ({names}): delete and insert the row in one transaction")
+            data = replacing(stored)
+            row, _ = await self._indexes.decode(t, stored_key, data, UNCOMMITTED)
+            await self._indexes.write_row(t, encoded, data)
+            return row
+
+        return await self._change(update, [(spellings[0], None)])
 
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""

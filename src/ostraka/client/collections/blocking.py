@@ -138,6 +138,13 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
         _read(self._thread, self._wrapped.insert(row))
 
+    def update(self, key: RowKey, /, **fields: Any) -> Row | None:
+        """Change these fields of a row, and return the new row: `update(7, state="paid")`. None: there is no such row.
+
+        Raises the errors of `put`, and ValueError for an unknown field or another key.
+        """
+        return self._thread.wait(self._wrapped.update(key, **fields))
+
     def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
         return self._thread.wait(self._wrapped.delete(key))

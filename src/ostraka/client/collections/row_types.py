@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -17,6 +17,7 @@ from ostraka.client.typed_json.nodes import node_of
 from ostraka.client.typed_json.rules import ValueRule, codec_class
 from ostraka.errors import Refused
 from ostraka.model.declarations import fields_of, is_model
+from ostraka.model.shapes import set_field
 
 Row = TypeVar("Row")
 
@@ -82,6 +83,26 @@ class RowType(Generic[Row]):
                 return codec.encode(row, stored, reader)
 
         return key, replacing
+
+    def require_fields(self, names: Iterable[str]) -> None:
+        """Raise ValueError unless the class stores fields with these names."""
+        for name in names:
+            if name not in self._fields:
+                raise ValueError(f"{self.row_class.__name__} has no field {name!r}, only {', '.join(self._fields)}")
+
+    def assign(self, row: Row, fields: Mapping[str, Any]) -> None:
+        """Set fields of a row, even if it is frozen. Raises ValueError if its class validates assignments.
+
+        A copy with other fields, as from `dataclasses.replace`, would run the class again, and so hash a hash.
+        """
+        for name, value in fields.items():
+            set_field(row, name, value)
+        kind: Any = self.row_class
+        if (getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})).get("validate_assignment"):
+            # All fields are set by now, so a check that compares two of them sees no half of the change.
+            with self._naming("the new row"):
+                for name, value in fields.items():
+                    kind.__pydantic_validator__.validate_assignment(row, name, value)
 
     def key_of(self, data: bytes) -> bytes:
         """The encoded key in a row's JSON. Raises ValueError."""

@@ -89,3 +89,7 @@ def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, caplog, inde
     assert "call rewrite()" in caplog.text
     rows, _ = deploy(reader, "tasks", index, rank=(int, 9))
     assert rows.count(index=index, end=end) == 1
+    if index == BY_RANK:  # A write would make the commit fail.
+        rows, _ = deploy(reader, "tasks", index, rank=(int, 0))
+        with reader.transaction() as t:
+            assert [READS[name](rows.within(t), {"index": index, "end": end}) for name in ("count", "scan")] == [11] * 2

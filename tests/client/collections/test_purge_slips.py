@@ -4,12 +4,12 @@ import ast
 import time
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
-from itertools import count
 
 import pytest
 
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import NoSpace
+from tests.client.typed_json.records import record
 from tests.releases import BLOCK, ROOT
 from tests.virtual.cluster import virtual_cluster
 
@@ -144,6 +144,14 @@ def test_named_fields_are_not_logged(client, caplog):
     assert not warnings_in(caplog)
 
 
+def fill(client):
+    with pytest.raises(NoSpace):
+        for number in range(100):
+            client.put(f"filler/{number}", bytes(50_000))
+    with pytest.raises(NoSpace):
+        client.put("small", "")
+
+
 def test_the_expiry_of_the_manual_works_in_a_full_database(client):
     [example] = [each for each in BLOCK.findall((ROOT / "docs/use/collections.md").read_text()) if "Login" in each]
     *definitions, with_client = ast.parse(example).body
@@ -155,11 +163,20 @@ def test_the_expiry_of_the_manual_works_in_a_full_database(client):
     run(definitions)
     *filling, expiry, check = with_client.body
     run(filling)
-    with pytest.raises(NoSpace):
-        for number in count():
-            client.put(f"filler/{number}", bytes(50_000))
-    with pytest.raises(NoSpace):
-        client.put("small", "")
+    fill(client)
     assert names["logins"].count() == 2
     run([expiry, check])
     assert names["logins"].count() == 1
+
+
+def test_a_full_database_deletes_rows_whose_default_it_cannot_store(client):
+    def deploy(*indexes, **fields):
+        row = record("dataclass", id=int, **fields)
+        return client.collection("tasks", row, key="id", indexes=indexes, values="exact"), row
+
+    older, row = deploy()
+    older.put(row(id=1))
+    deploy("rank", rank=int)[0].build_indexes()
+    fill(client)
+    assert deploy("rank", rank=(int, 9))[0].delete_many(index="rank", end=5) == 0
+    assert deploy("rank", rank=(int, 0))[0].delete_many(index="rank", end=5) == 1

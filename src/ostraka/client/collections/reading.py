@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 import msgspec
 
 from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
+from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.connections.inline import to_loop
@@ -93,18 +94,26 @@ class RowReader(Generic[Row]):
                 places |= dict.fromkeys(ranges.null_prefixes(position), position)
         has_found = False
         for prefix, null_position in places.items():
+            # In the program's transaction, these writes can fail its commit. Released programs have looked up later
+            # fields without them.
+            complete = self._is_complete if self._own is not None and null_position else self._try_complete
             after, is_last = None, False
             while not is_last:
                 pairs, is_last = await next_step(t, prefix, after)
                 if pairs:
                     await to_loop()
-                    completed = await asyncio.gather(*(self._complete_indexed(index, pair.value) for pair in pairs))
-                    if null_position is not None and not all(completed):
-                        ranges.assume_default(null_position)
+                    if not all(await asyncio.gather(*(complete(index, pair.value) for pair in pairs))):
+                        self._warn_of_missed_rows(index)
+                        if null_position is not None:
+                            ranges.assume_default(null_position)
                     after, has_found = pairs[-1].key, True
         return has_found
 
-    async def _complete_indexed(self, index: IndexSchema, key: bytes) -> bool:
+    async def _is_complete(self, index: IndexSchema, key: bytes) -> bool:
+        t = await self.transaction()
+        return not lacks_field(await t._value(self._indexes.row_prefix + key), index.fields)
+
+    async def _try_complete(self, index: IndexSchema, key: bytes) -> bool:
         """Store a row's defaults, and remove its mark. Returns False if the cluster refuses that."""
         row_key = self._indexes.row_prefix + key
         mark = self._indexes.marks_of(index) + key
@@ -122,15 +131,16 @@ class RowReader(Generic[Row]):
             return True
         try:
             await self._client.transactional(complete)()
-        except (PermissionDenied, NoSpace) as error:  # The default may be right for this row, so the read goes on.
-            names = ", ".join(each.name for each in index.fields)
-            warn_once(
-                f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without an "
-                f"indexed field, since storing its default raises {type(error).__name__}: call rewrite() as a user "
-                "who can write"
-            )
+        except (PermissionDenied, NoSpace):  # The default may be right for this row, so the read does not fail.
             return False
         return True
+
+    def _warn_of_missed_rows(self, index: IndexSchema) -> None:
+        names = ", ".join(each.name for each in index.fields)
+        warn_once(
+            f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without an indexed "
+            "field, since it can't store the default: call rewrite() as a user who may write"
+        )
 
 
 def _as_stored(read: Any, completed: Any, stored: Any) -> Any:

@@ -12,6 +12,7 @@ from ostraka.admin.backup.regular_saves import IncrementalSave
 from ostraka.admin.reporter import LOG
 from ostraka.backup.chains.stream import decode_header, decode_page, read_frames
 from ostraka.backup.etcd_file.contents import open_backup
+from ostraka.backup.keeping import room
 from ostraka.backup.saving.export import changes_since, state_at
 from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory, keyspace_changes
 from ostraka.backup.whole.locations import location_of
@@ -47,7 +48,8 @@ class ChainSaver:
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(regular, "Client", lambda *_, **__: nullcontext("default"))
         monkeypatch.setattr(regular_saves, "another_client", lambda _, keyspace: nullcontext(keyspace))
-        monkeypatch.setattr(regular_saves, "MIN_FREE_BYTES", 0)
+        monkeypatch.setattr(room, "MIN_FREE_BYTES", 0)
+        monkeypatch.setattr(room, "ACCOUNTING_TIME", 0)
         monkeypatch.setattr(saving, "_keyspace_ids", lambda _: {})
         monkeypatch.setattr(IncrementalSave, "run", lambda save: ChainSaver._run(self, save))
         monkeypatch.setattr(IncrementalSave, "_changes", self._changes)

@@ -114,7 +114,7 @@ def test_a_full_disk_takes_only_backups_that_free_space(saver, monkeypatch):
     save(saver, Put(b"a"))
     kept = [saver.save(minutes=24 * 60), save(saver, Put(b"b"))]
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**6, free=1000))
-    saver.member_space = MemberSpace((str(saver.place),), data_size=1100)
+    saver.member_space = MemberSpace((str(saver.place),), needed=1100)
     kept.append(save(saver, Put(b"c")))
     assert [each.path for each in Catalog(saver.place).backups] == [each.path for each in kept]
     assert len(list(saver.place.glob("*.zst"))) == 3

@@ -12,9 +12,9 @@ from ostraka.admin import Catalog
 from ostraka.backup.chains.spool import Spool
 from ostraka.backup.chains.stream import KEYS, Header, Page
 from ostraka.backup.etcd_file.contents import newest_pairs
+from ostraka.backup.keeping.room import MIN_FREE_BYTES
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
-from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES
 from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
@@ -26,7 +26,8 @@ INTERVAL = 3
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr("ostraka.backup.keeping.room.ACCOUNTING_TIME", 0)  # The free space does not follow the files.
     with virtual_cluster(tmp_path) as cluster:
         cluster.place = tmp_path / "backups"
         cluster.flags = f"--backup-dir={cluster.place}", "--backup-incremental", f"--backup-interval={INTERVAL}s"
@@ -107,6 +108,8 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
     attempts = Counter()
     monkeypatch.setattr(Directory, "upload", upload_to_full_disk)
     monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.make_room", make_room)
+    monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.spare_size", lambda *_: 1 << 30)
+    monkeypatch.setattr("ostraka.backup.keeping.room.BackupRoom.yield_to_member", lambda _: None)  # It would be first.
     monkeypatch.setattr("ostraka.admin.backup.regular_saves.READ_AHEAD_BYTES", 0)
     member.start(*cluster.flags, "--backup-interval=1m")
     until(lambda: settled(cluster))
@@ -121,7 +124,7 @@ def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, mon
     def disk_usage(path, usual=shutil.disk_usage):
         if str(path) != str(cluster.place):
             return usual(path)
-        return SimpleNamespace(free=RECOVERED_FREE_BYTES + room - used())
+        return SimpleNamespace(free=MIN_FREE_BYTES + room - used())
 
     def used():
         return sum(each.stat().st_size for each in cluster.place.iterdir())
@@ -130,7 +133,7 @@ def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, mon
     time.sleep(4 * INTERVAL)
     member.stop()
     before = settled(cluster)
-    room = 3 * used()  # On the disk of the data, backups may take only half of their room.
+    room = 3 * used()
     member.start("--backup-dir=")
     until(member.is_ready)
     cluster.run("bucket", "create", "cart", "--type=set")

@@ -81,11 +81,11 @@ def test_a_backup_leaves_a_part_of_the_disk_free(saver):
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize(("data_size", "kept"), [(None, 8), (200, 6), (10_000, 4)])
-def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, data_size, kept):
-    space = MemberSpace((str(saver.directory),), 100, data_size) if data_size else MemberSpace()
+@pytest.mark.parametrize(("needed", "deleted", "kept"), [(None, 1, 8), (300, 1, 6), (10_000, 2, 2)])
+def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, needed, deleted, kept):
+    space = MemberSpace((str(saver.directory),), 100, needed) if needed else MemberSpace()
     saver.keep, saver.size, saver.room = 24, 50, 900
-    assert "for lack of space, it has deleted 1 backups" in saver.save(*range(20), member_space=space)
+    assert f"for lack of space, it has deleted {deleted} backups" in saver.save(*range(20), member_space=space)
     assert saver.hours("*") == sorted([*range(20 - kept, 20)] * 3)
 
 

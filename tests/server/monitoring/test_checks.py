@@ -47,6 +47,7 @@ class Checked:
         )
         clock = SimpleNamespace(now=lambda: int(self.time * SECOND))
         self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__, groups={})
+        self.host.problems = self.problems
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = self.live_size = lambda: self.size

@@ -53,7 +53,9 @@ def allocate(world, descriptor, offset, size):
 def disk_space(world, path):
     os.stat(path)  # It may be missing.
     machine, files = world.process.machine, 10**6
-    blocks, free = machine.disk_bytes // BLOCK_BYTES, machine.free_bytes // BLOCK_BYTES
+    volume = next((each for each in machine.volumes if each.has(path)), None)
+    blocks = (volume.size if volume else machine.disk_bytes) // BLOCK_BYTES
+    free = (volume.free() if volume else machine.free_bytes) // BLOCK_BYTES
     return os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, blocks, free, free, files, files, files, 0, 255))
 
 

@@ -8,9 +8,10 @@ import resource
 import socket
 import sys
 import time
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -23,6 +24,30 @@ CORES = 2
 
 
 @dataclass
+class Volume:
+    """A disk whose free space follows the files in some directories. It is only reported: no write fails."""
+
+    size: int
+    directories: list[Path]
+    other_bytes: int = 0  # The files of other programs.
+
+    def has(self, path):
+        return any(Path(path).is_relative_to(each) for each in self.directories)
+
+    def free(self):
+        return max(self.size - self.other_bytes - sum(map(bytes_in, self.directories)), 0)
+
+
+def bytes_in(directory):
+    size = 0
+    with suppress(FileNotFoundError):
+        for each in list(os.scandir(directory)):
+            with suppress(FileNotFoundError):
+                size += bytes_in(each.path) if each.is_dir() else each.stat().st_size
+    return size
+
+
+@dataclass
 class Machine:
     """A test may change each field but the address at any time."""
 
@@ -31,6 +56,7 @@ class Machine:
     clock_error: float = 0.0  # Seconds by which its wall clock is ahead.
     disk_bytes: int = 100 << 30
     free_bytes: int = 80 << 30  # Only reported: writes neither change it nor fail.
+    volumes: list[Volume] = field(default_factory=list)  # They replace these two figures for their directories.
 
 
 @replaces(time, "monotonic_ns", "perf_counter_ns")

@@ -21,12 +21,13 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.admin.backup.lost_cluster import restore_lost
-from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave, shares_disk
+from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.spool import Spool
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.keeping.retention import Retention
+from ostraka.backup.keeping.room import reports_same_space
 from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
@@ -129,7 +130,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     finally:
         with suppress(OSError):
             retention.delete_unfinished(disk, is_running=False)
-    record.shares_disk = isinstance(location, Directory) and shares_disk(Path(job.location), path.parent)
+    record.shares_disk = isinstance(location, Directory) and _is_lost_with_data(location.path, job)
     notes = [f"{name} in {job.location}, {manifest.added} bytes", *report.warnings]
     if series.id:
         notes.append(f"its series is {series.id}")
@@ -145,6 +146,12 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     if manifest.missing:
         raise NotExecuted(f"{name}{INCOMPLETE} is saved, but {manifest.failures}")
     return "; ".join(notes)
+
+
+def _is_lost_with_data(directory: Path, job: BackupJob) -> bool:
+    """True if a directory is on the member's disk. Quotas give one file system several free spaces."""
+    is_same_file_system = directory.stat().st_dev == Path(job.record).parent.stat().st_dev
+    return is_same_file_system or reports_same_space(directory, job.member_space)
 
 
 def _chain_writer(
@@ -230,7 +237,6 @@ def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record:
     record.undeleted = ""
     try:
         retention.delete_old(job.is_settled)
-        save.yield_to_data()
     except OSError as error:
         record.undeleted = str(error)
         notes.append(f"old backups stay: {error}")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -22,6 +21,7 @@ from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, de
 from ostraka.backup.chains.writer import ChainWriter, Meter
 from ostraka.backup.etcd_file.contents import lease_row
 from ostraka.backup.keeping.retention import Retention
+from ostraka.backup.keeping.room import BackupRoom, free_space
 from ostraka.backup.whole.locations import Directory, Location
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
@@ -32,7 +32,6 @@ from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup
 from ostraka.errors import NotExecuted, OstrakaError
 
-MIN_FREE_BYTES = 1 << 20  # The room for manifests and markers, on a disk without a member's data.
 SPOOL_INTERVAL: Final = 30.0  # Seconds between two readings of the changes that arrive during a save.
 READ_AHEAD_BYTES: Final = 64 << 20  # The most of a file that waits in memory while room is made for it.
 
@@ -41,10 +40,6 @@ _Result = TypeVar("_Result")
 
 class _MeasuredError(Exception):
     """A file has room now, but its content must be read again."""
-
-
-def shares_disk(one: Path, other: Path) -> bool:
-    return one.stat().st_dev == other.stat().st_dev
 
 
 class RegularSave(ClusterSave):
@@ -62,49 +57,34 @@ class RegularSave(ClusterSave):
         reporter: Reporter,
     ) -> None:
         super().__init__(client, location, partial(file_name, name), reporter)
-        self.deleted = 0
-        self._retention: Final = retention
+        self._retention: Final = retention if isinstance(location, Directory) else None
         self._space: Final = space
+        self._room: BackupRoom | None = None
 
-    def _is_on_members_disk(self, directory: Path) -> bool:
-        return any(shares_disk(directory, Path(each)) for each in self._space.directories)
+    @property
+    def deleted(self) -> int:
+        """The number of backups that have gone for space."""
+        return self._room.deleted if self._room else 0
 
-    def _margin(self, directory: Path) -> int:
-        """The bytes that must stay free on the disk of this directory."""
-        return self._space.margin if self._is_on_members_disk(directory) else MIN_FREE_BYTES
-
-    def _room(self, directory: Path) -> int:
-        """The bytes that a save may add there. It is negative if other files have taken the margin."""
-        return shutil.disk_usage(directory).free - self._margin(directory)
+    def _room_in(self, directory: Path) -> BackupRoom:
+        """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
+        if self._room is None:
+            place = directory if self._retention else directory.parent
+            self._room = BackupRoom(place, self._space, self._retention, self._is_whole)
+            self._room.yield_to_member()
+        return self._room
 
     def _has_space(self, directory: Path, size: int) -> bool:
-        return size <= self._room(directory)
+        return self._room_in(directory).fits(size)
 
     def _require_space(self, directory: Path, size: int) -> None:
-        missing = size - self._room(directory)
-        if missing <= 0:
-            return
-        is_local = isinstance(self._location, Directory)  # Deletions in S3 free nothing in `directory`.
-        self._retention.look()
-        count = self._retention.make_room(missing, self._is_whole) if is_local else 0
-        self.deleted += count
-        if not count:
+        room = self._room_in(directory)
+        if missing := room.make(size):
             raise OSError(
                 f"{directory} lacks {ceil(missing / (1 << 20))} MiB for the backup, which must leave "
-                f"{self._margin(directory) >> 20} MiB of that disk free, and deleting old backups would not help; make "
+                f"{room.margin >> 20} MiB of that disk free, and deleting old backups would not help; make "
                 "room, as with `ostraka backup retire --delete`, or give --backup-dir a larger disk"
             )
-
-    def yield_to_data(self) -> None:
-        """On the member's disk, leave room for its data to double.
-
-        If that leaves too little for backups, they and the free space share the room equally.
-        """
-        location = self._location
-        if isinstance(location, Directory) and self._is_on_members_disk(location.path):
-            room = self._room(location.path)
-            needed = min(self._space.data_size, (room + self._retention.size()) // 2)
-            self.deleted += self._retention.make_room(needed - room, self._is_whole)
 
     def _is_whole(self, manifest: Manifest) -> bool:
         return True
@@ -220,7 +200,7 @@ class IncrementalSave(RegularSave):
         The size of a compressed stream is known only at its end. If each piece made its own room, an import that is
         too large for the disk would delete one backup after the other, and its save would still fail.
         """
-        most = shutil.disk_usage(directory).free + self._retention.size()
+        most = free_space(directory) + self._room_in(directory).spare_size()
         held = []
         size = 0
         for piece in pieces:

@@ -35,7 +35,7 @@ from ostraka.database.commands import Series
 
 
 class Retention:
-    """The deletions of one save. Each method raises OSError."""
+    """The deletions of one save, or of a thinning between two saves. Each method raises OSError."""
 
     def __init__(self, location: Location, series: Series, backup: str, found: Survey, rule: Rule) -> None:
         """`series`: the record of the save with the name `backup`. Before the upgrade, it has only `earlier`."""
@@ -162,28 +162,32 @@ class Retention:
         for each in markers:
             self._location.delete(each)
 
-    def size(self) -> int:
-        """The bytes of the backups that this save may delete."""
-        own = self._deletable()
-        uses = ChainUses(self.found)
-        return sum(uses.release(part) for each in own.values() for part in each.parts)
-
-    def make_room(self, size: int, is_whole: Callable[[Manifest], bool] = bool) -> int:
-        """Delete backups if that frees `size` bytes, but never the newest whole one. Returns their number."""
+    def _evictable(self, is_whole: Callable[[Manifest], bool]) -> dict[str, list[Part]]:
+        """The backups that may go for space, in that order. The newest whole one never does."""
         own = self._deletable()
         whole, incomplete = _by_kind(own)
-        if size <= 0 or not whole:
-            return 0
+        if not whole:
+            return {}
         intact = next(([name] for name in reversed(whole) if is_whole(own[name])), [])
         spared = {*whole[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
+        names = [each.name for each in eviction_order(self._points(own), self._rule) if each.name not in spared]
+        return {name: _replaced_parts(own[name], own[whole[-1]]) for name in names}
+
+    def spare_size(self, is_whole: Callable[[Manifest], bool]) -> int:
+        """The most bytes that `make_room` can free."""
+        evictable = self._evictable(is_whole)
+        uses = ChainUses(self.found)
+        return sum(uses.release(part) for parts in evictable.values() for part in parts)
+
+    def make_room(self, size: int, is_whole: Callable[[Manifest], bool]) -> int:
+        """Delete backups until that has freed `size` bytes. Returns their number."""
+        evictable = self._evictable(is_whole)
         uses = ChainUses(self.found)
         chosen: dict[str, list[Part]] = {}
-        for name, _, _ in eviction_order(self._points(own), self._rule):
-            if size > 0 and name not in spared:
-                chosen[name] = _replaced_parts(own[name], own[whole[-1]])
-                size -= sum(map(uses.release, chosen[name]))
-        if size > 0:  # Even all of them would not help.
-            return 0
+        for name, parts in evictable.items():
+            if size > 0:
+                chosen[name] = parts
+                size -= sum(map(uses.release, parts))
         # A backup whose links all stay for later ones costs nothing.
         chosen = {name: parts for name, parts in chosen.items() if not all(uses.is_needed(each.file) for each in parts)}
         self._evict(chosen)

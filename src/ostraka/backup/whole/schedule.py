@@ -25,11 +25,11 @@ class ClusterFlags(msgspec.Struct, frozen=True):
 
 
 class MemberSpace(msgspec.Struct, frozen=True):
-    """The room that a member needs on its own disks. Sizes are in bytes."""
+    """The free bytes that a member needs on its own disks: see `server.tasks.needed_room`."""
 
     directories: tuple[str, ...] = ()  # Of its data and its log.
     margin: int = 0  # With less free space, it could refuse writes.
-    data_size: int = 0  # A snapshot needs as much again.
+    needed: int = 0  # With less, it could soon compact early, or report a lack of space.
 
 
 class BackupJob(msgspec.Struct, frozen=True):

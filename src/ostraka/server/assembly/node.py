@@ -44,6 +44,7 @@ from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.backup.auto_restore import AutoRestore
 from ostraka.server.backup.schedule import BackupSchedule
+from ostraka.server.backup.thinning import BackupThinning
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process.config import ServerConfig
@@ -109,6 +110,7 @@ class ServerNode:
         self._platform: Final = platform
         self._description: Final = describe(config, identity.member, identity.disk, birth.machine, platform.version)
         self._directory: Directory
+        self._backups: BackupSchedule | None = None
         self._culprits: Final = stored_culprits(disk, platform.say) if config.engine.signs else []
         self.host: Final = Host(
             identity=identity,
@@ -334,19 +336,28 @@ class ServerNode:
             spawn(self.host, report_faulty_members(self.host, self.group, self._culprits))
             AgreedChanges(self.host, self.group).start()
         self.corruption_check.start()
-        self.host.table_free = platform.free_table_bytes
-        disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
-        short = compaction.short_history
-        early = EarlyCompaction(
-            member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
-        )
-        disk.on_checked.extend([early.check, lambda is_full: short.check()])
-        disk.start()
+        if platform.backup_saver is not None:
+            self._backups = BackupSchedule(member, config.backups, platform.wall_clock, platform.backup_saver)
+        self._watch_space(compaction)
         self._tick()
         if self.lifecycle is None:
             self._registration.start(lambda: spawn(self.host, self._serve_clients()))
         else:
             self.lifecycle.start()
+
+    def _watch_space(self, compaction: AutoCompaction) -> None:
+        member, platform, short = self.member, self._platform, compaction.short_history
+        self.host.table_free = platform.free_table_bytes
+        disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
+        early = EarlyCompaction(
+            member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
+        )
+        if self._backups is not None and platform.backup_thinner is not None:
+            thinning = BackupThinning(member, self._backups.series, platform.backup_thinner)
+            early.thin_backups = thinning.thin_now
+            disk.on_checked.append(thinning.check)
+        disk.on_checked.extend([early.check, lambda is_full: short.check()])
+        disk.start()
 
     def _tick(self) -> None:
         if not self.host.stopped:
@@ -386,8 +397,8 @@ class ServerNode:
             yield from self._restore.run(self._platform.restorer)
         publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.
-        if (saver := self._platform.backup_saver) is not None:
-            BackupSchedule(self.member, self.config.backups, self._platform.wall_clock, saver).start()
+        if self._backups is not None:
+            self._backups.start()
         for ready in self.on_ready:
             ready()
 

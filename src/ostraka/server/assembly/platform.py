@@ -22,6 +22,7 @@ from ostraka.server.audit.file import AuditFile
 from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.backup.auto_restore import Founding, Restorer
 from ostraka.server.backup.series_writer import BackupSaver
+from ostraka.server.backup.thinning import BackupThinner
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.services.cluster.snapshot import StartBackup
@@ -58,6 +59,7 @@ class Platform:
         self.page_cache_bytes = 0  # See `Member`.
         self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
         self.backup_saver: BackupSaver | None = None  # None: no regular backups.
+        self.backup_thinner: BackupThinner | None = None  # None: no regular backups in a directory.
         self.restorer: Restorer | None = None
         self.lost_backup: Founding | None = None  # See `AutoRestore`. None: this node does not wait for a restore.
 

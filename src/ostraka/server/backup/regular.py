@@ -15,6 +15,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from ostraka.backup.chains.checks import CheckedFile
+from ostraka.backup.chains.writer import WriterMemory
 from ostraka.backup.pages import framed
 from ostraka.backup.whole.schedule import (
     JOB_VARIABLE,
@@ -39,7 +41,8 @@ from ostraka.server.connections.listener import Listener
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import founding
 from ostraka.server.services.cluster.service import known_members
-from ostraka.server.tasks.disk_space import free_bytes
+from ostraka.server.tasks.disk_space import free_bytes, volume_bytes
+from ostraka.server.tasks.needed_room import needed_room
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.unix import short_path
@@ -81,15 +84,21 @@ class RegularBackups:
         self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
     ) -> None:
         settings = self._config.backups.in_effect(series is not None)
-        job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=self._space())
+        job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=self.space())
         job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental, period=settings.period // SECOND)
         self._task = self._listener.loop.create_task(self._run(job, done))
 
-    def _space(self) -> MemberSpace:
-        member = self._listener.member
-        for_merges = max(free_bytes(self._config.data_dir) - member.host.table_free(), 0)
-        directories = tuple([str(each.absolute()) for each in self._config.directories])
-        return MemberSpace(directories, member.host.disk_margin + for_merges, member.state_size())
+    def space(self, for_history: int = 0) -> MemberSpace:
+        member, config = self._listener.member, self._config
+        for_merges = max(free_bytes(config.data_dir) - member.host.table_free(), 0)
+        margin = member.free_for_puts + for_merges
+        room = needed_room(member, min(map(volume_bytes, config.directories)), for_history)
+        room = max(room - member.host.log.wal.retained_size(), 0)  # Retained segments yield to the data by themselves.
+        return MemberSpace(tuple([str(each.absolute()) for each in config.directories]), margin, margin + room)
+
+    def checked_files(self) -> dict[str, CheckedFile]:
+        """The links that this member's saves have checked."""
+        return msgspec.msgpack.decode(self._memory, type=WriterMemory).files if self._memory else {}
 
     def restore(self, is_ordered: bool, done: Callable[[str, str], None]) -> None:
         self._task = self._listener.loop.create_task(

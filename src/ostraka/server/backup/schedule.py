@@ -79,7 +79,7 @@ class BackupSchedule:
         self._saver: Final = saver
         self._mirror_epoch = 0  # When the last backup began.
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
-        self._series: Final = SeriesWriter(member, saver, self._states)
+        self.series: Final = SeriesWriter(member, saver, self._states)
         self._changes: Final = ChangeDetector(member)
         self._next_review: Instant = 0
         self._reviewed_shortfall = ""
@@ -91,13 +91,13 @@ class BackupSchedule:
 
     def start(self) -> None:
         """Take part in the schedule until the host stops."""
-        record = self._series.record
+        record = self.series.record
         self._publish(BackupState(record.newest, record.saved_at))
         is_alone = len(self._member.group.meta.members.everyone()) == 1
         Task(self._member.host, self._check, every=CHECK_INTERVAL).start(MILLISECOND if is_alone else START_DELAY)
 
     def _publish(self, state: BackupState) -> None:
-        state = replace(state, inode=self._series.writer.inode, revisions=self._series.record.revisions)
+        state = replace(state, inode=self.series.writer.inode, revisions=self.series.record.revisions)
         self._member.records.backups = self._states[self._member.id] = state
 
     def _check(self) -> None:
@@ -114,32 +114,32 @@ class BackupSchedule:
         if saved_at > own.failed_at:
             host.report("backup_failed", None)
         host.report(
-            "backup_disk", _SHARES_DISK if self._series.record.shares_disk and own.saved_at >= saved_at else None
+            "backup_disk", _SHARES_DISK if self.series.record.shares_disk and own.saved_at >= saved_at else None
         )
-        damage = self._series.record.damage if own.saved_at >= saved_at else ""
+        damage = self.series.record.damage if own.saved_at >= saved_at else ""
         host.report("backup_damaged", Problem(damage, _DAMAGE_ADVICE) if damage else None)
         self._report_retention(is_last_saver=own.saved_at >= saved_at)
         host.report("unrestored", self._unrestored())
         if member.id != min(running, key=lambda node: (running[node].failed_at, node)):
-            self._series.findings.clear()
+            self.series.findings.clear()
             return
         mirror = member.query(ReadMirror())
         if mirror is None or mirror.restores or any(each.is_saving for each in running.values()):
             return
-        is_due = self._series.needs_backup() or now >= saved_at + self._interval / SECOND
+        is_due = self.series.needs_backup() or now >= saved_at + self._interval / SECOND
         if is_due and now >= failed_at + self._retry_interval() / SECOND:
             self._mirror_epoch = mirror.epoch
             self._publish(replace(own, is_saving=True))
             spawn(host, self._save())
         else:
-            self._series.watch_if_due()
+            self.series.watch_if_due()
 
     def _retry_interval(self) -> Duration:
         least = min(self._interval // 3, INCREMENTAL_RETRY_INTERVAL) if self._settings.is_incremental else 0
         return max(min(self._interval // 10, MAX_RETRY_INTERVAL), least, SECOND)
 
     def _report_retention(self, is_last_saver: bool) -> None:
-        host, record = self._member.host, self._series.record
+        host, record = self._member.host, self.series.record
         if is_last_saver:
             self._next_review = 0
             self._reviewed_shortfall = ""
@@ -154,13 +154,13 @@ class BackupSchedule:
 
     def _review(self) -> Waits[None]:
         """Look for lost backups. The member that has taken over may never have seen them."""
-        self._reviewed_shortfall = yield from self._series.shortfall()
+        self._reviewed_shortfall = yield from self.series.shortfall()
 
     def _unrestored(self) -> Problem | None:
-        if not self._series.record.unrestored or self._member.group.query(ReadMirror()).epoch:
+        if not self.series.record.unrestored or self._member.group.query(ReadMirror()).epoch:
             return None
         return Problem(
-            f"this cluster has begun empty, but had data before: its last backup is {self._series.record.unrestored}",
+            f"this cluster has begun empty, but had data before: its last backup is {self.series.record.unrestored}",
             "run `ostraka backup restore` before clients write, or else in a new cluster; to do without that data, "
             "keep its backups in another place",
         )
@@ -182,7 +182,7 @@ class BackupSchedule:
 
     def _require_good_data(self) -> Waits[None]:
         """Raise NotExecuted if a backup could be worse than the one that it would replace."""
-        yield from self._series.catch_up()
+        yield from self.series.catch_up()
         mirror = self._member.group.query(ReadMirror())
         lag = self._wall_clock() - mirror.complete_at * MILLISECOND
         if self._member.fence.alarms:
@@ -194,23 +194,23 @@ class BackupSchedule:
         """Record the next save, if the cluster has a series. Raises OstrakaError."""
         yield from self._await_version()
         yield from self._await_mirror_lag()
-        if self._series.stored() is None:
+        if self.series.stored() is None:
             yield from self._require_good_data()
             return None
-        return (yield from self._series.begin(self._require_good_data))
+        return (yield from self.series.begin(self._require_good_data))
 
     def _may_skip(self) -> Waits[bool]:
         """True if another backup would equal this member's last one. Raises OstrakaError."""
-        if self._member.host.clock.now() >= self._may_skip_until or self._series.needs_backup():
+        if self._member.host.clock.now() >= self._may_skip_until or self.series.needs_backup():
             return False
         yield from self._require_good_data()
-        return (yield from self._changes.is_unchanged()) and (yield from self._series.has_last_backup())
+        return (yield from self._changes.is_unchanged()) and (yield from self.series.has_last_backup())
 
     def _save(self) -> Waits[None]:
         began = self._wall_clock() / SECOND
         try:
             if (yield from self._may_skip()):
-                self._publish(BackupState(self._series.record.newest, began))
+                self._publish(BackupState(self.series.record.newest, began))
                 return
             series = yield from self._begin()
             if self._settings.period:
@@ -220,17 +220,17 @@ class BackupSchedule:
         except OstrakaError as error:
             self._ended(f"{error}; the earlier backups stay, and `ostraka snapshot save` saves the data as it is", "")
             return
-        is_settled = series is None or self._series.is_settled()
-        save = partial(self._saver.save, self._wall_clock() / SECOND, self._series.heard(), series, is_settled)
+        is_settled = series is None or self.series.is_settled()
+        save = partial(self._saver.save, self._wall_clock() / SECOND, self.series.heard(), series, is_settled)
         saved: tuple[str, str] = yield Wait(lambda done: save(lambda *result: done(result)))
         failure, description = saved
-        self._series.record = self._saver.record()
+        self.series.record = self._saver.record()
         if series is not None and not failure:
-            yield from self._series.finish(series)
+            yield from self.series.finish(series)
         self._ended(failure, description)
 
     def _ended(self, failure: str, description: str) -> None:
-        host, record = self._member.host, self._series.record
+        host, record = self._member.host, self.series.record
         self._may_skip_until = 0
         # Only a save ends a finding about the files.
         if self._settings.period and not (failure or record.damage or record.undeleted):

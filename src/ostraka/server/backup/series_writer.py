@@ -121,6 +121,12 @@ class SeriesWriter:
                 return series
         raise NotExecuted("the cluster has not recorded the start of the backup: see `ostraka status`")
 
+    def preview(self) -> Waits[tuple[Series, Survey]]:
+        """The record that a save would get now, and the location. In a copy of a cluster, it owns no backup."""
+        found = yield from self._survey()
+        yield from self.catch_up()
+        return self._next_save(self._past(found), found), found
+
     def finish(self, series: Series) -> Waits[None]:
         """Record that a save has made a whole backup. If this fails, the backup still belongs to the series."""
         self._answered = self._hidden_by

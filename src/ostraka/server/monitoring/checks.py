@@ -14,15 +14,13 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
-from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.needed_room import SLACK, largest_snapshot, room_without_warning, snapshot_room
 
-MIN_FREE_SHARE: Final = 0.2  # The part of the data's possible size that should be free.
-MIN_FREE_BYTES: Final = 2 << 30  # Free bytes below which a warning comes; at most a twentieth of the volume.
-SPACE_RECOVERY: Final = 1.25  # The warning ends with this multiple of the room, so that it does not flap.
+MIN_FREE_SHARE: Final = 0.2  # The part of a quota that should be free.
 CERTIFICATE_NOTICE: Final = 30 * 86_400
 """Seconds before a certificate's end to warn; at most a quarter of its life, as tools renew at a third."""
 MAX_NAMED_CLIENTS: Final = 5  # Maximum clients in a warning: those whose certificates end first.
@@ -39,17 +37,6 @@ def closed_mirrors(member: Member) -> dict[str, MirrorState]:
     """The keyspaces that only a copier may write, by name."""
     found = {"": member.query(ReadMirror())} | {each.keyspace.name: each.mirror for each in member.keyspaces.open()}
     return {name: mirror for name, mirror in found.items() if mirror is not None and mirror.phase in CLOSED}
-
-
-def snapshot_room(member: Member) -> int:
-    """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
-    return max(member.host.table_free() - member.host.disk_margin, member.disk_headroom)
-
-
-def largest_snapshot(member: Member) -> int:
-    """The size of the largest group that can go on without this node."""
-    groups = [(each, each.status()) for each in member.host.groups.values()]
-    return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
 
 
 class Checks:
@@ -75,9 +62,9 @@ class Checks:
     def _space(self) -> Problems:
         member = self._member
         advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
-        reachable = member.state_size() + member.disk_headroom
-        needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
-        if self._is_low("space disk", member.disk_headroom, needed):
+        if "backup_disk" in member.host.problems:
+            advice = f"give --backup-dir another disk; or {advice}"
+        if self._is_low("space disk", member.disk_headroom, room_without_warning(member, self._vitals.volume)):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
         elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_room(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
@@ -105,7 +92,7 @@ class Checks:
         yield "space quota", Problem(what, advice)
 
     def _is_low(self, key: str, room: int, needed: float) -> bool:
-        return room <= needed * (SPACE_RECOVERY if key in self._found else 1)
+        return room <= needed * (SLACK if key in self._found else 1)
 
     def _certificates(self, time: float) -> Problems:
         periods = [each for port in self._vitals.ports for each in port.credentials.validity().items()]

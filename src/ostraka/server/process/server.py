@@ -22,10 +22,12 @@ from ostraka.errors import (
     StorageError,
 )
 from ostraka.model.ids import SECOND, NodeId
+from ostraka.model.paths import is_url
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.backup.regular import RegularBackups
+from ostraka.server.backup.thinner import DirectoryThinner
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
 from ostraka.server.connections.sockets import BACKLOG
@@ -181,6 +183,8 @@ class Server:
         if config.backups.directory is not None:
             platform.backup_saver = platform.restorer = backups = RegularBackups(self.listener, config, birth)
             self._closers.append(backups.stop)
+            if not is_url(str(config.backups.directory)):
+                platform.backup_thinner = DirectoryThinner(config.backups, backups, self.listener.loop)
         if config.process == 1 and has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
 

@@ -77,6 +77,7 @@ class Member:
     has_leader = True  # False if none was known for `leader_timeout`.
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
+    free_for_puts = 0  # The free bytes with which it accepts puts, even if it is full now: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
     page_cache_bytes = 0  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
     slow_call_time: Duration = 0

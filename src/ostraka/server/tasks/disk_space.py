@@ -155,6 +155,10 @@ class DiskSpaceMonitor:
         while self.is_returning_space():
             yield Pause(SETTLING_TIME)
 
+    def headroom(self) -> int:
+        """The bytes by which the data can grow. Retained segments count as free, since they are deleted meanwhile."""
+        return max(self._free() + self._member.host.log.wal.retained_size() - self.min_free, 0)
+
     def missing_on_disk(self) -> int:
         """The bytes of files that must go before a full node accepts puts again."""
         return max(self._free_for_recovery() - self._free(), 0)
@@ -206,8 +210,7 @@ class DiskSpaceMonitor:
         member = self._member
         overview: DatabaseStatus = member.group.query(ReadStatus())
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
-        # Retained segments count as free, since they are deleted as the data grows.
-        headroom = max(self._free() + member.host.log.wal.retained_size() - self.min_free, 0)
+        headroom = self.headroom()
         keyspaces = member.keyspaces
         member.raises_alarms = keyspaces.is_member
         said = member.id in overview.full_members if member.raises_alarms else self._was_raised
@@ -215,6 +218,7 @@ class DiskSpaceMonitor:
             self._refused = 0, 0
         self._was_raised = said
         reason = self._why_full(said)
+        member.free_for_puts = self._free_for_recovery() if reason else self._recovered_free
         keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
         if member.quota:
             keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size

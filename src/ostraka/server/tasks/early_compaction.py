@@ -2,6 +2,7 @@
 
 History goes early only if that frees the room that is missing, and only its oldest part. One node's compaction removes
 it for the whole cluster, so the node measures first. It makes no guess whether other programs' files will stay.
+Older backups on its disk go before any history: see `needed_room`.
 
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
@@ -60,11 +61,14 @@ class EarlyCompaction:
         keeps_snapshot_room: Callable[[], bool] = lambda: False,
         on_dropped: OnDropped = lambda keyspace, revision: None,
     ) -> None:
+        self.thin_backups: Callable[[int], Waits[None]] | None = None  # See `BackupThinning.thin_now`.
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
         self._keeps_snapshot_room: Final = keeps_snapshot_room
-        self._snapshot_room: Final = SnapshotRoom(member, disk, FULL_RETENTION, self._report, on_dropped)
+        self._snapshot_room: Final = SnapshotRoom(
+            member, disk, FULL_RETENTION, self._report, on_dropped, self._await_backups
+        )
         self._on_dropped: Final = on_dropped
         self._task: Final = Task(member.host, self._compact)
         self._is_full = False
@@ -179,10 +183,11 @@ class EarlyCompaction:
         """Compact before the node is full, unless that would gain little room."""
         member = self._member
         history = yield from measure_history(member, kept)
+        yield from self._await_backups()
         freeable = history.size if member.quota else history.size_in_files()
         used = member.capacity_in_use()
         room = max(member.capacity() - used, 0)
-        if not self._is_full and freeable > MIN_GAIN * room:
+        if not self._is_full and room < used and freeable > MIN_GAIN * room:
             yield from self._drop(history, max(WANTED_GAIN * room, REWRITE_GAIN * used) / freeable, since)
 
     def _end_shortage(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
@@ -193,6 +198,7 @@ class EarlyCompaction:
             return
         began = clock.now()
         history = yield from measure_history(member, kept)
+        yield from self._await_backups()
         on_disk, in_quota = disk.missing_on_disk(), disk.missing_in_quota()
         share = max(on_disk / max(history.size_in_files(), 1), in_quota / max(history.size, 1))
         if self._is_full and 0 < share <= 1:
@@ -203,6 +209,12 @@ class EarlyCompaction:
             yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
         else:
             yield Pause(MEASURE_FACTOR * (clock.now() - began))
+
+    def _await_backups(self, for_history: int = 0) -> Waits[None]:
+        """Let older backups go first. This is the last step before a decision, which needs the new figures."""
+        if self.thin_backups is not None:
+            yield from self.thin_backups(for_history)
+            self._member.disk_headroom = self._disk.headroom()
 
     def _is_freed_space_taken(self) -> bool:
         """True if the disk has gained little from the last compaction. Another program would take the rest, too."""

@@ -19,12 +19,11 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.keyspaces.interface import ServedKeyspace
-from ostraka.server.monitoring.checks import largest_snapshot, snapshot_room
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import OnDropped, measure_history
+from ostraka.server.tasks.needed_room import SHRINK_AT, data_limit, largest_snapshot, room_for_history, snapshot_room
 
-SHRINK_AT: Final = 0.75  # The part of the limit at which a node acts. The rest is for writes until space returns.
 SHRINK_TO: Final = 0.6  # The part of the limit that it aims at.
 MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow between two attempts.
 RETRY_INTERVAL: Final[Duration] = 600 * SECOND  # Without growth, since a deletion frees much and adds little.
@@ -47,12 +46,14 @@ class SnapshotRoom:
         spared: Duration,
         report: Callable[[str], None],
         on_dropped: OnDropped,
+        await_backups: Callable[[int], Waits[None]],
     ) -> None:
         self._member: Final = member
         self._disk: Final = disk
         self._spared: Final = spared
         self._report: Final = report
         self._on_dropped: Final = on_dropped
+        self._await_backups: Final = await_backups
         self._task: Final = Task(member.host, self._shrink)
         self._recent: Final[deque[_Sample]] = deque()  # Those that are younger than `spared`.
         self._old_enough: dict[ServedKeyspace, int] = {}  # The revisions up to which it may compact.
@@ -82,15 +83,12 @@ class SnapshotRoom:
             return
         if not (snapshot := largest_snapshot(member)):
             return
-        # The data and one snapshot must fit into the used space plus the room. The snapshot is assumed to keep its
-        # share of the data. With 12 GB, the limit is 6 GB if one group has all data, and 9 GB if the largest has a
-        # third. Subtracting the snapshot's present size would give too high a limit, since it grows with the data.
-        self._limit = int((used + snapshot_room(member)) / (1 + snapshot / max(member.live_size(), snapshot)))
+        self._limit = data_limit(member, snapshot)
         # An attempt reads the history, and may free nothing. If size alone decided, a node with large present values
         # would repeat that without end. So it waits for growth, or for a pause and new revisions, such as deletions.
         has_grown = used > self._lowest + MIN_GROWTH * self._limit
         may_retry = member.host.clock.now() >= self._retry_at and self._revisions() != self._tried_revisions
-        if used > SHRINK_AT * self._limit and (has_grown or may_retry):
+        if (has_grown or may_retry) and snapshot_room(member) < room_for_history(member, snapshot):
             self._task.start()
 
     def _sample_revisions(self) -> None:
@@ -136,7 +134,12 @@ class SnapshotRoom:
         freeable = history.size_in_files()
         self._is_futile = size - freeable >= self._limit
         is_worthwhile = freeable > MIN_GROWTH * self._limit or size > self._limit
-        if self._is_futile or not is_worthwhile or size <= SHRINK_TO * self._limit:
+        if self._is_futile or not is_worthwhile:
+            return
+        snapshot = largest_snapshot(member)
+        yield from self._await_backups(room_for_history(member, snapshot))
+        self._limit = data_limit(member, snapshot)
+        if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # The backups have made the room.
             return
         share = min((size - SHRINK_TO * self._limit) / freeable, 1)
         dropped = f"{share:.0%} of the history before the last {self._spared // SECOND} s"

@@ -1,0 +1,85 @@
+"""Deletes backups for the member's room in a thread, so that a slow directory delays no request."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from ostraka.backup.chains.checks import ChainChecks, CheckedFile
+from ostraka.backup.keeping.retention import Retention
+from ostraka.backup.keeping.room import BackupRoom, reports_same_space
+from ostraka.backup.keeping.rules import Rule
+from ostraka.backup.whole.locations import Directory
+from ostraka.backup.whole.schedule import MemberSpace
+from ostraka.backup.whole.survey import Survey
+from ostraka.database.commands import Series
+from ostraka.errors import NotExecuted
+from ostraka.model.ids import SECOND
+from ostraka.server.backup.regular import RegularBackups
+from ostraka.server.backup.thinning import Thinned
+from ostraka.server.process.config import BackupSettings
+from ostraka.server.tasks.disk_space import free_bytes
+
+_Result = TypeVar("_Result")
+
+
+class DirectoryThinner:
+    """Implements `BackupThinner`."""
+
+    def __init__(self, settings: BackupSettings, backups: RegularBackups, loop: asyncio.AbstractEventLoop) -> None:
+        self._location: Final = Directory(Path(str(settings.directory)))
+        self._rule: Final = Rule(settings.keep, settings.period // SECOND)
+        self._backups: Final = backups
+        self._loop: Final = loop
+        self._checked: dict[str, CheckedFile] = {}
+        self._is_busy = False
+
+    def space(self, for_history: int) -> MemberSpace:
+        return self._backups.space(for_history)
+
+    def lacks(self, space: MemberSpace) -> bool:
+        return any(free_bytes(Path(each)) < space.needed for each in space.directories)
+
+    def compare_space(self, space: MemberSpace, done: Callable[[bool | NotExecuted], None]) -> None:
+        self._in_thread(partial(reports_same_space, self._location.path, space), done)
+
+    def thin(
+        self, space: MemberSpace, series: Series, found: Survey, done: Callable[[Thinned | NotExecuted], None]
+    ) -> None:
+        def delete() -> Thinned:
+            checks = ChainChecks(self._location, self._location.stamps(), self._checked | self._backups.checked_files())
+            self._checked = checks.files
+            retention = Retention(self._location, series, "", found, self._rule)
+            seen = retention.coverage(self._backups.record().seen).seen()
+            room = BackupRoom(self._location.path, space, retention, checks.is_whole)
+            room.yield_to_member()
+            return Thinned(room.deleted, retention.coverage(seen).shortfall())
+
+        self._in_thread(delete, done)
+
+    def _in_thread(self, work: Callable[[], _Result], done: Callable[[_Result | NotExecuted], None]) -> None:
+        def run() -> None:
+            result: _Result | NotExecuted
+            try:
+                result = work()
+            except OSError as error:  # The next save reports a location that fails.
+                result = NotExecuted(str(error))
+            finally:
+                self._is_busy = False
+            with suppress(RuntimeError):  # The member has stopped.
+                self._loop.call_soon_threadsafe(done, result)
+
+        if self._is_busy:
+            done(NotExecuted(f"{self._location.path} has not answered yet"))
+            return
+        self._is_busy = True
+        try:
+            threading.Thread(target=run, name="ostraka-thinning", daemon=True).start()
+        except RuntimeError as error:
+            self._is_busy = False
+            done(NotExecuted(str(error)))

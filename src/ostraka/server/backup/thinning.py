@@ -1,0 +1,107 @@
+"""A member thins the regular backups on its disk as soon as it lacks their room.
+
+Thinning only at a save would come too late: the next one may be an hour away, or the job of another member.
+
+Evidence: tests/clusters/test_shared_space.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from ostraka.backup.whole.schedule import MemberSpace
+from ostraka.backup.whole.survey import Survey
+from ostraka.database.commands import Series
+from ostraka.errors import NotExecuted
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Pause, Wait, Waits, within
+from ostraka.server.backup.series_writer import SeriesWriter
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.short_history import REPORT_INTERVAL
+
+RETRY_INTERVAL: Final[Duration] = 5 * SECOND  # The pause after an attempt that has deleted nothing.
+COMPARISON_TIMEOUT: Final[Duration] = 2 * SECOND  # A mount that hangs is not the member's disk.
+THINNING_TIMEOUT: Final[Duration] = 120 * SECOND
+POLL_INTERVAL: Final[Duration] = 20 * MILLISECOND
+
+
+class Thinned(NamedTuple):
+    deleted: int  # The number of backups.
+    shortfall: str  # See `Coverage.shortfall`.
+
+
+class BackupThinner(Protocol):
+    """The part of a platform that deletes backups for space. If the location hangs, `done` may never be called."""
+
+    def space(self, for_history: int) -> MemberSpace:
+        """See `needed_room`."""
+
+    def lacks(self, space: MemberSpace) -> bool:
+        """True if the member has less free space than it needs."""
+
+    def compare_space(self, space: MemberSpace, done: Callable[[bool | NotExecuted], None]) -> None:
+        """Find out whether the location reports the same free space as the member's disk."""
+
+    def thin(
+        self, space: MemberSpace, series: Series, found: Survey, done: Callable[[Thinned | NotExecuted], None]
+    ) -> None: ...
+
+
+class BackupThinning:
+    """Decides when a member thins backups. `backup.keeping.room` decides how many go."""
+
+    def __init__(self, member: Member, series: SeriesWriter, thinner: BackupThinner) -> None:
+        self._member: Final = member
+        self._series: Final = series
+        self._thinner: Final = thinner
+        self._task: Final = Task(member.host, self._thin)
+        self._retry_at: Instant = 0
+        self._next_report: Instant = 0
+        self._was_full = False
+        self._space = MemberSpace()  # The aim of the running attempt.
+
+    def check(self, is_full: bool) -> None:
+        """Called after each check of the disk."""
+        is_due = self._member.host.clock.now() >= self._retry_at or (is_full and not self._was_full)
+        self._was_full = is_full
+        if is_due and not self._task.is_running:
+            self._start_if_short(0)
+
+    def thin_now(self, for_history: int) -> Waits[None]:
+        """Return once the backups have given the room that they can. An earlier attempt may have aimed at less."""
+        yield from self._await_end()
+        self._start_if_short(for_history)
+        yield from self._await_end()
+
+    def _start_if_short(self, for_history: int) -> None:
+        self._space = self._thinner.space(for_history)
+        if self._thinner.lacks(self._space):
+            self._task.start()
+
+    def _await_end(self) -> Waits[None]:
+        while self._task.is_running:
+            yield Pause(POLL_INTERVAL)
+
+    def _thin(self) -> Waits[None]:
+        clock, thinner, space = self._member.host.clock, self._thinner, self._space
+        self._retry_at = clock.now() + RETRY_INTERVAL
+        if self._series.stored() is None:  # Until the cluster is upgraded, only a save knows its backups.
+            return
+        if not (yield within(clock, COMPARISON_TIMEOUT, Wait(partial(thinner.compare_space, space)))):
+            return
+        series, found = yield from self._series.preview()
+        thinned: Thinned = yield within(clock, THINNING_TIMEOUT, Wait(partial(thinner.thin, space, series, found)))
+        if thinned.deleted:
+            self._retry_at = 0
+            self._series.record.shortfall = thinned.shortfall
+            self._report(thinned.deleted)
+
+    def _report(self, count: int) -> None:
+        host = self._member.host
+        if host.clock.now() >= self._next_report:
+            self._next_report = host.clock.now() + REPORT_INTERVAL
+            what = f"{host.timeline.name(self._member.id)} needs room for its data, and has deleted {count} backups"
+            host.timeline.record("backup", f"{what}. To keep more, give --backup-dir another disk", warning=True)

@@ -1,0 +1,64 @@
+"""The free space that a node needs. Early compaction, `doctor` and the thinning of backups all take it from here.
+
+If a disk fills, older backups go first (`backup.thinning`), then the history (`early_compaction`), and only then are
+puts refused (`disk_space`). That order holds because backups leave `SLACK` times the room below which the others act.
+
+All sizes are bytes beyond the margin that puts need.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.server.rpc.member import Member
+
+SHRINK_AT: Final = 0.75  # The part of `data_limit` at which history goes. The rest is for writes until space returns.
+WARNING_SHARE: Final = 0.25  # `doctor` warns if the data can grow only by this part, so it has 80 % of its space.
+WARNING_BYTES: Final = 2 << 30  # It also warns below this room, or below a twentieth of the volume if that is less.
+SLACK: Final = 1.25  # A warning ends with this multiple of its room, so that it does not flap.
+
+
+def snapshot_room(member: Member) -> int:
+    """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
+    return max(member.host.table_free() - member.host.disk_margin, member.disk_headroom)
+
+
+def largest_snapshot(member: Member) -> int:
+    """The size of the largest group that can go on without this node."""
+    groups = [(each, each.status()) for each in member.host.groups.values()]
+    return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
+
+
+def data_limit(member: Member, snapshot: int) -> int:
+    """The size of the data up to which a snapshot fits beside it. `snapshot`: its present size."""
+    return int((member.state_size() + snapshot_room(member)) / _with_snapshot(member, snapshot))
+
+
+def _with_snapshot(member: Member, snapshot: int) -> float:
+    """The space of the data and one snapshot, as a multiple of the data.
+
+    The snapshot is assumed to keep its share of the data. With 12 GB, the limit is 6 GB if one group has all data, and
+    9 GB if the largest has a third. Subtracting its present size would give too high a limit, since it grows, too.
+    """
+    return 1 + snapshot / max(member.live_size(), snapshot, 1)
+
+
+def room_for_history(member: Member, snapshot: int) -> int:
+    """The room below which a node drops history, so that a snapshot of this size keeps fitting."""
+    return int(member.state_size() * (_with_snapshot(member, snapshot) / SHRINK_AT - 1))
+
+
+def room_without_warning(member: Member, volume: int) -> int:
+    """The room below which `doctor` calls a disk nearly full."""
+    return max(int(WARNING_SHARE * member.state_size()), min(WARNING_BYTES, volume // 20))
+
+
+def needed_room(member: Member, volume: int, for_history: int = 0) -> int:
+    """The room that backups leave. With it, a node slows no writers, and reports no lack of space.
+
+    `for_history`: the `room_for_history`, while history is about to go. If it always counted, a large database with few
+    changes would lose its backups, although it has no history worth dropping.
+    """
+    # The other rules for history apply only once the data exceeds its room. No snapshot is larger than the data.
+    return int(SLACK * max(member.state_size(), room_without_warning(member, volume), for_history))

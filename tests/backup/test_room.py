@@ -1,0 +1,68 @@
+"""Backups and the member's free space: finding out whether they share it, and how many go."""
+
+import os
+import shutil
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.backup.keeping.room import PROBE_BYTES, BackupRoom, bytes_to_free, takes_members_space
+from ostraka.backup.whole.schedule import MemberSpace
+from tests.virtual.system.world import World
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("free", "spare", "freed"),
+    [(1000, 500, 0), (700, 500, 300), (500, 100, 100), (500, 99, 0), (110, 25, 25), (90, 20, 10), (0, 99, 0)],
+)
+def test_backups_go_as_far_as_that_helps(free, spare, freed):
+    assert bytes_to_free(free, spare, MemberSpace(margin=100, needed=1000)) == freed
+
+
+class Disks:
+    """The free space of a member and of its backups, which begins equal. A change shows only after a delay."""
+
+    def __init__(self, directory, monkeypatch, is_shared, delay):
+        self.place, self.space = directory, MemberSpace(("data",), 10 * MIB, 100 * MIB)
+        self._is_shared, self._delay, self._changes = is_shared, delay, []
+        self.spare = 500 * MIB
+        monkeypatch.setattr(shutil, "disk_usage", self._usage)
+        monkeypatch.setattr(os, "fsync", lambda _: self._changes.append((time.monotonic(), -PROBE_BYTES)))
+
+    def _usage(self, path):
+        shown = sum(size for at, size in self._changes if time.monotonic() >= at + self._delay)
+        return SimpleNamespace(free=50 * MIB + shown * (self._is_shared or path == self.place))
+
+    # The part of `Retention`.
+
+    def look(self):
+        pass
+
+    def spare_size(self, is_whole):
+        return self.spare
+
+    def make_room(self, size, is_whole):
+        self.spare -= size
+        self._changes.append((time.monotonic(), size))
+        return 1
+
+
+@pytest.mark.parametrize("delay", [0, 30])
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_equal_free_space_costs_backups_only_if_it_is_shared_and_only_once(tmp_path, monkeypatch, is_shared, delay):
+    with World(), monkeypatch.context() as patch:
+        disks = Disks(tmp_path, patch, is_shared, delay)
+        room = BackupRoom(tmp_path, disks.space, disks, bool)
+        for _ in range(3):
+            room.yield_to_member()
+    assert disks.spare == pytest.approx((450 if is_shared else 500) * MIB, abs=MIB)
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_member_that_writes_between_two_readings_still_shares_its_disk(tmp_path, monkeypatch):
+    readings = iter(range(1000 * MIB, 0, -10 * MIB))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=next(readings)))
+    assert takes_members_space(tmp_path, MemberSpace(("data",)))

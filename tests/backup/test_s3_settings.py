@@ -28,9 +28,12 @@ class DemandsEncryption(BaseHTTPRequestHandler):
         begins = "uploadId" not in self.path
         if begins:
             self.server.asked.append(asked)
-        is_allowed = bool(asked[0]) == begins
-        body = b"<R><UploadId>1</UploadId></R>" if is_allowed else b"<Error><Code>AccessDenied</Code></Error>"
-        self.send_response(200 if is_allowed else 403)
+        status, body = 200, b"<R><UploadId>1</UploadId></R>"
+        if bool(asked[0]) != begins:
+            status, body = 403, b"<Error><Code>AccessDenied</Code></Error>"
+        elif self.headers["If-None-Match"] and "unconditional" in self.path:
+            status, body = 501, b"<Error><Code>NotImplemented</Code></Error>"
+        self.send_response(status)
         self.send_header("ETag", "1")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -66,7 +69,21 @@ def store(monkeypatch):
         server.shutdown()
 
 
+@pytest.fixture(params=["our client", "another client"])
+def transfers(request, store, monkeypatch):
+    """With awscrt, boto3 may upload through a client of its own. The real one would look for a metadata service."""
+    import boto3.s3.transfer
+
+    def create_manager(client, config, osutil=None):
+        return boto3.s3.transfer.TransferManager(client if is_ours else boto3.Session().client("s3"), config, osutil)
+
+    is_ours = request.param == "our client"
+    for module in ("inject", "transfer"):
+        monkeypatch.setattr(f"boto3.s3.{module}.create_transfer_manager", create_manager)
+
+
 @pytest.mark.cluster
+@pytest.mark.usefixtures("transfers")
 @pytest.mark.parametrize(("setting", "headers"), [("AES256", ["AES256", None]), (f"aws:kms,{KEY}", ["aws:kms", KEY])])
 def test_each_kind_of_upload_asks_for_encryption(store, setting, headers, monkeypatch, tmp_path):
     monkeypatch.setenv(S3_ENCRYPTION, setting)
@@ -74,10 +91,11 @@ def test_each_kind_of_upload_asks_for_encryption(store, setting, headers, monkey
     location = location_of("s3://backups/prefix")
     (tmp_path / "file").write_bytes(b"content")
     location.create("manifest", b"{}")
+    location.create("unconditional", b"{}")  # It needs a second request.
     location.store(tmp_path / "file", "file", lambda size: None)
     location.upload("small", iter([b"content"]))
     location.upload("in parts", iter([bytes(9 << 20)]))
-    assert store.asked == [headers] * 4
+    assert store.asked == [headers] * 6
 
 
 @pytest.mark.cluster

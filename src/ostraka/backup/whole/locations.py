@@ -234,16 +234,14 @@ class S3Prefix:
             HTTPError,
             ValueError,
         )
-        encryption = s3_encryption(os.environ)
+        # Each upload must pass it. The client's event handlers would miss the uploads that boto3 leaves to awscrt.
+        self._encryption: Final = s3_encryption(os.environ)
         _hide_debug_messages()
         with self._as_os_errors():
             session = botocore.session.get_session()
             # Dates stay texts, as in the program `aws`. Parsing them takes most of a listing's time.
             session.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=lambda text: text)
             self._store: Final = boto3.Session(botocore_session=session).client("s3")
-        for upload in ("PutObject", "CreateMultipartUpload"):
-            event = f"before-parameter-build.s3.{upload}"
-            self._store.meta.events.register(event, lambda params, **_: params.update(encryption))
 
     @contextmanager
     def _as_os_errors(self) -> Iterator[None]:
@@ -304,7 +302,8 @@ class S3Prefix:
         config = TransferConfig(multipart_chunksize=UPLOAD_PART_BYTES, max_concurrency=2)
         config.max_in_memory_upload_chunks = 2
         with self._as_os_errors(), io.BufferedReader(_PieceReader(pieces)) as file:
-            self._store.upload_fileobj(file, self._bucket, self._prefix + name, Config=config)
+            key = self._prefix + name
+            self._store.upload_fileobj(file, self._bucket, key, ExtraArgs=dict(self._encryption), Config=config)
 
     def delete(self, name: str) -> None:
         with self._as_os_errors():
@@ -335,17 +334,18 @@ class S3Prefix:
 
     def store(self, path: Path, name: str, on_bytes: OnBytes) -> None:
         with self._as_os_errors():
-            self._store.upload_file(str(path), self._bucket, self._prefix + name, Callback=on_bytes)
+            key = self._prefix + name
+            self._store.upload_file(str(path), self._bucket, key, ExtraArgs=dict(self._encryption), Callback=on_bytes)
 
     def create(self, name: str, content: bytes) -> None:
-        place = {"Bucket": self._bucket, "Key": self._prefix + name}
+        request = {"Bucket": self._bucket, "Key": self._prefix + name, "Body": content, **self._encryption}
         with self._as_os_errors():
             try:
-                self._store.put_object(Body=content, IfNoneMatch="*", **place)
+                self._store.put_object(IfNoneMatch="*", **request)
             except self._store.exceptions.ClientError as error:
                 code = error.response["Error"].get("Code")
                 if code == "NotImplemented":  # This store has no conditional writes.
-                    self._store.put_object(Body=content, **place)
+                    self._store.put_object(**request)
                 elif code != "PreconditionFailed":
                     raise
                 elif self.read(name) != content:  # boto3 repeats after a lost reply.

@@ -1,7 +1,11 @@
-"""Names, addresses and keys of calls, as texts that are safe for logs and terminals. They never contain a value."""
+"""Names, addresses and keys of calls, as texts that are safe for logs and terminals. They never contain a value.
+
+`without_values` and `login_name` decide what is secret, both for the server's log and for the audit log.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
@@ -11,12 +15,15 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.monitoring import MAX_TEXT_LENGTH
 from ostraka.api.services import METHODS
+from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Put, ReserveKeys, Txn
 from ostraka.text import printable
 
 MAX_SHOWN_LENGTH: Final = 80  # Characters of a name or a key.
 MAX_SHOWN_RANGES: Final = 3
 MAX_SEARCHED_RANGES: Final = 1000  # The operations of a transaction among which the shown ones are chosen.
+
+_find_index_values: Final = re.compile(rb"/@index/[^/]*/(?P<values>.)", re.DOTALL).search
 
 
 class NamedRange(NamedTuple):
@@ -25,6 +32,17 @@ class NamedRange(NamedTuple):
     key: bytes
     end: bytes = b""
     is_written: bool = False
+
+
+def without_values(key: bytes) -> bytes:
+    """The part of a key that a log may show. An index entry has values of its row: see `client.collections.indexes`."""
+    entry = _find_index_values(key)
+    return key if entry is None else key[: entry.start("values")]
+
+
+def login_name(state: AuthState, name: str) -> str:
+    """The name of a login if a log may show it, or else "". An unknown name may be a password in the wrong field."""
+    return "" if state.user(name) is None else name
 
 
 def shown(text: str) -> str:
@@ -95,4 +113,5 @@ def _parts_of(ask: Any) -> Iterator[Any]:
 
 
 def _quoted(key: bytes) -> str:
-    return shown(repr(key[:MAX_SHOWN_LENGTH])[1:])
+    public = without_values(key)
+    return shown(repr(public[:MAX_SHOWN_LENGTH])[1:] + ("" if public == key else "..."))

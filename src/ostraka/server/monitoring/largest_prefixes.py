@@ -15,6 +15,7 @@ from ostraka.database.mvcc import key_of
 from ostraka.model.ids import roll
 from ostraka.node.tasks.runner import rest, spawn
 from ostraka.node.tasks.steps import Waits
+from ostraka.server.monitoring.call_texts import without_values
 from ostraka.server.rpc.member import Member
 
 SAMPLES: Final = 2000  # Keys that are drawn from a full quota.
@@ -86,7 +87,7 @@ class LargestPrefixes:
                 for _, row in rows:
                     gap -= len(row)
                     while gap < 0:
-                        samples[name].append(key_of(row)[:MAX_PREFIX_BYTES])
+                        samples[name].append(without_values(key_of(row))[:MAX_PREFIX_BYTES])
                         gap += 1 + roll(member.host.dice, 2 * mean_gap)
                 yield from rest(member.host)
         self._found = largest(samples)

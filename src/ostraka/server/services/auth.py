@@ -26,6 +26,7 @@ from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
 from ostraka.server.auth.simple_tokens import SimpleTokens, tokens_allowed
 from ostraka.server.monitoring.actors import Actor, user_change
+from ostraka.server.monitoring.call_texts import login_name
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, feature_refusal, wait_for_version
 from ostraka.server.rpc.member import Member
@@ -197,7 +198,9 @@ class Auth:
         if is_correct is None:
             raise CallRefused(TOO_MANY_REQUESTS)
         if not is_correct:
-            log.warning("a login as %.200r from %s failed: wrong name or password", name, address)
+            known = login_name(access.state, name)
+            who = repr(known) if known else "an unknown user"
+            log.warning("a login as %.200s from %s failed: wrong name or password", who, address)
             raise CallRefused(LOGIN_FAILED)
 
     def _new_token(self, name: str, revision: int) -> Steps[str]:

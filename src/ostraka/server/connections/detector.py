@@ -54,11 +54,13 @@ class ProtocolDetector(asyncio.Protocol):
         keyspace: str = "",
         only: Only | None = None,
         forwarded: ClientHello | None = None,
+        certificate: ClientCertificate | None = None,
     ) -> None:
         """`monitoring`: the connection gets only metrics and health checks.
 
         `refusal`: the error that the client gets for every request; "" if it is served. `keyspace`: the name of the
         keyspace to which the port belongs; "": the client names it. `forwarded`: the client behind a data node.
+        `certificate`: that of the HTTP/2 connection, for a request within one.
         """
         self._listener: Final = listener
         self._monitoring: Final = monitoring
@@ -69,7 +71,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._forwarded: Final = forwarded
         self._transport: asyncio.Transport
         self._address = ""
-        self._certificate: ClientCertificate | None = None  # None also if it is refused.
+        self._certificate = certificate  # None also if it is refused.
         self.is_early = False  # True for a gRPC connection while this member isn't ready.
         self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
         self._data = b""
@@ -189,7 +191,7 @@ class ProtocolDetector(asyncio.Protocol):
         make_plain = partial(
             ProtocolDetector, listener, self._monitoring, False, self._refusal, self._keyspace, self._only
         )
-        return GrpcProtocol(listener, router, make_plain)
+        return GrpcProtocol(listener, router, partial(make_plain, certificate=self._certificate))
 
     def start_grpc(self) -> None:
         """Serve this connection if it is a gRPC connection, because the member is ready now."""
@@ -213,7 +215,7 @@ class ProtocolDetector(asyncio.Protocol):
                 self._listener.load_http1()
         elif self in self._listener.undecided:
             self._transport.resume_reading()
-            self._switch_to(http1.protocol(self._listener.table, self._monitoring, self._keyspace))
+            self._switch_to(http1.protocol(self._listener.table, self._monitoring, self._keyspace, self._certificate))
         return False
 
     def _switch_to(self, protocol: asyncio.Protocol) -> None:

@@ -58,6 +58,9 @@ MAX_IDLE_CONNECTIONS: Final = 16
 BODY_TIMEOUT: Final = 30.0
 """Seconds within which a request's body, or a stream's first object, must arrive."""
 
+CERTIFICATE: Final = "certificate"
+"""The key of the client's certificate in a request's `scope["state"]`."""
+
 HTTP_OF: Final = {
     Status.OK: 200,
     Status.CANCELLED: 408,
@@ -218,6 +221,8 @@ class Exchange:
         self.connection: Final = connection
         self.client: Final = scope["client"]
         connection.server.client_address = str(self.client[0])
+        # For the audit log. `client_name` stays empty, so the certificate gives no permissions, as in etcd.
+        connection.server.client_certificate = scope.get("state", {}).get(CERTIFICATE)
         self._headers: Final[list[tuple[bytes, bytes]]] = list(scope["headers"])
         self._utf8: Final = parse_qs(scope["query_string"].decode("latin-1")).get("utf8", [""])[-1] in ("1", "true")
         self._receive: Final = receive

@@ -22,9 +22,10 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, VERSIONS
+from ostraka.model.certificates import ClientCertificate
 from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Use
-from ostraka.server.connections.gateway import JsonGateway, send_error
+from ostraka.server.connections.gateway import CERTIFICATE, JsonGateway, send_error
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
 from ostraka.server.rpc.member import Member
@@ -218,7 +219,13 @@ class Http1Server:
         self._monitors: Final = _configuration(pages.monitoring_app)
         self._state: Final = ServerState()
 
-    def protocol(self, table: ConnectionTable, monitoring: bool = False, keyspace: str = "") -> asyncio.Protocol:
+    def protocol(
+        self,
+        table: ConnectionTable,
+        monitoring: bool = False,
+        keyspace: str = "",
+        certificate: ClientCertificate | None = None,
+    ) -> asyncio.Protocol:
         """The protocol object for a new connection. `monitoring`: it serves only metrics and health checks.
 
         `keyspace`: the name of the keyspace to which the port belongs; "": the client names it.
@@ -227,7 +234,7 @@ class Http1Server:
         if keyspace:
             config = self._keyspaces.get(keyspace) or _configuration(KeyspacePort(self._pages.app, keyspace))
             self._keyspaces[keyspace] = config
-        protocol = Http1Protocol(config, self._state, {}, self._loop)
+        protocol = Http1Protocol(config, self._state, {CERTIFICATE: certificate}, self._loop)
         protocol.table = table
         return protocol
 

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.api.services import DATA_NODE, METHODS, SICK
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requesters import NOT_SENT
@@ -56,7 +57,7 @@ class Forwarder:
         self._member: Final = member
         self._network: Final = network
         self._target: Final = target
-        self._upstreams: Final[dict[tuple[object, str, NodeId], _Upstream]] = {}
+        self._upstreams: Final[dict[tuple[object, str, ClientCertificate | None, NodeId], _Upstream]] = {}
         member.on_stop.append(self._end_streams)
 
     def router(self, local: Router, has_own_port: bool) -> Router:
@@ -100,10 +101,12 @@ class Forwarder:
         return serve(call) if _needs_no_member(call) or self._member.host.suspends_all else self._relay(call)
 
     def _relay(self, call: ServerCall, request: bytes | None = None) -> _Relay:
-        key = call.connection, call.client_address, self._target()  # The JSON gateway reuses its connections.
+        target = self._target()
+        # The JSON gateway reuses its connections for other clients.
+        key = call.connection, call.client_address, call.server.client_certificate, target
         if key not in self._upstreams:
             self._upstreams[key] = _Upstream(
-                self._member, self._network, key[2], call, lambda: self._upstreams.pop(key)
+                self._member, self._network, target, call, lambda: self._upstreams.pop(key)
             )
         return _Relay(Rpc(self._member, self._member.tally(call.path), call, 0), self._upstreams[key], request)
 

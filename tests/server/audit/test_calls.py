@@ -21,6 +21,7 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Members, Request, to_sign
 from ostraka.model.signing import domain
 from ostraka.server.audit.calls import error_for
+from ostraka.server.monitoring.denials import LASTING_TIME
 from ostraka.translation import refusals
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.keys import NodeKey
@@ -107,14 +108,35 @@ def test_a_deletion_lists_its_range_unless_that_was_empty(world, place):
     assert keys(world.line("KV/DeleteRange", place, key=b"a", range_end=b"z")) == []
 
 
-def test_a_commit_on_a_stream_has_a_line_that_counts_its_further_keys(world, place):
+def test_a_commit_on_a_stream_has_lines_with_all_its_keys(world, place):
     writes = [{"key": b"k%d" % number} for number in range(1000)]
     session = {} if place[KEYSPACE] == "orders" else begin_session(world)
     world.lines()
     world.send("Transactions/Run", place | session, commit={"request": REQUEST, "writes": writes, "number": 1})
-    [line] = world.lines()
-    assert (line["method"], line["outcome"], line["request"]) == ("Transactions/Commit", "executed", REQUEST.hex())
-    assert keys(line)[0] == "put k0" and len(line["keys"]) + line["omitted_keys"] == 1000
+    lines = world.lines()
+    fields = {(each["method"], each["outcome"], each["request"], each["revision"]) for each in lines}
+    assert fields == {("Transactions/Commit", "executed", REQUEST.hex(), 2)}
+    assert [key for each in lines for key in keys(each)] == [f"put k{number}" for number in range(1000)]
+
+
+def test_a_denied_commit_has_one_line_that_counts_its_further_keys(world):
+    enable(world)
+    writes = [{"key": b"k%d" % number} for number in range(1000)]
+    line = world.line("Transactions/Commit", request=REQUEST, writes=writes)
+    assert line["outcome"] == "not executed" and len(line["keys"]) + line["omitted_keys"] == 1000
+
+
+@pytest.mark.parametrize("branch", ["success", "failure"])
+def test_a_put_in_as_many_transactions_as_protobuf_can_nest_has_its_line(world, place, branch):
+    ask = etcd.TxnRequest(compare=[{"key": b"k", "target": "VERSION", "version": int(branch == "failure")}])
+    innermost = getattr(ask, branch).add().request_txn
+    for _ in range(48):
+        innermost = innermost.success.add().request_txn
+    innermost.success.add().request_put.key = b"k"
+    innermost.failure.add().request_put.key = b"other"
+    world.call(TXN, ask, **place)
+    world.settle()
+    assert outcomes(world) == [("executed", 2, ["put k"])]
 
 
 def test_leases_locks_and_elections_name_their_keys(world, place):
@@ -223,6 +245,21 @@ def test_a_fault_of_the_log_is_counted_and_fails_no_call(world, monkeypatch, met
     assert world.send(method, key=b"k").outcome.status == 0 and not world.lines() and dropped == [1]
 
 
+@pytest.mark.parametrize(
+    ("method", "key", "outcome"),
+    [("KV/Put", b"a", "executed"), ("KV/DeleteRange", b"a", "executed"), ("KV/Range", b"x", "not executed")],
+)
+def test_a_call_whose_description_fails_has_its_user_method_and_outcome(world, monkeypatch, method, key, outcome):
+    enable(world)
+    ann, dropped = {"token": log_in(world, "ann")}, []
+    world.send("KV/Put", ann, key=b"a")
+    world.lines()
+    world.file.drop = dropped.append
+    monkeypatch.setattr("ostraka.server.audit.keys.add_key", None)
+    line = world.line(method, ann, key=key)
+    assert (line["user"], line["outcome"], line["keys"], dropped) == ("ann", outcome, [], [1])
+
+
 def test_the_attempts_of_a_write_share_their_request_and_revision(world):
     session = begin_session(world)
     first = world.line("KV/Put", session, key=b"k")
@@ -308,6 +345,18 @@ def test_the_values_in_the_entries_of_an_index_are_cut_off(world):
     assert lines[-1]["subject"] == {"keyspace": "orders", "key": prefix, "cut": True}
 
 
+def test_the_servers_log_cuts_the_entries_of_an_index_too(world, caplog):
+    enable(world)
+    ann = {"token": log_in(world, "ann")}
+    world.member.slow_call_time = 0
+    for _ in range(2):
+        world.send("KV/Range", ann, key=b"users/@index/token/SECRET", range_end=b"users/@index/token/SECRETz")
+        world.clock.time += LASTING_TIME
+    world.member.denials.take()
+    shown = [each for each in caplog.messages if "['users/@index/token/'..., 'users/@index/token/'...)" in each]
+    assert {each.split()[0] for each in shown} == {"slow", "permission"} and "SECRET" not in caplog.text
+
+
 async def test_a_denied_listing_of_the_dashboard_has_the_address_of_the_browser():
     world = AuditedWorld()
     enable(world)
@@ -322,7 +371,7 @@ async def test_a_denied_listing_of_the_dashboard_has_the_address_of_the_browser(
     assert listing.exception() and (line["address"], line["error"]) == ("192.0.2.7", "Unauthenticated")
 
 
-def test_a_login_names_only_a_user_that_exists(world):
+def test_a_login_names_only_a_user_that_exists_in_both_logs(world, caplog):
     enable(world)
     world.lines()
     for name, password in (("ann", "p"), ("ann", "wrong"), ("a password", "ann")):
@@ -333,6 +382,8 @@ def test_a_login_names_only_a_user_that_exists(world):
         ("", "not executed", {"user": "ann"}),
         ("", "not executed", None),
     ]
+    assert "a login as 'ann'" in caplog.text and "a login as an unknown user" in caplog.text
+    assert "a password" not in caplog.text
 
 
 def test_an_act_names_its_subject_and_a_user_whose_token_it_ends(world):

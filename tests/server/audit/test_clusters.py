@@ -5,6 +5,7 @@ import json
 import time
 from base64 import b64encode
 from contextlib import closing
+from itertools import product
 
 import pytest
 
@@ -13,6 +14,10 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.client import Put
 from ostraka.errors import PermissionDenied
+from ostraka.transport.http2 import PREFACE
+from tests.certificates import Authority
+from tests.process.security.tls_settings import context
+from tests.transport.http2.wire import GREETING, data, headers, request
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
@@ -20,6 +25,8 @@ from tests.virtual.system.world import OWN_ADDRESS
 pytestmark = pytest.mark.cluster
 
 LOGIN = {"user": "root", "password": "secret"}
+TLS_PORT = 2479
+REAL_TIME = time.time()  # OpenSSL checks certificates by the real clock.
 SLOW_SYNC = 0.2  # Average seconds. Each sync takes at least half of them.
 
 
@@ -171,6 +178,57 @@ def test_calls_through_the_json_gateway_have_their_users(cluster):
         "denied": {"user": "guest", "outcome": "not executed"},
         "anonymous": {"user": "", "outcome": "not executed"},
     }
+    assert_lines(cluster, expected)
+
+
+def post_in_http2(connection, path, body):
+    fields = request(path, pseudo_method="POST", content_type=None)
+    connection.sendall(PREFACE + GREETING + headers(1, fields) + data(1, json.dumps(body).encode(), ends=True))
+    time.sleep(1)
+
+
+def test_a_certificate_names_the_caller_of_the_json_gateway_but_gives_no_permission(cluster):
+    def post_as(name, node, key, protocol="http/1.1"):
+        tls = context(authority, name)
+        tls.set_alpn_protocols([protocol])
+        with closing(http.client.HTTPSConnection(host_of(node), TLS_PORT, timeout=10, context=tls)) as connection:
+            connection.connect()
+            if protocol == "h2":
+                return post_in_http2(connection.sock, "/v3/kv/put", put_body(key))
+            connection.request("POST", "/v3/kv/put", json.dumps(put_body(key)))
+            return connection.getresponse().status
+
+    def host_of(node):
+        return node.endpoint.partition(":")[0]
+
+    nodes = [*found(cluster, 1), join(cluster)]
+    clock_error = REAL_TIME - time.time()
+    for machine in (cluster.platform.world.process.machine, *[each.machine for each in nodes]):
+        machine.clock_error = clock_error
+    authority = Authority(cluster.directory / "certificates")
+    for name in ("root", "guest"):
+        authority.issue(name)
+    for node in nodes:
+        certificate, key = authority.issue(node.name, [host_of(node)])
+        assert node.stop() == 0
+        node.flags += [f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={authority.ca_file}"]
+        node.flags += [
+            "--client-cert-auth",
+            f"--listen-client-urls=http://{node.endpoint},https://{host_of(node)}:{TLS_PORT}",
+        ]
+        cluster.start(node)
+
+    expected = {}
+    for node, protocol, name in product(nodes, ("http/1.1", "h2"), ("root", "guest")):
+        post_as(name, node, f"{node} {protocol} {name}", protocol)
+        expected[f"{node} {protocol} {name}"] = {"user": name}
+    for node in nodes:
+        post(node, "/v3/kv/put", put_body(f"{node} without"))
+        expected[f"{node} without"] = {"user": ""}
+    enable_users(cluster)
+    for node in nodes:
+        assert post_as("root", node, f"{node} denied") != 200
+        expected[f"{node} denied"] = {"user": "", "outcome": "not executed"}
     assert_lines(cluster, expected)
 
 

@@ -2,8 +2,9 @@
 
 import errno
 import os
+import socket
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -176,3 +177,42 @@ def test_the_standard_output_gets_whole_lines_in_pieces_that_no_other_writer_can
     write(opened(Path("-")), *lines)
     assert capfd.readouterr().out.encode().split() == lines
     assert all(size <= MAX_LINE_BYTES and size % 1001 == 0 for size in disk.sizes)
+
+
+@contextmanager
+def redirected(output, file):
+    saved = os.dup(output)
+    os.dup2(file.fileno(), output)
+    try:
+        yield
+    finally:
+        os.dup2(saved, output)
+        os.close(saved)
+
+
+@pytest.mark.parametrize(("name", "output"), [("/dev/stdout", 1), ("/dev/stderr", 2), ("/dev/fd/1", 1), ("link", 1)])
+def test_a_name_of_an_output_works_if_that_is_a_socket(opened, tmp_path, name, output):
+    (tmp_path / "link").symlink_to("/dev/stdout")
+    reader, writer = socket.socketpair()
+    with reader, writer, redirected(output, writer):
+        write(file := opened(tmp_path / name), b"one")
+        assert not file.dropped and reader.recv(100) == b"one\n"
+
+
+def test_other_writers_of_an_output_overwrite_no_line(opened, path):
+    with path.open("wb") as output, redirected(1, output):
+        write(opened(Path("/dev/stdout")), b"one")
+        os.write(1, b"other\n")
+    assert path.read_bytes() == b"one\nother\n"
+
+
+def test_any_other_socket_prevents_the_start(opened):
+    reader, writer = socket.socketpair()
+    with reader, writer, pytest.raises(ConfigurationError, match="it is a socket"):
+        opened(Path(f"/dev/fd/{writer.fileno()}"))
+
+
+def test_the_lines_of_one_write_may_exceed_the_queue(opened, path, monkeypatch):
+    monkeypatch.setattr(module, "MAX_QUEUED_BYTES", 5)
+    write(opened(path), b"one", b"two")
+    assert path.read_bytes() == b"one\ntwo\n"

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from ostraka.model.ids import SECOND
-from ostraka.server.audit.lines import MAX_LINE_BYTES, Line, PutLines, add_key, bounded, encode_line, time_text
+from ostraka.server.audit.lines import MAX_LINE_BYTES, Line, PutLines, add_key, bounded, encode_lines, time_text
 from ostraka.server.audit.methods import LISTED, _without_secrets
 
 HOSTILE = [
@@ -39,7 +39,7 @@ def line_with(text, keys=()):
 
 @pytest.mark.parametrize("text", HOSTILE)
 def test_hostile_text_stays_text(text):
-    encoded = encode_line(line_with(text, [key_fields(text.encode())])).decode()
+    encoded = encode_lines(line_with(text, [key_fields(text.encode())]))[0].decode()
     assert encoded[:-1].isprintable() and encoded[-1] == "\n"
     line = json.loads(encoded)
     assert line["user"] == text and line["keys"] == [{"key": text}]
@@ -49,11 +49,11 @@ def test_hostile_text_stays_text(text):
 def test_the_short_way_for_puts_gives_the_same_line(text):
     line = line_with(text, [key_fields(text.encode())])
     line.revision = 77
-    assert PutLines(line).encode(0, 77, line.keys[0]) == encode_line(line)
+    assert [PutLines(line).encode(0, 77, line.keys[0])] == encode_lines(line)
 
 
 def test_a_name_that_is_not_unicode_is_escaped():
-    assert json.loads(encode_line(line_with("a\udcff")))["user"] == r"a\udcff"
+    assert json.loads(encode_lines(line_with("a\udcff"))[0])["user"] == r"a\udcff"
 
 
 def test_binary_keys_are_in_hex_and_long_ones_are_marked():
@@ -65,15 +65,30 @@ def test_binary_keys_are_in_hex_and_long_ones_are_marked():
 
 
 @pytest.mark.parametrize("text", ["x", *HOSTILE])
-def test_a_long_line_counts_the_keys_that_it_omits(text):
+@pytest.mark.parametrize("outcome", ["executed", "unknown", "not executed"])
+def test_many_keys_continue_on_further_lines_unless_the_call_was_not_executed(text, outcome):
     dice = Random(text)
     for name in ("", text * 5000):
         keys = [key_fields((text * dice.randrange(1, 500)).encode()) for _ in range(40)]
-        encoded = encode_line(line_with(name, keys))
-        line = json.loads(encoded)
-        assert len(encoded) <= MAX_LINE_BYTES and line["omitted_keys"] == 40 - len(line["keys"]) > 0
-        assert line["keys"] == keys[: len(line["keys"])]
-        assert line["user"].endswith("...") if name else line["keys"]
+        keys = [{"op": "delete", "end": each["key"], **each} for each in keys]
+        line = line_with(name, keys)
+        line.outcome = outcome
+        line.subject = {"held": False}  # Calls with larger subjects have no keys.
+        encoded = encode_lines(line)
+        assert max(map(len, encoded)) <= MAX_LINE_BYTES
+        first, *further = lines = [json.loads(each) for each in encoded]
+        listed = [key for each in lines for key in each.pop("keys")]
+        assert first["user"].endswith("...") if name else listed
+        if outcome == "not executed":
+            assert not further and first["omitted_keys"] > 0 and listed == keys[: 40 - first["omitted_keys"]]
+        else:
+            assert listed == keys and "omitted_keys" not in first and "part" not in first
+            assert further == [first | {"part": number} for number in range(2, len(lines) + 1)]
+
+
+def test_a_line_with_the_longest_subject_fits():
+    [encoded] = encode_lines(line_with("\x00" * 5000))
+    assert len(encoded) <= MAX_LINE_BYTES
 
 
 def test_times_have_one_length():

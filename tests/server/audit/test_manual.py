@@ -17,18 +17,9 @@ from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.server.audit.lines import Line
 from ostraka.server.audit.log import REPORT_TIME
-from tests.deploy.manual import PAGES
+from tests.server.audit.recipes import PAGE, by_key, by_lease, by_revision, needs_jq
 from tests.timeouts import WHILE_STARTING
 from tests.virtual.cluster import until, virtual_cluster
-
-PAGE = (PAGES / "audit-log.md").read_text()
-BY_KEY, BY_LEASE, BY_REVISION = re.findall(r"(?s)```sh\n(.*?)```", PAGE)
-
-
-def search(command, folder, old, new):
-    assert old in command
-    found = subprocess.run(["sh", "-c", command.replace(old, new)], cwd=folder, capture_output=True, check=True)
-    return [json.loads(each) for each in found.stdout.splitlines()]
 
 
 def lines(path):
@@ -36,7 +27,7 @@ def lines(path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")
+@needs_jq
 def test_the_manual_finds_who_has_changed_or_deleted_a_key(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         cluster.found(1, "--bcrypt-cost=4", f"--audit-log={tmp_path}/audit-n1.log")
@@ -69,16 +60,46 @@ def test_the_manual_finds_who_has_changed_or_deleted_a_key(tmp_path):
         return [(each["user"], each[field]) for each in found]
 
     def end_of(key):
-        [last] = search(BY_KEY, tmp_path, "/config/mode", key)
-        return users(search(BY_LEASE, tmp_path, "5fb681a705cd3eaf", last["lease"]), "method")
+        [last] = by_key(tmp_path, key)
+        return users(by_lease(tmp_path, last["lease"]), "method")
 
-    assert users(search(BY_KEY, tmp_path, "/config/mode", "/config/mode"), "op") == [("ann", "put"), ("bob", "delete")]
-    assert users(search(BY_REVISION, tmp_path, "42", changed), "method") == [("ann", "KV/Put")]
-    assert users(search(BY_REVISION, tmp_path, "42", deleted), "method") == [("bob", "KV/DeleteRange")]
+    assert users(by_key(tmp_path, "/config/mode"), "op") == [("ann", "put"), ("bob", "delete")]
+    assert users(by_revision(tmp_path, changed), "method") == [("ann", "KV/Put")]
+    assert users(by_revision(tmp_path, deleted), "method") == [("bob", "KV/DeleteRange")]
     assert end_of("revoked") == [("ann", "Lease/LeaseGrant"), ("bob", "Lease/LeaseRevoke")]
     assert end_of("expired") == [("ann", "Lease/LeaseGrant")]
     downloads = [each for each in lines(tmp_path / "audit-n1.log") if each["method"] == "Maintenance/Snapshot"]
     assert users(downloads, "outcome") == [("bob", "executed")]
+
+
+@pytest.mark.cluster
+@pytest.mark.skipif(not shutil.which("logrotate"), reason="logrotate is not installed")
+@needs_jq
+def test_logrotate_accepts_an_idle_node_and_the_search_finds_its_files(tmp_path):
+    [stanza] = re.findall(r"(?s)```text\n(/var/log.*?)```", PAGE)
+    (tmp_path / "stanza").write_text(stanza.replace("/var/log/ostraka", str(tmp_path)))
+    for day in range(4):
+        if day != 2:
+            line = {"user": str(day), "revision": day, "keyspace": "default", "keys": [{"op": "put", "key": "a"}]}
+            (tmp_path / "audit.log").write_text(json.dumps(line) + "\n")
+        subprocess.run(["logrotate", "--force", "--state=state", "stanza"], cwd=tmp_path, check=True)
+    assert list(tmp_path.glob("*.gz")) and [each["user"] for each in by_key(tmp_path, "a")] == ["0", "1", "3"]
+
+
+@pytest.mark.cluster
+def test_doctor_reports_a_node_without_the_setting_and_accepts_the_report_of_an_older_release(tmp_path):
+    def different_settings():
+        time.sleep(3)
+        findings = json.loads(cluster.run("doctor", "-o", "json", code=None))["findings"]
+        return [each["what"] for each in findings if each["kind"] == "settings"]
+
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1, f"--audit-log={tmp_path}/one.log")
+        cluster.join(f"--audit-log={tmp_path}/another.log")
+        without = cluster.join()
+        assert different_settings() == ["--audit-log differs: not set on n3; set on n1, n2"]
+        del without.server.node.monitor._settings[0]["audit-log"]  # Older releases don't report it.
+        assert different_settings() == []
 
 
 def test_the_manual_has_each_field():

@@ -12,7 +12,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
+from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from ostraka import errors
 from ostraka.api import etcd
@@ -34,6 +36,7 @@ from ostraka.model.requests import KEY_BYTES, Request
 from ostraka.server.audit.keys import command_of, list_reads, list_writes, result_of, writes_of
 from ostraka.server.audit.lines import EXECUTED, NOT_EXECUTED, UNKNOWN, Line, bounded
 from ostraka.server.audit.methods import LISTED, SIGNED, id_text, subject_of
+from ostraka.server.monitoring.call_texts import login_name
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.error_classes import BY_PART, BY_STATUS, BY_TEXT
 from ostraka.translation.refusals import DEPARTING, STALLED, TOO_MANY_REQUESTS, Refusal
@@ -93,7 +96,7 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     if isinstance(ask, etcd.LockRequest | etcd.CampaignRequest) and result is not None and result.token:
         return [_describe_waiter(line, result, is_held=reply is not None)]
 
-    response = None if reply is None else METHODS[path].response.FromString(reply)
+    response = None if reply is None else _response_of(path, reply)
     command = command_of(ask)
     if _only_reads(command) and line.error not in _DENIALS:
         return []
@@ -112,13 +115,14 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     return [line]
 
 
-def describe_denial(line: Line, path: str, ask: Any) -> None:
+def describe_denial(line: Line, path: str, ask: Any) -> list[Line]:
     """Complete the line of a denied read."""
     list_reads(line, path, ask)
     request = _request_of(path, ask)
     line.bucket = bounded(getattr(request, "bucket", ""))
     if isinstance(request, etcd.LeaseKeepAliveRequest | etcd.LeaseTimeToLiveRequest):
         line.subject = {"lease": id_text(request.ID)}
+    return [line]
 
 
 def _describe_waiter(line: Line, waiter: Any, is_held: bool) -> Line:
@@ -136,6 +140,25 @@ def _request_of(path: str, ask: Any) -> Any:
             return METHODS[path].request.FromString(ask)
         return None
     return ask[0] if isinstance(ask, tuple) else ask
+
+
+def _response_of(path: str, reply: bytes) -> Any:
+    try:
+        return METHODS[path].response.FromString(reply)
+    except DecodeError:
+        if METHODS[path].response is not etcd.TxnResponse:
+            raise
+    # protobuf parses at most 100 levels, and the response to nested transactions has one more than their request.
+    # So its fields are parsed one by one.
+    response = etcd.TxnResponse()
+    for field in UnknownFieldSet(Empty.FromString(reply)):
+        if field.field_number == response.HEADER_FIELD_NUMBER:
+            response.header.ParseFromString(field.data)
+        elif field.field_number == response.SUCCEEDED_FIELD_NUMBER:
+            response.succeeded = bool(field.data)
+        elif field.field_number == response.RESPONSES_FIELD_NUMBER:
+            response.responses.add().ParseFromString(field.data)
+    return response
 
 
 def _only_reads(command: Any) -> bool:
@@ -162,8 +185,8 @@ def _add_particulars(line: Line, rpc: Rpc, ask: Any) -> None:
     elif isinstance(ask, etcd.AuthenticateRequest):
         name = ask.name or rpc.call.client_name
         line.user = bounded(name) if line.outcome == EXECUTED else ""
-        if rpc.member.access.state.user(name) is not None:  # Any other name may be a password in the wrong field.
-            line.subject = {"user": bounded(name)}
+        if user := login_name(rpc.member.access.state, name):
+            line.subject = {"user": bounded(user)}
 
 
 def session_request(client: int, number: int) -> str:

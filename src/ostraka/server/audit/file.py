@@ -31,6 +31,7 @@ MAX_WAIT: Final = 2.0  # Seconds for which a node's start or stop waits for the 
 
 _TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ENXIO)  # The last: a FIFO without a reader.
 _STDOUT_DESCRIPTOR: Final = 1
+_STDERR_DESCRIPTOR: Final = 2
 
 log = logging.getLogger("ostraka.server")
 
@@ -74,7 +75,8 @@ class AuditFile:
         """Queue these lines, each with its newline. It never waits for the disk."""
         size = sum(map(len, lines))
         with self._changed:
-            if self._queued_bytes + size > MAX_QUEUED_BYTES:
+            # The lines of one large write may exceed the limit, although the disk keeps up.
+            if self._queued_bytes and self._queued_bytes + size > MAX_QUEUED_BYTES:
                 self.drop(len(lines))
             else:
                 self._queued_bytes += size
@@ -170,9 +172,7 @@ class _Output:
             if self._descriptor >= 0 and os.path.samestat(os.fstat(self._descriptor), os.stat(self.path)):
                 return
         self.close()
-        # O_APPEND: the further processes share the file, and logrotate may truncate it.
-        # O_NONBLOCK: a FIFO without a reader is an error, and does not hang.
-        self._descriptor = open_checked(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
+        self._descriptor = _open(self.path)
         os.set_blocking(self._descriptor, True)
         found = os.fstat(self._descriptor)
         self._is_own_file = stat.S_ISREG(found.st_mode)
@@ -206,7 +206,7 @@ class _Output:
         with suppress(OSError):
             end = os.lseek(self._descriptor, 0, os.SEEK_CUR)
             if self._is_own_file and end == os.fstat(self._descriptor).st_size:  # No other process has appended.
-                os.ftruncate(self._descriptor, end - size)
+                os.ftruncate(self._descriptor, os.lseek(self._descriptor, -size, os.SEEK_CUR))
                 self._is_in_line = False
         return not self._is_in_line
 
@@ -215,6 +215,23 @@ class _Output:
             descriptor, self._descriptor = self._descriptor, -1
             with suppress(OSError):
                 os.close(descriptor)
+
+
+def _open(path: Path) -> int:
+    """A new descriptor that appends to the path. Raises OSError."""
+    with suppress(FileNotFoundError):
+        found = os.stat(path)
+        # A name such as /dev/stdout must not be opened again. That fails for a socket, as under systemd. And in a
+        # regular file, the two descriptors would write over each other's lines.
+        for output in (_STDOUT_DESCRIPTOR, _STDERR_DESCRIPTOR):
+            with suppress(OSError):  # It may be closed.
+                if os.path.samestat(found, os.fstat(output)):
+                    return os.dup(output)
+        if stat.S_ISSOCK(found.st_mode):  # `open` would give the same error as for a FIFO without a reader.
+            raise OSError(errno.ENOTSUP, "it is a socket")
+    # O_APPEND: the further processes share the file, and logrotate may truncate it.
+    # O_NONBLOCK: a FIFO without a reader is an error, and does not hang.
+    return open_checked(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
 
 
 def _atomic_pieces(lines: list[bytes]) -> Iterator[bytes]:

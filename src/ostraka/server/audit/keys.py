@@ -20,7 +20,7 @@ from ostraka.database.commands import (
     Txn,
     TxnDone,
 )
-from ostraka.server.audit.lines import MAX_LISTED_KEYS, Fields, Line, add_key
+from ostraka.server.audit.lines import MAX_LISTED_KEYS, NOT_EXECUTED, Fields, Line, add_key
 from ostraka.server.audit.methods import id_text
 from ostraka.server.monitoring.call_texts import named_ranges
 from ostraka.translation.locks import queue_key
@@ -84,14 +84,15 @@ def writes_of(command: Any, result: Any = None, is_counted: bool = True) -> Iter
 
 def list_writes(line: Line, command: Any, result: Any) -> None:
     writes = list(writes_of(command, result))
-    line.keys = [write_fields(each) for each in writes[:MAX_LISTED_KEYS]]
+    listed = writes[:MAX_LISTED_KEYS] if line.outcome == NOT_EXECUTED else writes
+    line.keys = [write_fields(each) for each in listed]
     line.omitted_keys = len(writes) - len(line.keys)
 
 
 def list_reads(line: Line, path: str, ask: Any) -> None:
     """Add the keys that a denied request would have read."""
     reads = [each for each in named_ranges(path, ask) if not each.is_written]
-    listed = reads[: MAX_LISTED_KEYS - len(line.keys)]
+    listed = reads[: max(MAX_LISTED_KEYS - len(line.keys), 0)]
     line.keys += [_fields("read", each.key, each.end) for each in listed]
     line.omitted_keys += len(reads) - len(listed)
 

@@ -6,18 +6,20 @@ Evidence: tests/server/audit/test_lines.py.
 from __future__ import annotations
 
 import json
-import re
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from ostraka.model.ids import MILLISECOND
+from ostraka.server.monitoring.call_texts import without_values
 
 MAX_LINE_BYTES: Final = 4096  # With the newline. Linux never splits such a write to a pipe (PIPE_BUF).
-MAX_TEXT_BYTES: Final = 400  # One key or name, as JSON. A line without keys has too few of them to exceed its limit.
-MAX_LISTED_KEYS: Final = 200  # More can't fit into a line.
+MAX_TEXT_BYTES: Final = 400  # One key or name, as JSON. A line with one key has too few of them to exceed its limit.
+MAX_LISTED_KEYS: Final = 200  # Of a call that was not executed. More can't fit into its line.
 
 EXECUTED: Final = "executed"
 NOT_EXECUTED: Final = "not executed"
@@ -26,8 +28,6 @@ UNKNOWN: Final = "unknown"
 Fields = dict[str, Any]
 
 _encode: Final = msgspec.json.Encoder().encode
-# The key of an entry in a collection's index has values of its row: see `client.collections.indexes`.
-_find_index_values: Final = re.compile(rb"/@index/[^/]*/(?P<values>.)", re.DOTALL).search
 
 
 class Line(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
@@ -48,31 +48,43 @@ class Line(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
     signer: str = ""
     keys: list[Fields]
     omitted_keys: int = 0
+    part: int = 0
 
 
-def encode_line(line: Line) -> bytes:
-    """The line with its newline. Its last keys are omitted if it would be too long."""
-    encoded = _as_json(line)
-    if len(encoded) >= MAX_LINE_BYTES:
-        keys, total = line.keys, len(line.keys) + line.omitted_keys
-        line.keys, line.omitted_keys = [], total
-        room = MAX_LINE_BYTES - len(_as_json(line)) - 1
-        for key in keys:
-            room -= len(_as_json(key)) + 1
-            if room < 0:
-                break
-            line.keys.append(key)
-        line.omitted_keys = total - len(line.keys)
-        encoded = _as_json(line)
-    return encoded + b"\n"
+def encode_lines(line: Line) -> list[bytes]:
+    """The lines of a call, each with its newline. If its keys don't fit into one, further lines have the rest.
+
+    Only a call that was not executed omits keys: it has changed nothing, and anybody can make such calls.
+    """
+    if len(line.keys) <= MAX_LISTED_KEYS and len(encoded := _as_json(line)) < MAX_LINE_BYTES:
+        return [encoded + b"\n"]
+    if line.outcome == NOT_EXECUTED:
+        total = len(line.keys) + line.omitted_keys
+        keys = next(_split(line.keys, replace(line, keys=[], omitted_keys=total)))
+        return [_as_json(replace(line, keys=keys, omitted_keys=total - len(keys))) + b"\n"]
+    parts = enumerate(_split(line.keys, replace(line, keys=[], part=len(line.keys))), start=1)
+    return [_as_json(replace(line, keys=keys, part=number if number > 1 else 0)) + b"\n" for number, keys in parts]
+
+
+def _split(keys: list[Fields], rest: Line) -> Iterator[list[Fields]]:
+    """The keys in lists that fit into a line beside the `rest`. Each list has at least one key."""
+    room = MAX_LINE_BYTES - len(_as_json(rest)) - len("\n")
+    start = used = 0
+    for position, key in enumerate(keys):
+        size = len(_as_json(key)) + len(",")
+        if used and used + size > room:
+            yield keys[start:position]
+            start, used = position, 0
+        used += size
+    yield keys[start:]
 
 
 class PutLines:
-    """Encodes the executed puts of one caller. It gives the same bytes as `encode_line`, but is faster."""
+    """Encodes the executed puts of one caller. It gives the same bytes as `encode_lines`, but is faster."""
 
     def __init__(self, line: Line) -> None:
         """`line`: that of any such put."""
-        gaps = msgspec.structs.replace(line, time="", outcome=EXECUTED, revision=1, keys=[])
+        gaps = replace(line, time="", revision=1, keys=[])
         text = _as_json(gaps).replace(b"%", b"%%").replace(b'"time":""', b'"time":"%b"')
         text = text.replace(b'"revision":1', b'"revision":%d')  # Within texts, quotes are escaped.
         self._format: Final = text.replace(b'"keys":[]', b'"keys":[%b]') + b"\n"
@@ -113,8 +125,8 @@ def bounded(text: str) -> str:
 
 def add_key(fields: Fields, name: str, key: bytes) -> None:
     """Add a key as text, or in hex if it is not UTF-8. The field `cut` says that it was too long, or had values."""
-    if (entry := _find_index_values(key)) is not None:
-        key, fields["cut"] = key[: entry.start("values")], True
+    if (public := without_values(key)) != key:
+        key, fields["cut"] = public, True
     try:
         text = key.decode()
     except UnicodeDecodeError:

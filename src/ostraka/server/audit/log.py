@@ -15,6 +15,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.access.users import Caller
@@ -26,7 +28,7 @@ from ostraka.node.tasks.runner import Task
 from ostraka.server.audit.calls import ErrorClass, describe, describe_denial, error_for, is_denial, set_failure
 from ostraka.server.audit.file import AuditFile
 from ostraka.server.audit.keys import write_fields
-from ostraka.server.audit.lines import EXECUTED, UNKNOWN, Line, PutLines, bounded, encode_line, time_text
+from ostraka.server.audit.lines import EXECUTED, UNKNOWN, Line, PutLines, bounded, encode_lines, time_text
 from ostraka.server.audit.methods import LISTED, method_of
 from ostraka.server.monitoring.call_texts import shown_address
 from ostraka.server.rpc.calls import Rpc
@@ -127,8 +129,7 @@ class AuditLog:
         elif path not in _METHODS and is_denial(error):
             line = self._line_of(call.head, path, method_of(path), self._proven_user(call, error), call.client_address)
             set_failure(line, error, may_have_written=False)
-            describe_denial(line, path, ask)
-            self._add(encode_line(line))
+            self._add_described(line, lambda: describe_denial(line, path, ask))
 
     # Lines.
 
@@ -145,10 +146,23 @@ class AuditLog:
                 line.outcome = EXECUTED
             elif error is not None:
                 set_failure(line, error, rpc.writes or not line.method.startswith(_SETTING_WRITES))
-            for each in describe(line, rpc, reply, result):
-                self._add(encode_line(each))
+            self._add_described(line, lambda: describe(line, rpc, reply, result))
         except Exception as fault:  # noqa: BLE001
             self._drop(1, fault)
+
+    def _add_described(self, line: Line, complete: Callable[[], list[Line]]) -> None:
+        try:
+            lines = [encoded for each in complete() for encoded in encode_lines(each)]
+        except Exception as fault:  # noqa: BLE001
+            lines = [self._without_description(line, fault)]
+        for each in lines:
+            self._add(each)
+
+    def _without_description(self, line: Line, fault: Exception) -> bytes:
+        """The line of a call whose description has failed. It counts as dropped, too, since its keys are missing."""
+        [encoded] = encode_lines(replace(line, subject=None, keys=[], omitted_keys=0))
+        self._drop(1, fault)
+        return encoded
 
     def _drop(self, count: int, fault: Exception) -> None:
         """Count lines that can't be made. Such a fault must neither fail an executed call, nor stop the member."""
@@ -179,7 +193,8 @@ class AuditLog:
     def _user_of(self, call: ServerCall) -> str:
         """The user of a token, or else the name in the certificate. That is known even while users are disabled."""
         if not self._access.enabled:
-            name = call.server.client_name
+            certificate = call.server.client_certificate  # A call of the JSON gateway has only this.
+            name = call.client_name if certificate is None else certificate.user
             return name and bounded(name)
         caller = self._access.identify(call)
         return bounded(caller.user) if isinstance(caller, Caller) else ""
@@ -207,9 +222,14 @@ class AuditLog:
         if lines is None:
             if len(self._put_lines) >= MAX_CALLERS:
                 self._put_lines.clear()
-            head, user, address = caller
-            lines = self._put_lines[caller] = PutLines(self._line_of(head, _PUT, method_of(_PUT), user, address))
-        return lines.encode(time, _parse_put_response(reply).header.revision, write_fields(put))
+            lines = self._put_lines[caller] = PutLines(self._put_line_of(*caller))
+        try:
+            return lines.encode(time, _parse_put_response(reply).header.revision, write_fields(put))
+        except Exception as fault:  # noqa: BLE001
+            return self._without_description(replace(self._put_line_of(*caller), time=time_text(time)), fault)
+
+    def _put_line_of(self, head: RequestHead, user: str, address: str) -> Line:
+        return replace(self._line_of(head, _PUT, method_of(_PUT), user, address), outcome=EXECUTED)
 
     # The checks of each second.
 

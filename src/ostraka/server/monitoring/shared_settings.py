@@ -16,6 +16,7 @@ def shared_settings(config: ServerConfig, tokens: str) -> dict[str, str]:
         "max-request-bytes": config.max_request_bytes,
         "max-txn-ops": config.max_txn_ops,
         "auth-token": tokens,
+        "audit-log": "not set" if config.audit_log is None else "set",  # The paths may differ.
     }
     if not config.inherits_retention:
         values["auto-compaction-retention"] = _retention(config.retention)

@@ -15,6 +15,7 @@ from ostraka.server.monitoring.largest_prefixes import largest
         ({"{}": 100}, [""]),
         ({"a/": 60, "a/b": 40}, ["a/"]),
         ({"/" * 100: 1}, ["/" * 100]),
+        ({"users/@index/city/s:Secret#s:{}#": 100}, ["users/@index/city/"]),
         ({}, []),
     ],
 )

@@ -150,7 +150,7 @@ def _response_of(path: str, reply: bytes) -> Any:
             raise
     # protobuf parses at most 100 levels, and the response to nested transactions has one more than their request.
     # So its fields are parsed one by one.
-    response = etcd.TxnResponse()
+    response: Any = etcd.TxnResponse()
     for field in UnknownFieldSet(Empty.FromString(reply)):
         if field.field_number == response.HEADER_FIELD_NUMBER:
             response.header.ParseFromString(field.data)

@@ -53,7 +53,8 @@ def largest(samples: dict[str, list[bytes]]) -> list[Prefix]:
         elif keys and len(keys) >= MIN_SHARE * total:
             yield Prefix(len(keys) / total, keyspace, start)
 
-    found = [each for keyspace, keys in samples.items() for each in split(keyspace, b"", keys)]
+    public = {keyspace: [without_values(key) for key in keys] for keyspace, keys in samples.items()}
+    found = [each for keyspace, keys in public.items() for each in split(keyspace, b"", keys)]
     return sorted(found, reverse=True)[:MAX_PREFIXES]
 
 
@@ -87,7 +88,7 @@ class LargestPrefixes:
                 for _, row in rows:
                     gap -= len(row)
                     while gap < 0:
-                        samples[name].append(without_values(key_of(row))[:MAX_PREFIX_BYTES])
+                        samples[name].append(key_of(row)[:MAX_PREFIX_BYTES])
                         gap += 1 + roll(member.host.dice, 2 * mean_gap)
                 yield from rest(member.host)
         self._found = largest(samples)

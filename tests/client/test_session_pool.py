@@ -1,17 +1,28 @@
-"""The sessions of a shared node's client: bursts of writes, their timeouts, and closing."""
+"""A client's pool of sessions: bursts of writes, their timeouts, and closing."""
 
 import asyncio
 from collections import Counter
+from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from ostraka.api import etcd
+from ostraka.client import write_queue
 from ostraka.client.kv import TXN
-from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool, WriteSessions
+from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool
 from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
-from ostraka.errors import OutcomeUnknown, Unavailable
+from ostraka.errors import Conflict, OutcomeUnknown, Unavailable
 from tests.virtual.coroutines import run_virtually
+
+
+class Writes:
+    """A pool with one queue, as in the client of a shared node."""
+
+    def __init__(self, calls):
+        self.pool = SessionPool(calls)
+        self.write = partial(self.pool.write, WriteQueue(write_queue.MAX_RUNNING_WRITES))
 
 
 class CountedCalls:
@@ -34,7 +45,7 @@ class CountedCalls:
 
 def test_the_writes_that_have_waited_for_a_registration_are_sent_together():
     async def burst():
-        pool = SessionPool(calls)
+        pool = Writes(calls)
         writes = asyncio.gather(*(pool.write("put", None, None) for _ in range(2 * REQUEST_WINDOW)))
         while not writes.done():
             calls.turn += 1
@@ -81,7 +92,7 @@ def run_burst(calls, size):
     """The count of each type of result, and the seconds until the last one."""
 
     async def burst():
-        pool = SessionPool(calls)
+        pool = Writes(calls)
         began = asyncio.get_running_loop().time()
         results = await asyncio.gather(*(pool.write("put", n, None) for n in range(size)), return_exceptions=True)
         return Counter(map(type, results)), asyncio.get_running_loop().time() - began
@@ -113,12 +124,46 @@ def test_waiting_writes_do_not_overtake_those_whose_session_is_being_registered(
     assert calls.sent == list(range(4 * REQUEST_WINDOW))
 
 
-def test_no_write_takes_longer_than_two_timeouts(ten_at_a_time):
+def test_a_burst_may_take_any_time_while_the_member_answers(ten_at_a_time):
     calls = SlowCalls(rate=10)
     results, seconds = run_burst(calls, 300)
-    assert results[etcd.PutResponse] >= 99
-    assert results[Unavailable] == 300 - len(calls.sent) > 150
-    assert seconds == pytest.approx(2 * calls.timeout, abs=0.1)
+    assert results == {etcd.PutResponse: 300}
+    assert seconds == pytest.approx(6 * calls.timeout, abs=0.1)
+
+
+def test_a_conflict_is_an_answer(ten_at_a_time):
+    class Conflicts(SlowCalls):
+        async def unary(self, path, *arguments, **options):
+            reply = await super().unary(path, *arguments, **options)
+            if path != REGISTER:
+                raise Conflict("the key was changed")
+            return reply
+
+    assert run_burst(Conflicts(rate=10), 100)[0] == {Conflict: 100}
+
+
+def test_a_waiting_write_is_not_sent_with_its_last_moments(ten_at_a_time):
+    async def run():
+        pool, writes = Writes(calls), []
+        for number in range(30):
+            writes.append(asyncio.ensure_future(pool.write("put", number, None)))
+            await asyncio.sleep(0.001)
+        return Counter(map(type, await asyncio.gather(*writes, return_exceptions=True)))
+
+    calls = SlowCalls(rate=10, limit=0)
+    assert run_virtually(run()) == {OutcomeUnknown: 10, Unavailable: 20}
+
+
+def test_queues_share_a_session_but_not_at_the_same_time():
+    async def run():
+        pool, queues = SessionPool(calls), (WriteQueue(10), WriteQueue(10))
+        for queue in queues:
+            await pool.write(queue, "put", lambda session: session, None)
+        await asyncio.gather(*(pool.write(queue, "put", lambda session: session, None) for queue in 2 * queues))
+
+    calls = SlowCalls(rate=10)
+    run_virtually(run())
+    assert calls.sent == [1, 1, 1, 2, 1, 2]
 
 
 @pytest.mark.parametrize("executed", [0, 20])
@@ -130,23 +175,24 @@ def test_waiting_writes_are_not_sent_if_the_member_is_silent_for_a_timeout(execu
     assert seconds == pytest.approx(executed / calls.rate + calls.timeout, abs=0.1)
 
 
-def test_a_write_with_its_own_timeout_keeps_to_it_behind_a_burst(ten_at_a_time):
+@pytest.mark.parametrize(("timeout", "is_sent"), [(0.05, False), (1.5, True)])
+def test_the_own_timeout_of_a_write_follows_the_same_rule(timeout, is_sent, ten_at_a_time):
     async def run():
-        pool = SessionPool(calls)
-        burst = asyncio.gather(*(pool.write("put", n, None) for n in range(30)))
+        pool = Writes(calls)
+        burst = asyncio.gather(*(pool.write("put", n, None) for n in range(50)))
         await asyncio.sleep(0)
-        with pytest.raises(Unavailable, match="not sent: earlier writes"):
-            await asyncio.wait_for(pool.write("put", "hasty", 0.2), 0.25)
+        with nullcontext() if is_sent else pytest.raises(Unavailable, match="not sent: earlier writes"):
+            await asyncio.wait_for(pool.write("put", "hasty", timeout), 6 if is_sent else 0.06)
         await burst
 
     calls = SlowCalls(rate=10)
     run_virtually(run())
-    assert calls.sent == list(range(30))
+    assert calls.sent == [*range(50), *["hasty"] * is_sent]
 
 
 def test_writes_with_and_without_their_own_timeout_are_sent_in_order(ten_at_a_time):
     async def run():
-        pool = SessionPool(calls)
+        pool = Writes(calls)
         await asyncio.gather(*(pool.write("put", n, None if n % 3 else 60) for n in range(90)))
 
     calls = SlowCalls(rate=10)
@@ -154,10 +200,10 @@ def test_writes_with_and_without_their_own_timeout_are_sent_in_order(ten_at_a_ti
     assert calls.sent == list(range(90))
 
 
-@pytest.mark.parametrize(("executed", "seconds"), [(0, 5), (20, 7), (200, 10)])
+@pytest.mark.parametrize(("executed", "seconds"), [(0, 5), (20, 7), (150, 20)])
 def test_a_write_keeps_its_limit_behind_writes_with_longer_timeouts(executed, seconds, ten_at_a_time):
     async def run():
-        pool = SessionPool(calls)
+        pool = Writes(calls)
         began = asyncio.get_running_loop().time()
         burst = asyncio.gather(*(pool.write("put", n, 60) for n in range(200)), return_exceptions=True)
         await asyncio.sleep(0)
@@ -171,23 +217,22 @@ def test_a_write_keeps_its_limit_behind_writes_with_longer_timeouts(executed, se
     assert "default" not in calls.sent
 
 
-def test_a_new_write_does_not_overtake_one_that_has_just_got_its_turn(monkeypatch):
+def test_a_new_write_does_not_overtake_one_that_has_just_got_its_turn():
     async def take_turn(name):
-        await queue.acquire(None)
+        await queue.acquire(0.0, 1e8)
         order.append(name)
 
     async def run():
         for _ in range(2):
-            await queue.acquire(None)
+            await queue.acquire(0.0, 1e8)
         waiting = asyncio.ensure_future(take_turn("waiting"))
         await asyncio.sleep(0)
         for _ in range(2):
-            queue.release(succeeded=True)
+            queue.release(was_answered=True)
         await take_turn("new")
         await waiting
 
-    monkeypatch.setattr("ostraka.client.write_queue.MAX_RUNNING_WRITES", 2)
-    queue, order = WriteQueue(5.0), []
+    queue, order = WriteQueue(2), []
     run_virtually(run())
     assert order == ["waiting", "new"]
 
@@ -195,7 +240,7 @@ def test_a_new_write_does_not_overtake_one_that_has_just_got_its_turn(monkeypatc
 @pytest.mark.parametrize("has_its_turn", [False, True])
 def test_a_cancelled_write_is_not_sent_and_keeps_no_place(has_its_turn, monkeypatch):
     async def run():
-        pool = SessionPool(calls)
+        pool = Writes(calls)
         cancelled = asyncio.ensure_future(pool.write("put", "cancelled", None))
         if not has_its_turn:
             asyncio.get_running_loop().call_soon(cancelled.cancel)
@@ -220,9 +265,9 @@ def test_closing_does_not_wait_for_a_silent_member(monkeypatch):
             return etcd.PutResponse(prev_kv={"value": bytes(10_000)})
 
     async def write_and_close():
-        sessions = WriteSessions(SilentCalls())
+        sessions = Writes(SilentCalls())
         await sessions.write("put", etcd.PutRequest(key=b"key"), None)
-        await sessions.acknowledge_large_replies()
+        await sessions.pool.acknowledge_large_replies()
 
     paths = []
     monkeypatch.setattr("ostraka.client.session.ACKNOWLEDGE_TIMEOUT", 0.01)

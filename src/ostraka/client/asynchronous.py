@@ -27,7 +27,7 @@ from ostraka.client.locks import AsyncElection, AsyncLock
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.running_work import RunningWork
-from ostraka.client.session import AsyncSession, WriteSessions
+from ostraka.client.session import AsyncSession, SessionPool
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import (
     Answer,
@@ -39,6 +39,7 @@ from ostraka.client.transactions import (
     CommitSessions,
 )
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
+from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
 from ostraka.errors import Conflict, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.transport import clocks
@@ -67,7 +68,7 @@ class AsyncClient(AsyncKV):
     the cluster executes it once.
     """
 
-    _write_session: WriteSessions | None = None  # See `_expect_restarts`.
+    _write_queue: WriteQueue | None = None  # See `_expect_restarts`.
 
     def __init__(
         self,
@@ -92,7 +93,7 @@ class AsyncClient(AsyncKV):
 
         Without them, it reads `OSTRAKA_ENDPOINTS`, and the command line's variables for TLS and login.
         `config`: a file with endpoints, certificates and login, such as a `client.yaml` of `ostraka init`.
-        `timeout`: maximum seconds for a call.
+        `timeout`: maximum seconds for a call. While a write waits in a burst, answers to earlier ones restart it.
         `sync_every`: seconds between automatic calls of `sync()`; 0: never.
         `keyspace`: the name of a sharded keyspace; "": the default one.
         `cluster_keys`: only for PBFT clusters: the file with the public keys of all members. The client then accepts a
@@ -126,7 +127,8 @@ class AsyncClient(AsyncKV):
         else:
             self._calls = create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys, user_key)
         self._work: Final = RunningWork()
-        self._commit_sessions: Final = CommitSessions(self._calls)
+        self._sessions: Final = SessionPool(self._calls)
+        self._commit_sessions: Final = CommitSessions(self._calls, self._sessions)
         self._sync_every: Final = in_seconds(sync_every)
         self._arguments: Final = {name: value for name, value in locals().items() if name in _SETTINGS.split()}
 
@@ -155,8 +157,7 @@ class AsyncClient(AsyncKV):
             return
         try:
             await self._work.stop()
-            if self._write_session is not None:
-                await self._write_session.acknowledge_large_replies()
+            await self._sessions.acknowledge_large_replies()
         finally:
             await self._calls.close()
 
@@ -173,14 +174,14 @@ class AsyncClient(AsyncKV):
         return await self._calls.read(path, request, timeout, level or Level())
 
     def _write(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
-        if self._write_session is not None:
-            return self._write_session.write(path, request, timeout)
+        if self._write_queue is not None:
+            return self._sessions.write(self._write_queue, path, request, timeout)
         return self._calls.unary(path, request, timeout, writes=True)
 
     def _expect_restarts(self) -> None:
         """Let calls wait while another worker takes over a shared node. Writes are repeated, and executed once."""
         self._calls.endpoints.expects_restart = True
-        self._write_session = WriteSessions(self._calls)
+        self._write_queue = WriteQueue(MAX_RUNNING_WRITES)
 
     def _begin(self) -> None:
         if self._sync_every > 0:

@@ -3,23 +3,23 @@
 Follows:  Ongaro, "Consensus: Bridging Theory and Practice", §6.3.
 Departs:  if the cluster has evicted the session, the client registers a new one. This is safe only if the request was
           sent once. Otherwise it may have been executed, and ends with `SessionExpired`.
-Evidence: tests/client/test_sessions.py, with a proxy that loses replies.
+Evidence: tests/client/test_sessions.py, with a proxy that loses replies; test_session_pool.py, test_bursts.py.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, Self
 
 from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.client.connections.backoff import retry_overloaded
-from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, Calls, secrets
+from ostraka.client.connections.calls import Calls, secrets
 from ostraka.client.connections.inline import is_inline, loop_time, to_loop
+from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.connections.shared_member import describe_process
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import TXN, AsyncKV
@@ -34,8 +34,8 @@ REQUEST_WINDOW: Final = 128
 LARGE_REPLY_BYTES: Final = 4 << 10  # Larger replies are acknowledged when a shared node's client is closed.
 ACKNOWLEDGE_TIMEOUT: Final = 0.5  # Seconds by which that may delay the closing.
 
-Write = Callable[[str, Any, Seconds | None], Coroutine[Any, Any, Any]]
-"""Sends a request to a path, with a timeout, and returns the reply."""
+_NO_ANSWER: Final = "no member has answered in time"
+_BEHIND_OTHERS: Final = "earlier writes of this client have not ended in time"
 
 
 class ClusterSession:
@@ -82,19 +82,6 @@ class ClusterSession:
             self.end_request(number)
 
 
-class PerSession(NamedTuple):
-    """A request that depends on the session in which it is sent. `make` gets that session's id, for each attempt."""
-
-    make: Callable[[int], Any]
-
-
-class _Registration(NamedTuple):
-    """A call that registers a session. Other writes of the session wait for it."""
-
-    deadline: float
-    ended: asyncio.Event
-
-
 class AsyncSession(AsyncKV):
     """A client's session: its writes are retried until their outcome is known, and executed once.
 
@@ -107,14 +94,8 @@ class AsyncSession(AsyncKV):
         self._calls = calls
         self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
-        self._session: ClusterSession | None = None
-        self._registration: _Registration | None = None
-        forks.register(self)
-
-    def _after_fork(self) -> None:
-        # With the same session, the cluster would take the writes of one process for repetitions of the other's.
-        self._session = None
-        self._registration = None
+        self._pool: Final = SessionPool(calls, may_grow=False)
+        self._queue: Final = WriteQueue(REQUEST_WINDOW)
 
     @property
     def token(self) -> str:
@@ -137,50 +118,11 @@ class AsyncSession(AsyncKV):
         Then its first write registers it, so that it can begin while only one member can be reached.
         """
         if not self._level.consistency:
-            await self._ensure_session(None, loop_time() + self._calls.seconds_for(None))
+            await self._pool.register()
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         """Do nothing: the cluster evicts unused sessions."""
-
-    async def _ensure_session(self, evicted: ClusterSession | None, deadline: float) -> ClusterSession:
-        """The registered session. If it is `evicted`, a new one is registered.
-
-        Raises NotExecuted, and NotSupported if the servers have no sessions.
-        """
-        # A lock would let one waiter pass in each turn of the loop, and so each write of a burst would need a sync.
-        while (registration := self._registration) is not None:
-            if registration.deadline <= deadline:
-                await registration.ended.wait()  # It ends in time, so the writes of a burst need no timers.
-                continue
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await registration.ended.wait()
-            except TimeoutError as error:
-                raise _not_sent(self._calls) from error
-        if self._session is evicted:
-            await self._register(deadline)
-        assert self._session is not None, "it was registered above"
-        return self._session
-
-    async def _register(self, deadline: float) -> None:
-        seconds = deadline - loop_time()
-        if seconds <= 0:
-            raise _not_sent(self._calls)
-        self._registration = registration = _Registration(deadline, asyncio.Event())
-        try:
-            request = etcd.RegisterRequest(nonce=secrets.getrandbits(63))
-            reply = await self._calls.unary(REGISTER, request, seconds, repeatable=True)
-            self._session = ClusterSession(reply.client)
-        except OutcomeUnknown as error:
-            raise _not_sent(self._calls) from error
-        except NotSupported as error:
-            if self._calls.metadata:
-                raise  # The members are not upgraded yet, and the error says so.
-            raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
-        finally:
-            self._registration = None
-            registration.ended.set()
 
     async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         await to_loop()
@@ -189,23 +131,199 @@ class AsyncSession(AsyncKV):
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         await to_loop()
-        return await self._write_here(path, request, timeout)
+        return self._record(await self._pool.write(self._queue, path, request, timeout))
 
-    def _write_here(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
-        """Write without a move to the loop. An inline caller must use the session alone, and not after an interrupt."""
+
+class SessionPool:
+    """The sessions of one client: for its commits and inserts, and at a shared node for all its writes.
+
+    A write takes its turn in a queue, and then any session with room. A burst or a slow write would fill the window
+    of a single one.
+    """
+
+    def __init__(self, calls: Calls, may_grow: bool = True) -> None:
+        """`may_grow`: False for the pool of an `AsyncSession`, whose writes wait for room in its only session."""
+        self._calls: Final = calls
+        self._may_grow: Final = may_grow
+        self._after_fork()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        # With the same sessions, the cluster would take the writes of one process for repetitions of the other's.
+        self._sessions = [_PooledSession(self._calls)]
+        self._for_inline = [_PooledSession(self._calls)]  # Empty while a caller has borrowed it.
+
+    async def register(self) -> None:
+        """Register the first session before its first write. Raises NotExecuted."""
+        forks.reset_if_forked()
+        await self._sessions[0].prepare(loop_time() + self._calls.timeout)
+
+    def write(self, queue: WriteQueue, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
+        """Send a request until its outcome is known, and return the reply.
+
+        `request`: a message, or a function that makes it from the id of the session in which it is sent.
+        """
+        # This does not wait for a direct connection: only inline calls count towards opening one.
+        if is_inline() and not self._calls.direct.is_crowded:
+            return self._write_inline(queue, path, request, timeout)
+        return self._write_in_turn(queue, path, request, timeout)
+
+    async def _write_inline(self, queue: WriteQueue, path: str, request: Any, timeout: Seconds | None) -> Any:
+        free = self._for_inline  # A fork replaces the list, and must not get this session back.
+        pooled = self._borrow()
+        if pooled is None:
+            return await self._write_in_turn(queue, path, request, timeout)
+        try:
+            return await pooled.write(path, request, self._calls.seconds_for(timeout))
+        except BaseException:
+            if is_inline():  # An interrupt may have left a request's number open forever.
+                pooled = _PooledSession(self._calls)
+            raise
+        finally:
+            free.append(pooled)
+
+    def _borrow(self) -> _PooledSession | None:
+        try:
+            return self._for_inline.pop()
+        except IndexError:
+            return None
+
+    async def _write_in_turn(self, queue: WriteQueue, path: str, request: Any, timeout: Seconds | None) -> Any:
+        await to_loop()
+        forks.reset_if_forked()
+        seconds = self._calls.seconds_for(timeout)
+        arrived = loop_time()
+        try:
+            await queue.acquire(arrived, seconds)
+        except TimeoutError:
+            raise _not_sent(self._calls, _BEHIND_OTHERS) from None
+        pooled = self._choose(queue)
+        pooled.queue = queue
+        pooled.pending += 1
+        was_answered = False
+        try:
+            if pooled.ready_session() is None:
+                queue.pause()  # Waiting writes would overtake this one in the other sessions.
+                try:
+                    await pooled.prepare(queue.deadline(arrived, seconds))
+                finally:
+                    queue.resume()
+            reply = await pooled.write(path, request, queue.deadline(arrived, seconds) - loop_time())
+            was_answered = True
+            return reply
+        except OstrakaError as error:
+            was_answered = not is_temporary(error)  # A burst also advances if its commits have conflicts.
+            raise
+        finally:
+            pooled.pending -= 1
+            queue.release(was_answered)
+
+    def _choose(self, queue: WriteQueue) -> _PooledSession:
+        """A session for a write that has its turn in this queue."""
+        # Each free place is reused at once, so a burst registers sessions only at its start.
+        for each in self._sessions:
+            if each.accepts(queue) or not self._may_grow:
+                return each
+        self._sessions.append(_PooledSession(self._calls))
+        return self._sessions[-1]
+
+    async def acknowledge_large_replies(self) -> None:
+        """Let the cluster discard large replies, if it answers soon. The client is closed afterwards.
+
+        Only a session's next write acknowledges a reply. So this sends a deletion in a branch that is never taken.
+        It names a key that the user has written, since permissions are checked for both branches.
+        """
+        forks.reset_if_forked()
+        deadline = loop_time() + ACKNOWLEDGE_TIMEOUT
+        with suppress(OstrakaError, TimeoutError):
+            for each in filter(None, (self._borrow(), *self._sessions)):
+                if each.session is not None and (key := each.session.key_of_large_reply):
+                    request = etcd.TxnRequest(failure=[{"request_delete_range": {"key": key}}])
+                    async with asyncio.timeout_at(deadline):
+                        await each.write(TXN, request, ACKNOWLEDGE_TIMEOUT)
+
+
+class _PooledSession:
+    """A session of a pool. It is registered before its first write, and again after the cluster has evicted it."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls: Final = calls
+        self.session: ClusterSession | None = None
+        self.pending = 0  # The number of its writes that have not ended.
+        self.queue: WriteQueue | None = None  # The queue from which they have come.
+        self._registration: tuple[float, asyncio.Event] | None = None  # The deadline of a pending one, and its end.
+
+    def accepts(self, queue: WriteQueue) -> bool:
+        """True if a write from this queue would find room."""
+        # A session has limited room for replies. Large ones would displace a commit that waits for a reservation.
+        if self.pending and queue is not self.queue:
+            return False
+        return self.pending < REQUEST_WINDOW and (self.session is None or self.session.has_room)
+
+    def ready_session(self) -> ClusterSession | None:
+        """The session, if it is registered and has room."""
+        return self.session if self.session is not None and self.session.has_room else None
+
+    async def prepare(self, deadline: float) -> ClusterSession:
+        """Wait for `ready_session`. Raises NotExecuted, and NotSupported if the servers have no sessions."""
+        while (session := self.ready_session()) is None:
+            if self.session is not None:
+                await self._wait(self.session.wait_for_room, deadline, _BEHIND_OTHERS)
+            elif self._registration is None:
+                await self._register(deadline)
+            else:
+                # A lock would let one waiter pass in each turn of the loop, so each write of a burst would need a sync.
+                its_deadline, ended = self._registration
+                if its_deadline <= deadline:
+                    await ended.wait()  # It ends in time, so the writes of a burst need no timers.
+                else:
+                    await self._wait(ended.wait, deadline, _NO_ANSWER)
+        return session
+
+    async def _wait(self, wait: Callable[[], Awaitable[object]], deadline: float, reason: str) -> None:
+        try:
+            async with asyncio.timeout_at(deadline):
+                await wait()
+        except TimeoutError:
+            raise _not_sent(self._calls, reason) from None
+
+    async def _register(self, deadline: float) -> None:
+        seconds = self._seconds_until(deadline)
+        ended = asyncio.Event()
+        self._registration = deadline, ended
+        try:
+            request = etcd.RegisterRequest(nonce=secrets.getrandbits(63))
+            reply = await self._calls.unary(REGISTER, request, seconds, repeatable=True)
+            self.session = ClusterSession(reply.client)
+        except OutcomeUnknown as error:
+            raise _not_sent(self._calls, _NO_ANSWER) from error
+        except NotSupported as error:
+            if self._calls.metadata:
+                raise  # The members are not upgraded yet, and the error says so.
+            raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
+        finally:
+            self._registration = None
+            ended.set()
+
+    def _seconds_until(self, deadline: float) -> float:
+        """Raises NotExecuted if none are left."""
+        seconds = deadline - loop_time()
+        if seconds <= 0:
+            raise _not_sent(self._calls, _NO_ANSWER)
+        return seconds
+
+    def write(self, path: str, request: Any, seconds: float) -> Coroutine[Any, Any, Any]:
+        """See `SessionPool.write`. An inline caller must use the session alone, and not after an interrupt."""
         # The cluster may store a refusal as the reply to its number, so the retry needs a new one.
-        return retry_overloaded(partial(self._write_once, path, request), self._calls.seconds_for(timeout))
+        return retry_overloaded(partial(self._write_once, path, request), seconds)
 
-    async def _write_once(self, path: str, request: Any, timeout: float) -> Any:
-        deadline = loop_time() + timeout
-        session = self._session or await self._ensure_session(None, deadline)
+    async def _write_once(self, path: str, request: Any, seconds: float) -> Any:
+        deadline = loop_time() + seconds
         while True:
             # Each coroutine or context of a pending write makes the garbage collections of a burst longer.
-            if not session.has_room:
-                await session.wait_for_room()
-                deadline = loop_time() + timeout  # A burst that is larger than the window must not time out for that.
-            seconds = max(deadline - loop_time(), FIRST_RETRY_PAUSE)
-            message = request.make(session.client) if isinstance(request, PerSession) else request
+            session = self.ready_session() or await self.prepare(deadline)
+            seconds = self._seconds_until(deadline)
+            message = request(session.client) if callable(request) else request
             number, acked = session.begin_request()
             try:
                 metadata = (
@@ -218,16 +336,17 @@ class AsyncSession(AsyncKV):
                 )
                 if reply.ByteSize() > LARGE_REPLY_BYTES:
                     session.key_of_large_reply = next(_written_keys(message), b"")
-                return self._record(reply)
+                return reply
             except SessionExpired as error:
                 if error.__cause__ is not None:
                     raise  # An earlier attempt may have been executed.
             finally:
                 session.end_request(number)
-            session = await self._ensure_session(session, deadline)
+            if self.session is session:
+                self.session = None
 
 
-def _not_sent(calls: Calls, reason: str = "no member has answered in time") -> Unavailable:
+def _not_sent(calls: Calls, reason: str) -> Unavailable:
     advice = describe_process(calls.endpoints.each[0].name) or "; see `ostraka status`"
     return Unavailable(f"the write was not sent: {reason}{advice}")
 
@@ -240,123 +359,3 @@ def _written_keys(request: Any) -> Iterator[bytes]:
                 yield from _written_keys(getattr(each, kind))
     elif isinstance(request, etcd.PutRequest | etcd.DeleteRangeRequest):
         yield request.key
-
-
-class InlineSession:
-    """A session for inline writes. One caller at a time borrows it."""
-
-    def __init__(self, calls: Calls, write_in_loop: Write) -> None:
-        """`write_in_loop`: for the other callers."""
-        self._calls: Final = calls
-        self._write_in_loop: Final = write_in_loop
-        self._free: Final = [AsyncSession(calls)]
-
-    def write(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
-        # This does not wait for a direct connection: only inline calls count towards opening one.
-        if is_inline() and not self._calls.direct.is_crowded:
-            return self._write_inline(path, request, timeout)
-        return self._write_in_loop(path, request, timeout)
-
-    async def _write_inline(self, path: str, request: Any, timeout: Seconds | None) -> Any:
-        session = self._borrow()
-        if session is None:
-            return await self._write_in_loop(path, request, timeout)
-        try:
-            return await session._write_here(path, request, timeout)
-        except BaseException:
-            if is_inline():  # An interrupt may have left a request's number open forever.
-                session = AsyncSession(self._calls)
-            raise
-        finally:
-            self._free.append(session)
-
-    def _borrow(self) -> AsyncSession | None:
-        try:
-            return self._free.pop()
-        except IndexError:
-            return None
-
-
-@dataclass(slots=True)
-class _PooledSession:
-    session: AsyncSession
-    pending: int = 0  # The number of its writes that have not ended.
-
-
-class SessionPool:
-    """Sessions for independent writes. A burst or a slow write would fill the window of a single one."""
-
-    def __init__(self, calls: Calls) -> None:
-        self._calls: Final = calls
-        self._after_fork()
-        forks.register(self)
-
-    def _after_fork(self) -> None:
-        self._sessions: list[_PooledSession] = []
-        self._queue = WriteQueue(self._calls.timeout)
-
-    async def write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
-        await to_loop()
-        forks.reset_if_forked()
-        queue = self._queue
-        try:
-            seconds = await queue.acquire(None if timeout is None else self._calls.seconds_for(timeout))
-        except TimeoutError:
-            raise _not_sent(self._calls, "earlier writes of this client have not ended in time") from None
-        pooled = self._with_room()
-        pooled.pending += 1
-        succeeded = False
-        try:
-            if pooled.session._session is None:
-                seconds = await self._register(pooled.session, seconds)
-            reply = await pooled.session._write_here(path, request, seconds)
-            succeeded = True
-            return reply
-        finally:
-            pooled.pending -= 1
-            queue.release(succeeded)
-
-    async def _register(self, session: AsyncSession, seconds: float) -> float:
-        """Register a session within the seconds of a write, and return those that are left. Raises NotExecuted."""
-        deadline = loop_time() + seconds
-        queue = self._queue
-        queue.pause()  # Waiting writes would overtake this one in the other sessions.
-        try:
-            await session._ensure_session(None, deadline)
-        finally:
-            queue.resume()
-        return max(deadline - loop_time(), FIRST_RETRY_PAUSE)
-
-    def _with_room(self) -> _PooledSession:
-        # Each free place is reused at once, so a burst registers sessions only at its start.
-        for each in self._sessions:
-            if each.pending < REQUEST_WINDOW:
-                registered = each.session._session
-                if registered is None or registered.has_room:
-                    return each
-        self._sessions.append(_PooledSession(AsyncSession(self._calls)))
-        return self._sessions[-1]
-
-
-class WriteSessions(InlineSession):
-    """All sessions for the writes of a shared node's client."""
-
-    def __init__(self, calls: Calls) -> None:
-        self._pool: Final = SessionPool(calls)
-        super().__init__(calls, self._pool.write)
-
-    async def acknowledge_large_replies(self) -> None:
-        """Let the cluster discard large replies, if it answers soon. The client is closed afterwards.
-
-        Only a session's next write acknowledges a reply. So this sends a deletion in a branch that is never taken.
-        It names a key that the user has written, since permissions are checked for both branches.
-        """
-        forks.reset_if_forked()
-        for_loop = [each.session for each in self._pool._sessions]
-        deadline = loop_time() + ACKNOWLEDGE_TIMEOUT
-        with suppress(OstrakaError, TimeoutError):
-            for each in filter(None, (self._borrow(), *for_loop)):
-                if each._session is not None and (key := each._session.key_of_large_reply):
-                    request = etcd.TxnRequest(failure=[{"request_delete_range": {"key": key}}])
-                    async with asyncio.timeout_at(deadline):
-                        await each._write(TXN, request, ACKNOWLEDGE_TIMEOUT)

@@ -31,9 +31,10 @@ from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
-from ostraka.client.session import AsyncSession, InlineSession, PerSession
+from ostraka.client.session import REQUEST_WINDOW, SessionPool
 from ostraka.client.tracing import NO_SPAN
 from ostraka.client.ttl_leases import write_with_ttls
+from ostraka.client.write_queue import WriteQueue
 from ostraka.errors import (
     Compacted,
     Conflict,
@@ -63,6 +64,7 @@ FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds of a pause, if reservations 
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
 MAX_RESERVING: Final = 16  # Transactions of one client that await or hold a reservation.
 SLOT_TIMEOUT: Final = 4.0  # Seconds after which members have ended a reservation: two to await it, and two to hold it.
+MAX_RUNNING_COMMITS: Final = REQUEST_WINDOW  # More would only wait at the members, while their timeouts run.
 MAX_HOT_KEYS: Final = 1024  # A client that knows more hot keys forgets them all.
 
 MAX_CONCURRENT_READS: Final = 1000
@@ -113,7 +115,7 @@ class ReservationSlots:
     """Limits the reservations of one client. Further transactions wait here, in order.
 
     Members drop reservations that are too many, or wait too long. The commits of these transactions would wait for the
-    holder, and fill the session's window, in which the holder's own commit needs room.
+    holder, and keep the client's other commits from their turns.
     """
 
     def __init__(self) -> None:
@@ -139,15 +141,16 @@ class ReservationSlots:
 
 
 class CommitSessions:
-    """The sessions of one client in which the default keyspace executes each commit once.
+    """Sends the commits of one client through its pool of sessions, so that the default keyspace executes each once.
 
-    Commits that wait for a reservation can fill a session's window. So those that end one have their own.
+    Commits that wait for a reservation can take all turns of a queue. So those that end one have their own.
     """
 
-    def __init__(self, calls: Calls) -> None:
+    def __init__(self, calls: Calls, pool: SessionPool | None = None) -> None:
         self._calls: Final = calls
-        self._unreserved: Final = InlineSession(calls, AsyncSession(calls)._write)
-        self._reserved: Final = AsyncSession(calls)
+        self._pool: Final = pool or SessionPool(calls)
+        self._unreserved: Final = WriteQueue(MAX_RUNNING_COMMITS)
+        self._reserved: Final = WriteQueue(MAX_RUNNING_COMMITS)
         self.slots = ReservationSlots()
         self.hot_keys: Final[set[bytes]] = set()  # They had been changed when their last reservation was granted.
         forks.register(self)
@@ -159,9 +162,8 @@ class CommitSessions:
         """Send a `CommitRequest` until its outcome is known."""
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
             return await self._calls.unary(COMMIT, request, repeatable=True)
-        if request.reservation:
-            return await self._reserved._write(COMMIT, request, None)
-        return await self._unreserved.write(COMMIT, request, None)
+        queue = self._reserved if request.reservation else self._unreserved
+        return await self._pool.write(queue, COMMIT, request, None)
 
     async def txn(self, make: Callable[[int], etcd.TxnRequest]) -> Any:
         """Send a `TxnRequest` until its outcome is known. It has no id, so it needs a session in each keyspace.
@@ -170,7 +172,7 @@ class CommitSessions:
         """
         if self._calls.has_session:
             return await self._calls.unary(TXN, make(0), repeatable=True)
-        return await self._unreserved.write(TXN, PerSession(make), None)
+        return await self._pool.write(self._unreserved, TXN, make, None)
 
 
 class Ownership(Protocol):

@@ -1,13 +1,11 @@
-"""The queue in which the writes of a burst wait, before they get a session.
+"""The queue in which the writes of a burst wait, before they get a number in a session.
 
-A member accepts a limited number of calls from a connection, so further ones must wait anyway. Here they hold few
-objects, and a burst of any size needs only a few sessions.
+Waiting writes hold few objects here, and a burst of any size needs only a few sessions.
 
-The client's timeout does not run while a write waits and those before it succeed. So a burst need not fit into a
-single timeout. This delay is at most one further timeout, which bounds the queue of a program that writes too fast.
-A write's own timeout is never delayed.
+This file has the rule for their timeouts: while a write waits, each answer to a write before it restarts its timeout.
+So a burst need not fit into a single timeout, and it ends one timeout after the cluster has stopped answering.
 
-Evidence: tests/client/test_session_pool.py.
+Evidence: tests/client/test_session_pool.py, tests/client/test_bursts.py.
 """
 
 from __future__ import annotations
@@ -16,6 +14,8 @@ import asyncio
 from collections import deque
 from typing import Final
 
+from ostraka.client.connections import forks
+from ostraka.client.connections.calls import last_start
 from ostraka.client.connections.inline import loop_time
 
 MAX_RUNNING_WRITES: Final = 1_000  # As many as a member accepts from one connection.
@@ -30,50 +30,58 @@ class WriteQueue:
     `asyncio.Semaphore` would take quadratic time, since many writes end in the same turn of the loop.
     """
 
-    def __init__(self, timeout: float) -> None:
-        self._timeout: Final = timeout
-        self._free = MAX_RUNNING_WRITES
-        self._waiting: Final[deque[_Turn]] = deque()  # Some may be cancelled or expired.
+    def __init__(self, max_running: int) -> None:
+        self._max_running: Final = max_running
+        self._after_fork()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._free = self._max_running
+        self._waiting: deque[_Turn] = deque()  # Some may be cancelled or expired.
         self._suspended = 0  # The number of writes in `acquire`. Some may have got their turn, and not yet continued.
         self._pauses = 0
-        self._last_success = float("-inf")
-        self._last_own_deadline = float("-inf")  # The latest one among the writes with their own timeout.
+        self._last_answer = float("-inf")
+        self._longest_timeout = 0.0  # Among the writes since the queue was last idle.
 
-    async def acquire(self, timeout: float | None) -> float:
-        """Wait for a turn. Returns the seconds that are left for the write. Raises TimeoutError."""
-        if timeout is not None:
-            self._last_own_deadline = max(self._last_own_deadline, loop_time() + timeout)
+    def deadline(self, arrived: float, timeout: float) -> float:
+        """The present deadline of a write that has not been sent."""
+        return max(arrived, self._last_answer) + timeout
+
+    async def acquire(self, arrived: float, timeout: float) -> None:
+        """Wait for a turn. Raises TimeoutError."""
+        if timeout > self._longest_timeout or (self._free == self._max_running and not self._suspended):
+            self._longest_timeout = timeout
         if self._free and not self._suspended:
             self._free -= 1
-            return self._timeout if timeout is None else timeout
+            return
         loop = asyncio.get_running_loop()
-        arrived = loop.time()
         turn: _Turn = loop.create_future()
         self._waiting.append(turn)
         if self._free:
             loop.call_soon(self._give_turns)
         # Most writes need no timer, since the deadlines of the writes before them are not later than their own.
-        if timeout is not None or self._last_own_deadline > arrived + self._timeout:
+        if timeout < self._longest_timeout:
             self._expire(turn, arrived, timeout, now=arrived)
         self._suspended += 1
         try:
             has_turn = await turn
         except asyncio.CancelledError:
             if not turn.cancelled() and turn.result():  # The write was cancelled after it had got its turn.
-                self.release(succeeded=False)
+                self.release(was_answered=False)
             raise
         finally:
             self._suspended -= 1
         if has_turn:
-            if (seconds := self._deadline(arrived, timeout) - loop.time()) > 0:
-                return seconds
-            self.release(succeeded=False)
+            # If the writes before it have timed out, it has only moments left. Sending it would hide its outcome.
+            if loop.time() < last_start(self.deadline(arrived, timeout), timeout):
+                return
+            self.release(was_answered=False)
         raise TimeoutError
 
-    def release(self, succeeded: bool) -> None:
+    def release(self, was_answered: bool) -> None:
         """End a write's turn, and pass it to the write that has waited longest."""
-        if succeeded:
-            self._last_success = loop_time()
+        if was_answered:
+            self._last_answer = loop_time()
         self._free += 1
         if self._waiting:
             self._give_turns()
@@ -93,17 +101,11 @@ class WriteQueue:
                 self._free -= 1
                 turn.set_result(True)
 
-    def _deadline(self, arrived: float, timeout: float | None) -> float:
-        if timeout is not None:
-            return arrived + timeout
-        began = min(max(arrived, self._last_success), arrived + self._timeout)
-        return began + self._timeout
-
-    def _expire(self, turn: _Turn, arrived: float, timeout: float | None, now: float) -> None:
+    def _expire(self, turn: _Turn, arrived: float, timeout: float, now: float) -> None:
         """End the wait for a turn at the write's deadline, which may move meanwhile."""
         if turn.done():
             return
-        deadline = self._deadline(arrived, timeout)
+        deadline = self.deadline(arrived, timeout)
         if deadline <= now:
             turn.set_result(False)
         else:

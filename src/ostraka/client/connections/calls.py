@@ -311,9 +311,10 @@ class Calls:
         deadline = call.deadline
         unknown: OutcomeUnknown | None = None  # The error of an earlier attempt that may have been executed.
         failed: Endpoint | None = None
+        error: OstrakaError | None = None  # That of the last attempt.
         refusal: OstrakaError | None = None  # The last error of a member, which has a reason. A timeout has none.
         pause = FIRST_RETRY_PAUSE
-        last_start = _last_start(call, loop.time())
+        last_retry = last_start(deadline, deadline - loop.time()) if call.writes else deadline
         tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
         heard_since = loop.time() - MAX_SILENCE if path == BUCKET_CHANGE else None
         while True:
@@ -333,6 +334,9 @@ class Calls:
                 await clocks.sleep(FIRST_RETRY_PAUSE)
                 continue
             began = direct.began if direct else loop.time()
+            # A pause or a connection may have taken longer than planned, since the loop or the process can stall.
+            if not direct and began >= (last_retry if error and not unknown else deadline):
+                raise unknown or error or NotExecuted(f"{endpoint.name}: the request was not sent before its timeout")
             watched = self._races.begin(endpoint, path, token, self._may_move(path, call.may_repeat, failed), began)
             attempt = self._attempt(watched, call, token, direct)
             direct = None
@@ -360,7 +364,7 @@ class Calls:
             if outcome.answered and is_retryable(error):  # Not if the token was refused: the next attempt has another.
                 refusal = error
             tls_refusals += isinstance(error, TlsError)
-            if loop.time() + pause >= (deadline if unknown else last_start) or tls_refusals >= len(self.endpoints.each):
+            if loop.time() + pause >= (deadline if unknown else last_retry) or tls_refusals >= len(self.endpoints.each):
                 raise unknown or error
             if outcome.answered or len(self.endpoints.each) == 1:
                 await clocks.sleep(pause * random.uniform(0.5, 1.0))
@@ -511,10 +515,9 @@ class Calls:
             await asyncio.wait(self._background)
 
 
-def _last_start(call: _Call, began: float) -> float:
-    """The time after which a refused call is not retried: see `LAST_ATTEMPT_DIVISOR`."""
-    reserve = min((call.deadline - began) / LAST_ATTEMPT_DIVISOR, MIN_ATTEMPT_TIMEOUT)
-    return call.deadline - reserve if call.writes else call.deadline
+def last_start(deadline: float, timeout: float) -> float:
+    """The time after which a refused or queued write is not sent any more: see `LAST_ATTEMPT_DIVISOR`."""
+    return deadline - min(timeout / LAST_ATTEMPT_DIVISOR, MIN_ATTEMPT_TIMEOUT)
 
 
 def _repeats_request(error: OstrakaError, unknown: OutcomeUnknown | None) -> bool:

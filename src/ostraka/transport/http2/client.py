@@ -379,6 +379,9 @@ class ClientConnection(Connection[ClientCall]):
                 self._stop(Outcome(Status.UNAVAILABLE, "the connection has used up its stream ids", refused=True))
                 return
             call = self._queue.popleft()
+            if call.deadline is not None and call.deadline <= self.now:  # After a stall, replies come before timers.
+                call.aborted(Status.DEADLINE_EXCEEDED, "context deadline exceeded", True)
+                continue
             self.streams[self._next_id] = call
             self._next_id += 2
             call.start(self._next_id - 2, self.now)

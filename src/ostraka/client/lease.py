@@ -5,7 +5,8 @@ Follows:  Gray and Cheriton, "Leases", SOSP '89: for its holder, a lease must en
           received it, which is later.
 Departs:  each renewal is a call of its own, not a message of a long stream, so that it is retried like other calls.
           A renewal without an answer is not given up: further ones are sent beside it, and each answer counts.
-Evidence: tests/client/leases/test_lease.py.
+          If the client's own calls may be the cause, each further one is also sent through the `bypass`.
+Evidence: tests/client/leases/test_lease.py, test_renewals_under_load.py.
 
 Time during which the machine is suspended counts, too, if the system has a clock for that.
 """
@@ -230,12 +231,12 @@ class AsyncLease:
         self.lost.expires = sent + ttl
         self.lost._awaits_grant = False
 
-    async def _renew(self, until: float = float("inf")) -> bool:
+    async def _renew(self, until: float = float("inf"), calls: Calls | None = None) -> bool:
         """Renew the lease. False if it does not exist any more. Raises OstrakaError without an answer in time."""
         sent = clock()
         timeout = min(self.ttl, max(until - sent, 0.01))
         request = etcd.LeaseKeepAliveRequest(ID=self.id)
-        reply = await self._calls.unary(KEEP_ALIVE, request, timeout, writes=False)
+        reply = await (calls or self._calls).unary(KEEP_ALIVE, request, timeout, writes=False)
         if reply.TTL > 0 and sent >= self._renewed and self.lost.reason in ("", NOT_ENTERED):
             self._extend(sent, reply.TTL)
         return bool(reply.TTL > 0)
@@ -251,7 +252,9 @@ class AsyncLease:
                 if clock() >= due:
                     # Only an earlier renewal can keep the lease alive for an answer that comes after its present end.
                     until = float("inf") if renewals else self.lost.expires - LAST_ANSWER_MARGIN
-                    renewals[self._calls.loop.create_task(self._renew(until))] = clock()
+                    bypass = self._calls.bypass.for_late_renewal(self.ttl) if renewals else None
+                    for calls in filter(None, (self._calls, bypass)):
+                        renewals[self._calls.loop.create_task(self._renew(until, calls))] = clock()
                     not_before = clock() + MIN_RENEWAL_PAUSE
                     continue
                 pause = max(min(due, self.lost.expires) - clock(), 0.001)

@@ -250,6 +250,14 @@ class QuorumCalls(Calls):
         body = self.packer.header(0) + etcd.RegisterResponse(client=client).SerializeToString()
         return Outcome(0, body=body, answered=True)
 
+    def with_new_connections(self) -> Calls:
+        """See `Calls.with_new_connections`. They have their own session, whose window no other call fills."""
+        keys = {key.hex(): key for key in self.trusted.voters.keys}
+        other = QuorumCalls(self.endpoints.copy(), self.timeout, keys, self._user_key, self.trusted.founded)
+        other.trusted.voters = self.trusted.voters
+        other.on_attempt = self.on_attempt
+        return other
+
     async def close(self) -> None:
         """End the session, and close all connections."""
         try:

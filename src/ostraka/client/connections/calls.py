@@ -20,6 +20,7 @@ from ostraka.api.services import METHODS
 from ostraka.client import tracing
 from ostraka.client.connections import forks
 from ostraka.client.connections.backoff import retry_overloaded
+from ostraka.client.connections.bypass import Bypass
 from ostraka.client.connections.direct import MAX_REQUEST_BYTES, DirectAttempt, DirectConnections
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.inline import is_inline, loop_time, to_loop
@@ -185,6 +186,7 @@ class Calls:
         self._routing = Routing()
         self._races = Races(endpoints, self.in_background)
         self.direct = DirectConnections(self._races, self.in_background)
+        self.bypass = Bypass(self)
         self._on_first: Final = on_first
         self.on_attempt: OnAttempt | None = None  # For recordings.
         self._background: dict[asyncio.Task[None], None] = {}  # In the order of their start.
@@ -196,6 +198,7 @@ class Calls:
         self._background, self._starting_watches, self._loop, self._routing = {}, set(), None, Routing()
         self._races = Races(self.endpoints, self.in_background)
         self.direct = DirectConnections(self._races, self.in_background)
+        self.bypass = Bypass(self)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -492,6 +495,13 @@ class Calls:
         other._races = self._races
         return other
 
+    def with_new_connections(self) -> Calls:
+        """Calls to the same servers, which wait for none of these calls, not even for a login. They need `close`."""
+        login = None if self.login is None else self.login.copy()
+        other = Calls(self.endpoints.copy(), self.timeout, lambda: None, login, self._keyspace)
+        other.on_attempt = self.on_attempt
+        return other
+
     async def close(self) -> None:
         """Cancel background tasks, and close all connections."""
         forks.reset_if_forked()
@@ -500,6 +510,7 @@ class Calls:
             await self._end_tasks()
         finally:  # A caller that is cancelled here won't close the client again.
             await self.endpoints.close()
+            await self.bypass.close()
             await self._end_tasks()  # Open calls could start further ones until now.
 
     def release_connections(self) -> None:

@@ -25,6 +25,7 @@ PING_AFTER: Final = 6.0
 """Seconds without data from the server until a ping. etcd closes connections with a ping every 5 s or more often."""
 PING_TIMEOUT: Final = 4.0  # Seconds to wait for the answer to a ping.
 CLOSE_TIMEOUT: Final = 0.5  # Seconds to send the last bytes.
+LOAD_BYTES: Final = 64 << 10  # Bytes of requests and replies that can delay other calls on a slow link.
 HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 TLS_ALERT: Final = b"\x15\x03"  # The first bytes of a server with TLS if the client does not use TLS.
 
@@ -56,6 +57,8 @@ class Channel(asyncio.Protocol):
         self._ping_timer: asyncio.TimerHandle | None = None
         self._deadline_timer: asyncio.TimerHandle | None = None
         self._deadline: Instant = 0  # The earliest deadline of a call, for which the timer is set.
+        self._traffic = 0  # Bytes in both directions since `_loaded_at`.
+        self._loaded_at = float("-inf")  # The last time at which they have reached `LOAD_BYTES`.
 
     @property
     def usable(self) -> bool:
@@ -71,6 +74,17 @@ class Channel(asyncio.Protocol):
     def is_probed(self) -> bool:
         """True while a probe has no answer."""
         return self._probe is not None and not self._probe.done()
+
+    def had_load(self, since: float) -> bool:
+        """True if a new call may wait for other calls, or for data that was sent or received since this time."""
+        http2 = self.http2
+        return self._loaded_at >= since or bool(http2.waiting) or len(http2.streams) >= http2.max_streams
+
+    def _count_traffic(self, size: int) -> None:
+        self._traffic += size
+        if self._traffic >= LOAD_BYTES:
+            self._traffic = 0
+            self._loaded_at = self._loop.time()
 
     def extra_info(self, name: str) -> Any:
         """See asyncio's `get_extra_info`. None: the connection has ended."""
@@ -173,6 +187,7 @@ class Channel(asyncio.Protocol):
             return
         self.last_received = self._silent_since = self._loop.time()
         self._ping_sent, self._awaits_answer = None, False
+        self._count_traffic(len(data))
         self.http2.feed(data, now())
         if not self.ready.done() and not self.http2.closed:
             self.ready.set_result(None)
@@ -215,6 +230,7 @@ class Channel(asyncio.Protocol):
             return
         data = self.http2.take()
         if data:
+            self._count_traffic(len(data))
             transport.write(data)
         if self.http2.closed:
             transport.close()

@@ -349,6 +349,13 @@ class Endpoints:
     def _after_fork(self) -> None:
         self.each, self._removed = [self._create(each.address) for each in self.each], []
 
+    def copy(self) -> Endpoints:
+        """The same endpoints, without their connections."""
+        other = Endpoints(self.names, self._tls)
+        other.each = [other._create(each.address) for each in self.each]  # A name does not show that it has no TLS.
+        other.expects_restart = self.expects_restart
+        return other
+
     @property
     def sole(self) -> Endpoint | None:
         """The only endpoint, if its address may lead to several servers: see `spares`."""

@@ -58,6 +58,14 @@ class Login:
     def __repr__(self) -> str:
         return f"Login({self.user!r})"  # Without the password and the token.
 
+    def copy(self) -> Login:
+        """A login that begins with the present token, and from then on logs in by itself."""
+        if not self.user:
+            return self  # It never logs in.
+        other = Login(self.user, self._password)
+        other._token = self._token
+        return other
+
     async def token(self, calls: Calls, deadline: float) -> str:
         """The current token, after a login if necessary; "" if the cluster requires no login.
 

@@ -1,0 +1,53 @@
+"""The bypass: further connections for the renewals of leases, while a client's own calls fill the usual ones.
+
+A priority within one connection would not do. A renewal also waits for a free stream, in the buffers of both kernels
+and of any proxy, behind large replies, and while a server does not read from a client that sends too much.
+
+The bypass is open only while it is needed. Otherwise each client with a lease would have twice the connections, and
+would double the handshakes after an outage.
+
+Evidence: tests/client/leases/test_renewals_under_load.py.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from ostraka.client.handles import to_the_end
+from ostraka.transport import clocks
+
+if TYPE_CHECKING:
+    from ostraka.client.connections.calls import Calls
+
+
+class Bypass:
+    """Opens and closes the bypass of one client."""
+
+    def __init__(self, usual: Calls) -> None:
+        self._usual: Final = usual
+        self._calls: Calls | None = None  # None: it is closed.
+        self._needed_until = 0.0
+
+    def for_late_renewal(self, ttl: int) -> Calls | None:
+        """The calls for a lease whose last renewal has no answer yet. None: the client's load is not the cause."""
+        usual = self._usual
+        now = usual.loop.time()
+        # An open bypass is used in any case. A connection that the server does not read may show no further load.
+        if self._calls is None:
+            if not any(each.channel is not None and each.channel.had_load(now - ttl) for each in usual.endpoints.each):
+                return None
+            self._calls = usual.with_new_connections()
+            usual.in_background(self._close_when_unused())
+        self._needed_until = max(self._needed_until, now + ttl)
+        return self._calls
+
+    async def _close_when_unused(self) -> None:
+        while (left := self._needed_until - self._usual.loop.time()) > 0:
+            await clocks.sleep(left)
+        await self.close()
+
+    async def close(self) -> None:
+        """Close its connections. A late renewal may open new ones."""
+        calls, self._calls = self._calls, None
+        if calls is not None:
+            await to_the_end(calls.close())  # The client may be closed meanwhile, and no longer knows them.

@@ -1,0 +1,127 @@
+"""A client's own calls never starve its renewals. Time is virtual."""
+
+import asyncio
+import time
+
+import pytest
+
+from ostraka.client import AsyncClient
+from ostraka.transport.http2.server import MAX_STREAMS
+from tests.client.connections.distant import Distant
+from tests.timeouts import NEVER_REACHED
+from tests.virtual.cluster import virtual_cluster
+from tests.virtual.system.world import OWN_ADDRESS
+
+RATE = 4_000_000  # Bytes per second, in each direction.
+
+
+async def large_puts(client):
+    value = bytes(100_000)
+    await asyncio.gather(*(client.put("large", value) for _ in range(800)))
+
+
+async def many_scans(client):
+    async def scan():
+        assert [len(pair.value) async for pair in client.scan(prefix="large")] == [50_000]
+
+    await client.put("large", bytes(50_000))
+    await asyncio.gather(*(scan() for _ in range(2500)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", [large_puts, many_scans])
+def test_a_lock_outlives_the_calls_of_its_client_on_a_slow_link(tmp_path, work):
+    async def run():
+        async with AsyncClient(cluster.endpoints, timeout=NEVER_REACHED) as client, client.lock("migration") as lock:
+            began = time.monotonic()
+            await work(client)
+            assert time.monotonic() - began > 15
+            assert not lock.lost.is_set(), lock.lost.reason
+            assert await client.get(lock.key)
+
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1)
+        links, address = cluster.platform.world.network.links, cluster.nodes[0].address
+        links[OWN_ADDRESS, address].rate = links[address, OWN_ADDRESS].rate = RATE
+        asyncio.run(run())
+
+
+def with_login_and_keyspace(cluster):
+    cluster.found(3)
+    cluster.run("keyspace", "create", "orders", "--sharded")
+    cluster.run("user", "add", "root:secret")
+    cluster.run("user", "grant-role", "root", "root")
+    cluster.run("auth", "enable")
+    return {"user": "root", "password": "secret", "keyspace": "orders"}
+
+
+def with_pbft(cluster):
+    keys = cluster.directory / "keys"
+    members = [cluster.add("--consensus=pbft", f"--cluster-keys={keys}/cluster.pub") for _ in range(4)]
+    cluster.run("keys", "init", keys, *members)
+    initial = ",".join(f"{each}={each.peer_url}" for each in members)
+    for each in members:
+        each.flags += [f"--node-key={keys}/{each}.key", f"--initial-cluster={initial}"]
+    cluster.start()
+    return {"cluster_keys": keys / "cluster.pub"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("found", [with_login_and_keyspace, with_pbft])
+def test_a_lock_outlives_connections_that_take_no_more_data(tmp_path, found):
+    async def run():
+        async with AsyncClient(cluster.endpoints, **options) as client, client.lock("migration", ttl=3) as lock:
+            await asyncio.sleep(0.5)
+            channels = [each.channel for each in client._calls.endpoints.each]
+            for each in channels:
+                each.pause_writing()
+            assert not await lock.lost.wait(8), lock.lost.reason
+            for each in channels:
+                each.resume_writing()
+            assert await client.get(lock.key)
+
+    with virtual_cluster(tmp_path) as cluster:
+        options = found(cluster)
+        asyncio.run(run())
+
+
+@pytest.mark.cluster
+async def test_a_lease_gets_second_connections_only_while_other_calls_hold_all_streams():
+    def connections():
+        return len(one.connections), len(other.connections)
+
+    async with (
+        Distant() as one,
+        Distant() as other,
+        AsyncClient([one.endpoint, other.endpoint], timeout=20) as client,
+        client.lease(5) as held,
+    ):
+        assert not await held.lost.wait(6)
+        assert connections() == (1, 1)
+        one.put = other.put = None
+        puts = asyncio.gather(*(client.put("k") for _ in range(2 * MAX_STREAMS)), return_exceptions=True)
+        assert not await held.lost.wait(19)
+        assert connections() == (2, 2)
+        await puts
+        assert not await held.lost.wait(10)
+        assert connections() == (1, 1)
+
+
+async def test_a_slow_server_gets_no_second_connection_from_an_idle_client():
+    async with Distant(work=2) as server, AsyncClient([server.endpoint]) as client, client.lease(5) as held:
+        server.probe = lambda call, message: call.reply(b"")
+        for _ in range(10):
+            assert not await held.lost.wait(1)
+            assert len(server.connections) == 1
+
+
+async def test_closing_the_client_closes_its_second_connection():
+    async with Distant(work=2) as server:
+        server.probe = lambda call, message: call.reply(b"")
+        async with AsyncClient([server.endpoint]) as client:
+            await client.put("k", bytes(100_000))
+            held = await client.lease(5).__aenter__()
+            assert not await held.lost.wait(3)
+            assert len(server.connections) == 2
+        await asyncio.sleep(0.1)
+        assert not server.connections

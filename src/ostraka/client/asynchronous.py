@@ -27,7 +27,7 @@ from ostraka.client.locks import AsyncElection, AsyncLock
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.running_work import RunningWork
-from ostraka.client.session import AsyncSession, SessionPool
+from ostraka.client.session import AsyncSession
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import (
     Answer,
@@ -127,8 +127,7 @@ class AsyncClient(AsyncKV):
         else:
             self._calls = create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys, user_key)
         self._work: Final = RunningWork()
-        self._sessions: Final = SessionPool(self._calls)
-        self._commit_sessions: Final = CommitSessions(self._calls, self._sessions)
+        self._commit_sessions: Final = CommitSessions(self._calls)
         self._sync_every: Final = in_seconds(sync_every)
         self._arguments: Final = {name: value for name, value in locals().items() if name in _SETTINGS.split()}
 
@@ -157,7 +156,7 @@ class AsyncClient(AsyncKV):
             return
         try:
             await self._work.stop()
-            await self._sessions.acknowledge_large_replies()
+            await self._commit_sessions.pool.acknowledge_large_replies()
         finally:
             await self._calls.close()
 
@@ -175,7 +174,7 @@ class AsyncClient(AsyncKV):
 
     def _write(self, path: str, request: Any, timeout: Seconds | None) -> Coroutine[Any, Any, Any]:
         if self._write_queue is not None:
-            return self._sessions.write(self._write_queue, path, request, timeout)
+            return self._commit_sessions.pool.write(self._write_queue, path, request, timeout)
         return self._calls.unary(path, request, timeout, writes=True)
 
     def _expect_restarts(self) -> None:

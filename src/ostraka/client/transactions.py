@@ -146,9 +146,9 @@ class CommitSessions:
     Commits that wait for a reservation can take all turns of a queue. So those that end one have their own.
     """
 
-    def __init__(self, calls: Calls, pool: SessionPool | None = None) -> None:
+    def __init__(self, calls: Calls) -> None:
         self._calls: Final = calls
-        self._pool: Final = pool or SessionPool(calls)
+        self.pool: Final = SessionPool(calls)  # The client of a shared node also uses it for its other writes.
         self._unreserved: Final = WriteQueue(MAX_RUNNING_COMMITS)
         self._reserved: Final = WriteQueue(MAX_RUNNING_COMMITS)
         self.slots = ReservationSlots()
@@ -163,7 +163,7 @@ class CommitSessions:
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
             return await self._calls.unary(COMMIT, request, repeatable=True)
         queue = self._reserved if request.reservation else self._unreserved
-        return await self._pool.write(queue, COMMIT, request, None)
+        return await self.pool.write(queue, COMMIT, request, None)
 
     async def txn(self, make: Callable[[int], etcd.TxnRequest]) -> Any:
         """Send a `TxnRequest` until its outcome is known. It has no id, so it needs a session in each keyspace.
@@ -172,7 +172,7 @@ class CommitSessions:
         """
         if self._calls.has_session:
             return await self._calls.unary(TXN, make(0), repeatable=True)
-        return await self._pool.write(self._unreserved, TXN, make, None)
+        return await self.pool.write(self._unreserved, TXN, make, None)
 
 
 class Ownership(Protocol):

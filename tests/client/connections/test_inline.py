@@ -183,7 +183,7 @@ def test_an_interrupt_at_any_instruction_spoils_no_later_call(client):
                 caught.append(position)
     assert caught == raised
     assert position > 3000
-    assert not any(each.session._open for each in client._wrapped._sessions._for_inline)
+    assert not any(each.session._open for each in client._wrapped._commit_sessions.pool._for_inline)
     gc.collect()
 
 

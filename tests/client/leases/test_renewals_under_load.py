@@ -93,7 +93,7 @@ async def test_a_lease_gets_second_connections_only_while_other_calls_hold_all_s
     async with (
         Distant() as one,
         Distant() as other,
-        AsyncClient([one.endpoint, other.endpoint], timeout=20) as client,
+        AsyncClient([one.endpoint, other.endpoint], timeout=NEVER_REACHED) as client,
         client.lease(5) as held,
     ):
         assert not await held.lost.wait(6)
@@ -102,7 +102,8 @@ async def test_a_lease_gets_second_connections_only_while_other_calls_hold_all_s
         puts = asyncio.gather(*(client.put("k") for _ in range(2 * MAX_STREAMS)), return_exceptions=True)
         assert not await held.lost.wait(19)
         assert connections() == (2, 2)
-        await puts
+        puts.cancel()
+        await asyncio.wait([puts])
         assert not await held.lost.wait(10)
         assert connections() == (1, 1)
 

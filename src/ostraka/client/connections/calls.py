@@ -323,12 +323,7 @@ class Calls:
         while True:
             try:
                 token = direct.token if direct else await call.tokens.next(deadline)
-                owners = self._preferred(call) if failed is None else ()
-                endpoint = (
-                    direct.endpoint
-                    if direct
-                    else await self.endpoints.next(loop, deadline, failed, heard_since, owners)
-                )
+                endpoint = direct.endpoint if direct else await self._next_endpoint(loop, call, failed, heard_since)
             except NotExecuted as reason:
                 if unknown is None:
                     raise
@@ -372,6 +367,13 @@ class Calls:
             if outcome.answered or len(self.endpoints.each) == 1:
                 await clocks.sleep(pause * random.uniform(0.5, 1.0))
                 pause = min(2 * pause, MAX_RETRY_PAUSE)
+
+    def _next_endpoint(
+        self, loop: asyncio.AbstractEventLoop, call: _Call, failed: Endpoint | None, heard_since: float | None
+    ) -> Coroutine[Any, Any, Endpoint]:
+        """The endpoint for an attempt. See `Endpoints.next`."""
+        owners = self._preferred(call) if failed is None else ()
+        return self.endpoints.next(loop, call.deadline, failed, heard_since, owners)
 
     def _may_move(self, path: str, may_repeat: bool, failed: Endpoint | None) -> bool:
         """True if a race may move an attempt. Only the first one moves, or a slow upload would never end."""

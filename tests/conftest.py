@@ -62,7 +62,9 @@ assert Cluster.__init__.__kwdefaults__ is not None
 Cluster.__init__.__kwdefaults__["consensus"] = CONSENSUS
 
 IS_CI = os.environ.get("CI", "").lower() in ("true", "1")
-MISSING_PROGRAM = re.compile(r"\b(chromium|nginx|haproxy|h2load|promtool|jq) (is|are) not installed", re.IGNORECASE)
+MISSING_PROGRAM = re.compile(
+    r"\b(chromium|nginx|haproxy|h2load|promtool|jq|logrotate) (is|are) not installed", re.IGNORECASE
+)
 """The reason of a skip that must not happen in CI, since `.ci/run` installs these programs."""
 
 

@@ -9,7 +9,10 @@ from ostraka.client import Client
 from ostraka.client.collections import asynchronous, indexes, rewrite
 from tests.conftest import CONSENSUS
 
-ON_OSTRAKA = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+ON_OSTRAKA = [
+    pytest.mark.real("the many tests of collections share one member, to save CPU time"),
+    pytest.mark.parametrize("cluster", ["ostraka"], indirect=True),
+]
 
 
 @pytest.fixture(params=["default", "rows"])

@@ -14,7 +14,6 @@ from ostraka.recipes import Lock, Queue, Saga
 from .workers import clock as clock
 from .workers import member as member
 
-pytestmark = pytest.mark.process
 MINUTE = timedelta(minutes=1)
 ENDINGS = ("timeout", "ttl", "delay", "staleness", "every", "retry_for", "keep_finished", "seconds")
 

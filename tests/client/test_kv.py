@@ -29,7 +29,7 @@ from ostraka.errors import Refused
 from tests.own_process import in_own_process
 from tests.timeouts import FOR_BULK_WORK
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.real("the client's calls on real sockets and threads")
 
 
 async def test_put_get_and_delete(endpoint: str) -> None:

@@ -1,4 +1,4 @@
-"""Reads at each consistency level, with real processes: while all members run, and on the last one of three."""
+"""Reads at each consistency level: while all members run, and on the last one of three."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from tests.timeouts import WHILE_STARTING
 
 from .conftest import FAST
 
-pytestmark = [pytest.mark.cluster, pytest.mark.process]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def three(virtual_time: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running cluster with three nodes."""
     directory: Path = tmp_path_factory.mktemp("levels") / "cluster"
     with Cluster(directory, 3, consensus=CONSENSUS, command=SERVE, flags=FAST) as cluster:
@@ -48,6 +48,7 @@ def test_a_session_sees_its_writes_at_every_member(three: Cluster) -> None:
             assert [pair.value for pair in session.scan(prefix="counter", page=1)] == [b"59"]
 
 
+@pytest.mark.real("gRPC's own client")
 def test_any_grpc_client_can_name_a_level(three: Cluster) -> None:
     """Google's client sends the metadata, and gets the token and the age in the trailers."""
 

@@ -30,8 +30,8 @@ EVICTED = fails(
 )
 
 
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+@pytest.fixture
+def three(virtual_time: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running cluster with three nodes."""
     with Cluster(tmp_path_factory.mktemp("three") / "cluster", 3, command=SERVE, flags=FAST) as cluster:
         cluster.start()
@@ -49,7 +49,6 @@ async def count_up(session: Any, key: str, times: int, first: int = 0) -> int:
 
 
 @pytest.mark.cluster
-@pytest.mark.process
 async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -> None:
     dice = Random(1)
     async with AsyncExitStack() as stack:
@@ -67,7 +66,6 @@ async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -
     assert [(int(pair.value), pair.version) for pair in counters.kvs] == [(total, total)] * WORKERS
 
 
-@pytest.mark.process
 async def test_without_a_session_a_repeated_write_may_be_executed_twice(three: Cluster) -> None:
     """The proxy loses replies to writes. If such a write is repeated without a session, it is executed twice."""
     repeated = 0
@@ -87,7 +85,6 @@ async def test_without_a_session_a_repeated_write_may_be_executed_twice(three: C
 
 
 @pytest.mark.slow
-@pytest.mark.process
 async def test_sessions_watches_and_locks_survive_restarts_of_all_members(three: Cluster) -> None:
     """The watch gets each increment once, and the lock is never lost."""
     async with (
@@ -108,7 +105,6 @@ async def test_sessions_watches_and_locks_survive_restarts_of_all_members(three:
         assert [pair.key for pair in (await client.get_prefix("survivors/")).kvs] == [lock.key]
 
 
-@pytest.mark.process
 def test_sessions_for_threads(three: Cluster) -> None:
     with Client(three.endpoints) as client, client.session() as session:
         revision = session.put("threads", "1").revision
@@ -118,7 +114,6 @@ def test_sessions_for_threads(three: Cluster) -> None:
         assert session.compact(revision) > revision
 
 
-@pytest.mark.process
 async def test_servers_without_sessions_raise_not_supported(endpoint: str, is_etcd: bool) -> None:
     async with AsyncClient([endpoint]) as client:
         if not is_etcd:

@@ -13,7 +13,6 @@ from tests.client.recipes.recipe_steps import saga_of
 
 from .workers import member as member
 
-pytestmark = pytest.mark.process
 sdk = pytest.importorskip("opentelemetry.sdk.trace", reason="OpenTelemetry's SDK is not installed")
 
 
@@ -92,6 +91,7 @@ async def test_a_trace_continues_in_the_workers_of_queues_and_sagas(member, span
 
 
 @pytest.mark.cluster
+@pytest.mark.real("the imports of a new interpreter")
 def test_a_program_without_tracing_loads_none_of_it(member):
     program = f"""
 import sys, ostraka.client, ostraka.recipes

@@ -23,14 +23,11 @@ from tests.timeouts import FOR_BULK_WORK
 from .proxy import Proxy
 from .scripted import Server, header, put_done
 
-needs_server = pytest.mark.process
-
 
 def summary(event: Event) -> tuple[str, bytes, bytes, int]:
     return event.kind.name, event.key, event.value, event.revision
 
 
-@needs_server
 async def test_changes_come_in_order(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client, client.watch(prefix="w/", prev_kv=True) as changes:
         first = (await client.put("w/a", "1")).revision
@@ -53,7 +50,6 @@ async def test_changes_come_in_order(endpoint: str) -> None:
         assert (await anext(changes)).key == b"w/b"
 
 
-@needs_server
 async def test_a_watch_sees_all_later_changes(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
         for number in range(5):  # The first watch also has to connect.
@@ -67,7 +63,6 @@ async def test_a_watch_sees_all_later_changes(endpoint: str) -> None:
         assert (await anext(changes)).value == b"others"
 
 
-@needs_server
 def test_a_blocking_watch_sees_all_later_changes(endpoint: str) -> None:
     with Client([endpoint]) as client, Client([endpoint]) as other:
         for number in range(5):
@@ -94,7 +89,6 @@ def test_a_blocking_watch_fails_when_it_is_created_without_a_server(closed_endpo
         client.watch("k")
 
 
-@needs_server
 async def test_a_watch_can_start_at_a_past_revision_and_filter_events(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         first = (await client.put("w/a", "1")).revision
@@ -113,7 +107,6 @@ async def test_a_watch_can_start_at_a_past_revision_and_filter_events(endpoint: 
             assert [(await anext(future)).revision for _ in range(3)] == [first + 5, first + 6, first + 7]
 
 
-@needs_server
 async def test_a_watch_reports_lost_events_and_continues_after_them(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         first = (await client.put("w", "1")).revision
@@ -129,7 +122,6 @@ async def test_a_watch_reports_lost_events_and_continues_after_them(endpoint: st
             assert (await anext(changes)).value == b"4"
 
 
-@needs_server
 async def test_the_revision_of_a_watch_advances_after_all_events_of_a_transaction(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client, client.watch(prefix="w/", bookmarks=True) as changes:
         done = await client.txn().then(*[watch_put(number) for number in range(5)]).commit()
@@ -150,7 +142,6 @@ def watch_put(number: int) -> Any:
 
 
 @pytest.mark.cluster
-@needs_server
 async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint: str) -> None:
     async with AsyncClient([endpoint], timeout=FOR_BULK_WORK) as client:
         async with client.watch(prefix="w/") as slow, client.watch(prefix="w/") as quick:
@@ -171,7 +162,6 @@ async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint:
 
 
 @pytest.mark.cluster
-@needs_server
 async def test_lost_connections_cause_no_lost_or_doubled_event(endpoint: str) -> None:
     async with AsyncExitStack() as stack:
         proxies = [await stack.enter_async_context(Proxy(endpoint, Random(number), 15)) for number in (1, 2)]
@@ -198,7 +188,6 @@ async def test_lost_connections_cause_no_lost_or_doubled_event(endpoint: str) ->
         assert [event.value for event in values] == [b"%d" % number for number in range(len(values))]
 
 
-@needs_server
 async def test_an_unreferenced_watch_is_ended(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         async for _ in client.watch("w", start_revision=(await client.put("w")).revision):
@@ -210,7 +199,6 @@ async def test_an_unreferenced_watch_is_ended(endpoint: str) -> None:
             await asyncio.sleep(0.005)
 
 
-@needs_server
 def test_a_watch_outlives_the_last_reference_to_its_client(endpoint: str) -> None:
     client = Client(endpoint)
     changes, inner = client.watch("w"), client._wrapped
@@ -221,7 +209,6 @@ def test_a_watch_outlives_the_last_reference_to_its_client(endpoint: str) -> Non
     changes._thread.wait(inner.close())
 
 
-@needs_server
 async def test_closing_ends_the_iteration(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         changes = client.watch("w")

@@ -119,7 +119,6 @@ def test_a_transaction_conflicts_with_a_change_of_a_found_row():
                 await t.put("other", "")
 
 
-@pytest.mark.process
 def test_real_servers_give_the_same_rows(endpoint):
     """One of them is etcd, which has no transactions for the writes of a collection."""
     pairs = []

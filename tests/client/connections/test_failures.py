@@ -360,7 +360,7 @@ print("fine")
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("gevent in its own process")
 def test_the_client_works_with_gevent(endpoint: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", WITH_GEVENT, endpoint], capture_output=True, text=True, timeout=60, check=False

@@ -16,7 +16,7 @@ from ostraka.recipes import Configuration, DoubleBarrier, Queue, Registry
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.process,
+    pytest.mark.real("forks"),
     pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning"),
 ]
 

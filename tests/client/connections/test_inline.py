@@ -29,7 +29,7 @@ from tests.seeds import IS_SOAK
 
 from .direct_calls import eager_connections, switches, until, until_direct, with_handler_at
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.real("threads, forks and signals")
 only_ostraka = pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)
 STRIDE = 1 if IS_SOAK else 149  # Instructions from one tested position of a signal to the next.
 

@@ -181,7 +181,7 @@ def guarded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("etcd's server, and ours beside it")
 def test_errors_name_the_missing_permission_or_login(guarded: Cluster) -> None:
     with Client(guarded.endpoints, user="ada", password=PASSWORD) as client:
         client.delete(prefix="a")
@@ -201,7 +201,7 @@ def test_errors_name_the_missing_permission_or_login(guarded: Cluster) -> None:
                 call("a")
 
 
-@pytest.mark.process
+@pytest.mark.real("etcd's server, and ours beside it")
 async def test_a_watch_ends_when_its_user_loses_the_permission(guarded: Cluster) -> None:
     """In etcd, the watch continues. A new password revokes all tokens of the user."""
     if guarded.command == ETCD:
@@ -221,7 +221,7 @@ async def test_a_watch_ends_when_its_user_loses_the_permission(guarded: Cluster)
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("etcd's server, and ours beside it")
 async def test_everything_continues_after_the_server_has_forgotten_the_token(guarded: Cluster) -> None:
     """Watch, lease, lock and leadership. The restart also ends all connections."""
     node = guarded.nodes[0]

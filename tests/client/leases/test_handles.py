@@ -23,7 +23,7 @@ from tests.seeds import IS_SOAK
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.process,
+    pytest.mark.real("interrupts of real threads"),
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
 ]
 

@@ -16,7 +16,6 @@ from ostraka.transport.http2.server import ServerCall
 from tests.client.scripted import Server, after, fails
 
 TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
-needs_server = pytest.mark.process
 
 
 async def until(condition: Any) -> None:
@@ -32,7 +31,6 @@ def renews_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.cluster
-@needs_server
 @pytest.mark.usefixtures("renews_often")
 async def test_a_lease_keeps_its_keys_until_it_is_revoked(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
@@ -48,7 +46,6 @@ async def test_a_lease_keeps_its_keys_until_it_is_revoked(endpoint: str) -> None
         assert await client.get("here") is None
 
 
-@needs_server
 @pytest.mark.usefixtures("renews_often")
 async def test_a_lease_revoked_by_another_client_is_lost(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client, client.lease(60) as held:
@@ -59,7 +56,6 @@ async def test_a_lease_revoked_by_another_client_is_lost(endpoint: str) -> None:
             await client.put("here", lease=held.id)
 
 
-@needs_server
 def test_leases_for_threads(endpoint: str) -> None:
     with Client([endpoint]) as client:
         with client.lease(60) as held:
@@ -186,7 +182,6 @@ async def test_a_lease_is_granted_once_even_if_the_reply_is_lost() -> None:
 
 
 @pytest.mark.cluster
-@needs_server
 async def test_a_closed_client_renews_no_leases(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         held, lock = client.lease(60), client.lock("left", ttl=2)

@@ -35,8 +35,6 @@ from tests.client.workers import short_pauses as short_pauses
 from .hardships import Outage, full, require_empty, sharing, taken
 from .recipe_steps import Crash, keys, saga_of, until
 
-pytestmark = pytest.mark.process
-
 
 async def fail(queue):
     with pytest.raises(KeyError):
@@ -71,6 +69,7 @@ async def test_a_leader_goes_on_after_a_long_wait_an_outage_a_loss_and_an_error(
             await AsyncElection(client, "e").lead(job)
 
 
+@pytest.mark.real("real threads")
 def test_background_work_in_threads_ends_with_the_client(endpoint):
     def job(leadership):
         saga.start(client, str(leadership.token))
@@ -359,6 +358,7 @@ async def test_background_work_goes_on_if_it_has_awaited_a_cancelled_future(memb
     assert len(calls) == 4
 
 
+@pytest.mark.real("real threads")
 async def test_ordinary_steps_do_not_wait_for_the_threads_of_the_loop(member):
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
     meeting = threading.Barrier(3, timeout=20)

@@ -103,7 +103,6 @@ async def replica(endpoint, function, **options):
 
 
 @pytest.mark.cluster
-@pytest.mark.process
 @pytest.mark.parametrize(("missed", "hours"), [("all", [1, 2, 3, 4, 5]), ("last", [1, 5])])
 async def test_each_time_runs_once_between_deploys_and_after_an_outage(endpoint, clock, missed, hours):
     def note(run):
@@ -120,7 +119,6 @@ async def test_each_time_runs_once_between_deploys_and_after_an_outage(endpoint,
     assert runs == hours
 
 
-@pytest.mark.process
 async def test_an_old_replica_follows_the_new_schedule_and_a_failed_run_stops_no_later_one(member, clock):
     def fail_first(run):
         attempts.append(((run.due - START) / MINUTE, run.attempt))
@@ -136,7 +134,6 @@ async def test_an_old_replica_follows_the_new_schedule_and_a_failed_run_stops_no
     assert attempts == [(1, 1), (1, 2), (2, 1)]
 
 
-@pytest.mark.process
 async def test_a_damaged_schedule_is_named_and_can_be_deleted(member, clock):
     async with AsyncClient(member) as client, AsyncPeriodicJob(client, "job", every=1) as job:
         await client.put("__job/schedule", "hourly")
@@ -163,7 +160,7 @@ PeriodicJob(client, "job", every=0.1, ttl=2).work(report)
 
 
 @pytest.mark.cluster
-@pytest.mark.process
+@pytest.mark.real("a process that is killed")
 def test_a_run_whose_process_is_killed_is_repeated_and_its_write_happens_once(member):
     for count in ("2", "5"):
         assert subprocess.run([sys.executable, "-c", CRASHING, member, count], check=False).returncode == -9

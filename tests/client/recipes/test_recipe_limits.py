@@ -44,8 +44,6 @@ from ostraka.recipes.saga import Saga
 from .hardships import Outage, full, require_empty, sharing, taken
 from .recipe_steps import keys, until
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):

@@ -28,8 +28,6 @@ from ostraka.recipes import (
 
 from .recipe_steps import keys, until
 
-pytestmark = pytest.mark.process
-
 
 @pytest.mark.cluster
 async def test_waits_have_a_limit_and_leave_nothing_behind(endpoint):

@@ -23,8 +23,6 @@ from ostraka.recipes import (
 from tests.client.workers import member as member
 from tests.timeouts import NEVER_REACHED
 
-pytestmark = pytest.mark.process
-
 
 def test_a_callback_sees_the_whole_transaction(endpoint):
     seen = queues.Queue()
@@ -137,6 +135,7 @@ asyncio.run(main())
 
 
 @pytest.mark.cluster
+@pytest.mark.real("child processes")
 def test_a_job_can_start_and_end_child_processes(member):
     ended = subprocess.run([sys.executable, "-c", WITH_CHILDREN, member], capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stdout.split()) == (0, ["[1]", "0", "-15"]), ended.stderr

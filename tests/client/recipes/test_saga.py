@@ -22,8 +22,6 @@ from ostraka.recipes.saga import Impossible, Saga
 
 from .recipe_steps import Crash, saga_of
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
@@ -348,6 +346,7 @@ asyncio.run(main())
 
 
 @pytest.mark.cluster
+@pytest.mark.real("a process that is killed")
 async def test_another_process_continues_after_kill_9(endpoint):
     with subprocess.Popen([sys.executable, "-c", CRASHING, endpoint], stdout=subprocess.PIPE) as dying:
         assert await asyncio.to_thread(dying.stdout.readline) == b"in the hotel step\n"

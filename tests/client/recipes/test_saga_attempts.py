@@ -25,8 +25,6 @@ from tests.client.workers import short_pauses as short_pauses
 
 from .recipe_steps import keys, saga_of, until
 
-pytestmark = pytest.mark.process
-
 
 async def run_and_die(endpoint, saga, log, run_id="1"):
     """Run until a function adds to the log. Then write nothing more, as after kill -9, and let the lock expire."""
@@ -88,6 +86,7 @@ async def test_an_exit_fails_only_its_step(member, act):
             await saga_of(act, attempts=1).run(client, "2")
 
 
+@pytest.mark.real("signals")
 def test_the_exit_of_a_signal_handler_in_a_step_ends_the_program(member):
     async def pay(step):
         signal.raise_signal(signal.SIGUSR1)
@@ -104,6 +103,7 @@ def test_the_exit_of_a_signal_handler_in_a_step_ends_the_program(member):
         signal.signal(signal.SIGUSR1, before)
 
 
+@pytest.mark.real("real threads")
 def test_an_async_step_that_blocks_stops_neither_the_client_nor_other_runs(member, monkeypatch):
     async def pay(step, t):
         loops.append(asyncio.get_running_loop())
@@ -371,6 +371,7 @@ def test_a_model_becomes_a_dict_if_the_type_of_the_data_has_no_place_for_it(memb
         assert saga.run(client, "1", model) == {"show": expected}
 
 
+@pytest.mark.real("signals")
 def test_a_model_whose_json_changes_its_fields_does_not_undo_a_run(member):
     def pay(step) -> Receipt:
         return Receipt(details={"signal": signal.SIGINT, "state": Enum("State", "PAID").PAID}, at=datetime.now(UTC))

@@ -25,7 +25,6 @@ from tests.releases import check_out, needs_history
 
 from .recipe_steps import saga_of
 
-pytestmark = pytest.mark.process
 NOON = datetime(2027, 3, 27, 12, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
@@ -121,6 +120,7 @@ with Client(sys.argv[1]) as client:
 
 @pytest.mark.cluster
 @needs_history
+@pytest.mark.real("a process of the last release")
 def test_a_worker_of_the_last_release_leaves_new_runs_alone(client, tmp_path):
     saga = saga_of(pay, invoice)
     saga.run(client, "finished")

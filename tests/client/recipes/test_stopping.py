@@ -17,8 +17,6 @@ from tests.client.workers import member as member
 
 from .recipe_steps import keys, saga_of, until
 
-pytestmark = pytest.mark.process
-
 
 @pytest.fixture(autouse=True)
 def patient_releases(monkeypatch):
@@ -236,6 +234,7 @@ else:
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@pytest.mark.real("signals")
 def test_a_program_that_exits_at_sigterm_keeps_its_lock_for_longer_than_the_ttl(member, kind):
     saga, command = Saga("trip"), [sys.executable, "-c", PROGRAM, member, kind]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
@@ -268,6 +267,7 @@ async def test_a_cancelled_close_keeps_the_lock_until_the_step_has_ended(member)
         assert not await keys(other, "saga-locks/")
 
 
+@pytest.mark.real("real threads")
 def test_an_exit_during_the_start_of_a_steps_thread_waits_for_the_step(member, monkeypatch):
     def pay(step):
         has_begun.set()

@@ -1,4 +1,4 @@
-"""Transactions in the default keyspace of a real member: leases, locks, sums, and reservations."""
+"""Transactions in the default keyspace of a member: leases, locks, sums, and reservations."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
 from tests.conftest import CONSENSUS
 from tests.timeouts import FOR_BULK_WORK
 
-pytestmark = [pytest.mark.cluster, pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+pytestmark = [pytest.mark.cluster, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
 
 
 @pytest.fixture

@@ -185,7 +185,6 @@ def noted(row):
     return row
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("kind", [Plain, Struct, Model])
 def test_each_method_of_a_collection_reaches_a_refused_row(member, kind):
     row = kind(id=1, at=PAST)
@@ -203,7 +202,6 @@ def test_each_method_of_a_collection_reaches_a_refused_row(member, kind):
         assert not rows.find(at=PAST)
 
 
-@pytest.mark.process
 def test_a_rewrite_can_not_make_a_valid_row_invalid(member):
     kind = pydantic.create_model("Row", id=(int, ...), note=(str, Field("", max_length=1)))
     with Client(member) as client:
@@ -213,7 +211,6 @@ def test_a_rewrite_can_not_make_a_valid_row_invalid(member):
             rows.rewrite("notes", noted)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(("kind", "declared"), [(Plain, Plain), (Struct, Struct), (Model, Model), (Struct, Any)])
 def test_a_saga_ends_although_its_data_and_results_are_refused_halfway(member, kind, declared):
     saga, row = Saga("s", data_type=declared, values="exact"), kind(id=1, at=PAST)

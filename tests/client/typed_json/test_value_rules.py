@@ -145,7 +145,6 @@ def test_the_default_returns_the_given_value_or_warns_once(hook, caplog):
     assert len(set(caplog.messages)) == len(caplog.messages)
 
 
-@pytest.mark.process
 @pytest.mark.parametrize(("values", "total", "warnings"), [("exact", 0, 0), ("recomputed", 30, 0), (None, 30, 1)])
 def test_a_collection_its_index_and_its_rewrite_follow_the_option(member, values, total, warnings, caplog):
     with Client(member) as client:
@@ -158,7 +157,6 @@ def test_a_collection_its_index_and_its_rewrite_follow_the_option(member, values
     assert caplog.text.count('values="exact"') == warnings
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("kind", ["model", "importable"])
 @pytest.mark.parametrize("values", ["exact", "recomputed"])
 def test_the_data_and_results_of_a_saga_follow_the_option(member, values, kind):

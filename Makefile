@@ -121,11 +121,18 @@ PYTEST := $(BIN)/pytest --dist worksteal
 test-cluster: install  ## run the tests of up to about two CPU seconds
 	$(PYTEST) -n 4 -m 'cluster and not slow'
 
-test-slow: install  ## run the dearest tests
-	$(PYTEST) -n 4 -m slow
+# The compiled build needs less CPU time. The source runs each test that has not passed there: those that patch compiled
+# code or its constants, and the real ones, whose programs may do so in other processes.
+PASSED := build/passed-when-compiled.txt
+
+test-slow: install compiled  ## run the dearest tests, on the compiled build where they can
+	: > $(PASSED)
+	$(COMPILED)/bin/pytest --dist worksteal -n 2 -m 'slow and not real' --list-passed=$(PASSED) tests; code=$$?; \
+		$(PYTEST) -n 4 -m slow --except-listed=$(PASSED) && exit $$code
 
 # The compiled build checks types at run time. These tests bring it each kind of request.
-COMPILED_TESTS := tests/test_compiled.py tests/server tests/process/clients/test_any_request.py \
+# `test-slow` has already run the slow ones in virtual time.
+COMPILED_TESTS := -m 'real or not slow' tests/test_compiled.py tests/server tests/process/clients/test_any_request.py \
 	tests/process/security/test_users.py tests/process/failures/test_watches.py \
 	tests/process/features/test_keyspaces.py tests/process/features/test_buckets.py
 

@@ -5,7 +5,7 @@ another.
 
 The compiled build (docs/decisions/0013) skips only tests that replace parts of compiled code, with `monkeypatch` or
 under the mark `replaces_compiled_code`. Compiled functions call each other directly, and accept only objects of their
-declared classes.
+declared classes. With `--list-passed` and `--except-listed`, `make test-slow` runs all others on the source.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from __future__ import annotations
 import gc
 import inspect
 import os
+import pkgutil
 import re
 import signal
 import socket
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
@@ -77,24 +79,29 @@ copies_replicas = pytest.mark.skipif(ostraka.is_compiled(), reason="compiled rep
 replaces_compiled_code = pytest.mark.skipif(ostraka.is_compiled(), reason="replaces a part of what is compiled")
 
 
-def is_built_in(target: Any, name: str) -> bool:
-    """Return True if compiled code uses this attribute directly, so that a test can't replace it."""
+def is_built_in(target: Any, name: str, even_constants: bool) -> bool:
+    """Return True if compiled code may use this attribute directly, so that a test can't replace it."""
     owner = target if isinstance(target, ModuleType | type) else type(target)
     home = owner if isinstance(owner, ModuleType) else sys.modules[owner.__module__]
     if not home.__name__.startswith("ostraka.") or str(home.__file__).endswith(".py"):
         return False
-    return home is not target or getattr(getattr(home, name), "__module__", "") == home.__name__
+    return even_constants or home is not target or getattr(getattr(home, name), "__module__", "") == home.__name__
 
 
-if ostraka.is_compiled():
+def pytest_configure(config: pytest.Config) -> None:
     replace = pytest.MonkeyPatch.setattr
+    is_repeated = bool(config.getoption("list_passed", None))  # Then a skip loses nothing, so skip in any doubt.
 
     def replace_if_it_helps(patch: pytest.MonkeyPatch, target: Any, name: Any, *rest: Any, **options: Any) -> None:
-        if not isinstance(target, str) and is_built_in(target, name):
+        if isinstance(target, str) and is_repeated:
+            path, _, attribute = target.rpartition(".")
+            target, name, rest = pkgutil.resolve_name(path), attribute, (name, *rest)
+        if not isinstance(target, str) and is_built_in(target, name, even_constants=is_repeated):
             pytest.skip(f"replaces {name} of {target}, which is compiled")
         replace(patch, target, name, *rest, **options)
 
-    pytest.MonkeyPatch.setattr = replace_if_it_helps  # type: ignore[method-assign, assignment]
+    if ostraka.is_compiled():
+        pytest.MonkeyPatch.setattr = replace_if_it_helps  # type: ignore[method-assign, assignment]
 
 
 state_of_file = pytest.fixture(keep_global_state, name="state_of_file", autouse=True, scope="module")
@@ -129,10 +136,20 @@ def pytest_runtest_makereport():
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tables", action="store_true", help="show the statistics that tests have recorded")
+    parser.addoption("--list-passed", metavar="FILE", help="write the tests that have passed into a file")
+    parser.addoption("--except-listed", metavar="FILE", help="leave out the tests in a file of --list-passed")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if file := config.getoption("except_listed", None):
+        listed = set(Path(file).read_text().splitlines())
+        items[:] = [item for item in items if item.nodeid not in listed]
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Show the tables that tests recorded with `record_property("table", text)`."""
+    """List the passed tests, and show the tables that tests recorded with `record_property("table", text)`."""
+    if file := terminalreporter.config.getoption("list_passed", None):
+        Path(file).write_text("".join(f"{report.nodeid}\n" for report in terminalreporter.stats.get("passed", ())))
     if not terminalreporter.config.getoption("tables", False):
         return
     for reports in terminalreporter.stats.values():

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import warnings
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,6 +21,7 @@ from ostraka.cli.__main__ import main
 from ostraka.errors import ConfigurationError, Unavailable
 from ostraka.server.process.shared_directory import is_locked
 from tests.client.connections.direct_calls import eager_connections, until_direct
+from tests.own_process import in_own_process
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.cluster
@@ -102,8 +104,12 @@ def sockets():
 
 
 @pytest.mark.cluster
-@pytest.mark.filterwarnings("ignore:a client was not closed")
-def test_dropped_clients_keep_no_connections():
+@pytest.mark.real("it counts the sockets of a process")
+@in_own_process
+def test_dropped_clients_keep_no_connections(tmp_path):
+    os.chdir(tmp_path)
+    warnings.filterwarnings("ignore", "a client was not closed")
+
     async def drop_clients():
         before = sockets()
         for _ in range(2):

@@ -16,6 +16,8 @@ from tests.conftest import CONSENSUS, size
 from tests.virtual_by_default import mark_folder
 
 FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")
+STEADY = ("--election-timeout", "3000", "--log-level", "warn")
+"""For tests whose calls must not meet an election. With `FAST`, a stall of the machine causes one."""
 COMMAND = tuple(shlex.split(os.environ.get("OSTRAKA_TEST_SERVER", ""))) or SERVE
 """The command that starts a server. To check a test against etcd, set OSTRAKA_TEST_SERVER=…/etcd."""
 
@@ -49,6 +51,6 @@ def start(virtual_time: None, tmp_path: Path) -> Iterator[Start]:
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes that serve (four with PBFT), shared by tests that do not harm them."""
-    with Cluster(tmp_path_factory.mktemp("three"), size(3), command=COMMAND, flags=FAST) as cluster:
+    with Cluster(tmp_path_factory.mktemp("three"), size(3), command=COMMAND, flags=STEADY) as cluster:
         cluster.start()
         yield cluster

@@ -20,6 +20,7 @@ from ostraka.harness.recording import Recording
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools import trace
 from ostraka.testing.cluster import ClusterUnderTest
+from tests.process.conftest import STEADY
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
@@ -47,6 +48,14 @@ def test_hangs(ostraka_cluster):
     print("pids", Path("first").read_text(), ostraka_cluster.nodes[0].pid, flush=True)
     time.sleep(600)
 """
+
+
+@pytest.fixture(autouse=True, scope="module")
+def steady_leaders():
+    """With the fixtures' own timeout, a stall of the machine causes an election, which fails a plain write."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ostraka.testing.cluster.TIMING", STEADY)
+        yield
 
 
 def is_running(pid: int) -> bool:

@@ -25,7 +25,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client, Transaction
 from ostraka.harness.cluster import SERVE, Cluster, environment, free_ports
 from tests.conftest import CONSENSUS
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.member_changes import Members
 from tests.timeouts import DURING_FAULTS
 
@@ -66,7 +66,7 @@ HIDDEN = r'"(?:\w*revision|raft_term|cluster_id|member_id)" ?: ?\d+|"(?:Revision
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three members with the keyspace `orders`, whose keys from "m" on are in another group."""
-    with Cluster(tmp_path / "cluster", 3, consensus=CONSENSUS, command=SERVE, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", 3, consensus=CONSENSUS, command=SERVE, flags=STEADY) as cluster:
         cluster.start()
         create = ("keyspace", "create", "orders", "--sharded", "--split", "m")
         assert main([*create, "--endpoints", ",".join(cluster.endpoints)]) == 0
@@ -85,10 +85,10 @@ def etcdctl(port: int, words: str, stdin: str) -> tuple[int, str, str]:
 @pytest.mark.slow
 def test_etcdctl_works_on_the_port_of_a_keyspace_as_with_a_real_etcd(tmp_path: Path) -> None:
     [port] = free_ports(1)
-    flags = (*FAST, "--listen-keyspace-urls", f"orders=http://127.0.0.1:{port}")
+    flags = (*STEADY, "--listen-keyspace-urls", f"orders=http://127.0.0.1:{port}")
     with (
         Cluster(tmp_path / "ours", 1, consensus=CONSENSUS, command=SERVE, flags=flags) as ours,
-        Cluster(tmp_path / "theirs", 1, consensus="raft", command=(str(TOOLS / "etcd"),), flags=FAST) as theirs,
+        Cluster(tmp_path / "theirs", 1, consensus="raft", command=(str(TOOLS / "etcd"),), flags=STEADY) as theirs,
     ):
         ours.start()
         theirs.start()
@@ -111,7 +111,7 @@ def test_etcdctl_works_on_the_port_of_a_keyspace_as_with_a_real_etcd(tmp_path: P
 def port(tmp_path: Path) -> Iterator[str]:
     """The endpoint of the keyspace `orders` on one member."""
     endpoint = f"127.0.0.1:{free_ports(1)[0]}"
-    flags = (*FAST, "--listen-keyspace-urls", f"orders=http://{endpoint}")
+    flags = (*STEADY, "--listen-keyspace-urls", f"orders=http://{endpoint}")
     with Cluster(tmp_path / "cluster", 1, consensus=CONSENSUS, command=SERVE, flags=flags) as cluster:
         cluster.start()
         assert main(["keyspace", "create", "orders", "--sharded", "--endpoints", cluster.endpoints[0]]) == 0
@@ -181,7 +181,7 @@ def test_a_keyspace_is_usable_at_once_and_survives_restarts_and_the_loss_of_a_me
 @pytest.mark.slow
 def test_all_groups_of_a_keyspace_move_to_a_new_member(tmp_path: Path) -> None:
     """Two members are replaced by one. Each group needs the votes of both until it has removed them."""
-    with Cluster(tmp_path / "cluster", 2, consensus=CONSENSUS, command=SERVE, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", 2, consensus=CONSENSUS, command=SERVE, flags=STEADY) as cluster:
         cluster.start()
         old, endpoints = list(cluster.nodes), ",".join(cluster.endpoints)
         assert main(["keyspace", "create", "orders", "--sharded", "--split", "m", "--endpoints", endpoints]) == 0

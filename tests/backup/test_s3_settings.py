@@ -85,6 +85,7 @@ def transfers(request, store, monkeypatch):
 @pytest.mark.cluster
 @pytest.mark.usefixtures("transfers")
 @pytest.mark.parametrize(("setting", "headers"), [("AES256", ["AES256", None]), (f"aws:kms,{KEY}", ["aws:kms", KEY])])
+@pytest.mark.real("boto3 and a real server")
 def test_each_kind_of_upload_asks_for_encryption(store, setting, headers, monkeypatch, tmp_path):
     monkeypatch.setenv(S3_ENCRYPTION, setting)
     monkeypatch.setattr(locations, "UPLOAD_PART_BYTES", 5 << 20)
@@ -99,6 +100,7 @@ def test_each_kind_of_upload_asks_for_encryption(store, setting, headers, monkey
 
 
 @pytest.mark.cluster
+@pytest.mark.real("boto3 and a real server")
 def test_a_refusal_names_the_setting_and_a_debug_log_lacks_the_token(store, caplog):
     caplog.set_level(logging.NOTSET, "botocore")
     caplog.set_level(logging.DEBUG)

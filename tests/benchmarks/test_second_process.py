@@ -8,6 +8,8 @@ from benchmarks.harness.second_process import send_clients_to_second_process
 
 from ostraka.harness.cluster import MemberProcess, choose_addresses
 
+pytestmark = pytest.mark.real("the kernel's sockets")
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's programs for SO_REUSEPORT")
 def test_the_second_socket_gets_all_connections(tmp_path):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real("pip and new interpreters")]
 
 
 ROOT = Path(__file__).parent.parent.parent

@@ -9,7 +9,7 @@ import yaml
 
 from ostraka.api.findings import KINDS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real("promtool")]
 
 
 RULES = Path(__file__).parents[2] / "deploy" / "prometheus" / "rules.yaml"

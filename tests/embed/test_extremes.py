@@ -147,6 +147,7 @@ async def agreed_state(objects, nodes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.real("embedded nodes with real threads and sockets")
 def test_members_run_agree_and_restart_after_extreme_calls(seed, tmp_path):
     dice, peers = Random(seed), [f"{name}={each}" for name, each in zip("abc", free_addresses(3), strict=True)]
 
@@ -198,6 +199,7 @@ class Careless:
 
 
 @pytest.mark.parametrize("kind", range(2))
+@pytest.mark.real("embedded nodes with real threads and sockets")
 def test_a_read_that_ends_the_program_fails_only_itself(tmp_path, kind):
     async def run():
         careless = replicate(Careless)
@@ -209,6 +211,7 @@ def test_a_read_that_ends_the_program_fails_only_itself(tmp_path, kind):
     asyncio.run(run())
 
 
+@pytest.mark.real("embedded nodes with real threads and sockets")
 def test_calls_are_refused_when_the_journal_is_full_until_the_class_is_mended(tmp_path, monkeypatch):
     class Mended(Careless):
         def __getstate__(self):
@@ -229,6 +232,7 @@ def test_calls_are_refused_when_the_journal_is_full_until_the_class_is_mended(tm
 
 @pytest.mark.parametrize("padding", [0, 300_000])
 @pytest.mark.parametrize("is_held", [False, True])
+@pytest.mark.real("embedded nodes with real threads and sockets")
 def test_with_pbft_storing_never_changes_an_object_silently(tmp_path, padding, is_held, quick_deploys):
     make_keys(tmp_path, "a")
     keys = {"node_key": tmp_path / "a.key", "cluster_keys": tmp_path / CLUSTER_KEYS_FILE}

@@ -44,6 +44,7 @@ with ostraka.blocking.Node(bank, data_dir=sys.argv[1], timeout=60):
 
 
 @pytest.mark.slow
+@pytest.mark.real("a process of an earlier release")
 def test_announcements_and_a_crash_of_the_release_are_recognized(started, tmp_path, tmp_path_factory):
     release = check_out("8b6a9973", tmp_path_factory.mktemp("release"), "src")
     texts = [*[uses.program(*each) for each in uses.USES], BANK]

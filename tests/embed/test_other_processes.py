@@ -24,6 +24,8 @@ from ostraka.server.process import ownership
 from ostraka.server.process.shared_directory import SharedDirectory
 from ostraka.simulation.cluster.world import SeedFailed
 
+pytestmark = pytest.mark.real("other processes")
+
 OWNER = (54_321, 54_322)
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 

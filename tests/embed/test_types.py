@@ -19,6 +19,7 @@ CALLS = Path(__file__).with_name("typed_calls.py")
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("node"), reason="pyright needs Node.js")
+@pytest.mark.real("pyright")
 def test_pyright_rejects_exactly_the_wrong_calls(monkeypatch, tmp_path):
     """`make check` gives the same file to mypy, which reports each comment that ignores no error."""
     monkeypatch.setenv("PYRIGHT_PYTHON_IGNORE_WARNINGS", "1")  # Otherwise it looks for a newer version.

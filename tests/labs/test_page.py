@@ -91,6 +91,7 @@ def test_a_wrong_request_is_refused(server, query, error):
         server.answer("/act", {"step": "1", "actions": "wait", **query})
 
 
+@pytest.mark.real("a browser")
 def test_the_learner_crashes_the_leader_and_opens_the_trace(browser, server):
     browser.open(f"{server.url}#/4", ["Log replication", "commit index"])
     assert browser.evaluate(LEADERS) == ["n3"]
@@ -100,6 +101,7 @@ def test_the_learner_crashes_the_leader_and_opens_the_trace(browser, server):
 
 
 @pytest.mark.slow
+@pytest.mark.real("a browser")
 def test_a_file_plays_without_a_server(browser, tmp_path):
     page = tmp_path / "lab.html"
     page.write_text(html("election"), encoding="utf-8")
@@ -123,6 +125,7 @@ def test_a_file_plays_without_a_server(browser, tmp_path):
         ("safety", ["new leader, then cut off", "expired"]),
     ],
 )
+@pytest.mark.real("a browser")
 def test_each_step_draws_its_subject(browser, tmp_path, name, subjects):
     page = tmp_path / "lab.html"
     page.write_text(html(name, has_server=True), encoding="utf-8")

@@ -39,12 +39,14 @@ def test_a_mutant_can_be_applied(mutant: Mutant) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", A_FEW)
+@pytest.mark.real("trials in their own processes")
 def test_a_mutant_is_found(name: str) -> None:
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     assert not trial(mutant, simulator=False).survived
 
 
 @pytest.mark.slow
+@pytest.mark.real("trials in their own processes")
 def test_a_surviving_mutant_is_reported() -> None:
     (quick,) = (mutant for mutant in MUTANTS if mutant.name == A_FEW[0])
     harmless = replace(
@@ -58,6 +60,7 @@ def test_a_surviving_mutant_is_reported() -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.real("trials in their own processes")
 def test_a_test_that_times_out_has_not_found_the_mutant(tmp_path) -> None:
     tests = tmp_path / "test_two.py"
     tests.write_text(

@@ -31,6 +31,7 @@ def run_pytest(folder: Path, *words: str) -> tuple[int, str]:
 
 
 @pytest.mark.slow
+@pytest.mark.real("pytest's own process")
 def test_a_failure_shows_its_seed_and_the_command_that_repeats_it(tmp_path: Path) -> None:
     (tmp_path / "test_mine.py").write_text(TEST)
     code, said = run_pytest(tmp_path, "--ostraka-seeds", "3", "--ostraka-html", "pages")

@@ -219,6 +219,7 @@ def test_input_that_waits_for_its_step_is_bounded(credentials):
 
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.real("each event loop")
 def test_a_request_that_comes_with_the_end_of_the_handshake_is_served(credentials, new_loop):
     def call(address):
         caller = Caller(address)

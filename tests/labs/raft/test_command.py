@@ -138,7 +138,7 @@ def test_the_simulator_runs_the_solution_as_the_lesson_says():
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("the command's own processes")
 def test_the_solution_passes_all_stages_with_etcdctl(grade, monkeypatch):
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     assert shutil.which("etcdctl")
@@ -156,7 +156,7 @@ def only_last_stage(monkeypatch, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("the command's own processes")
 def test_the_last_stage_works_without_etcdctl_and_leaves_no_files(grade, only_last_stage, tmp_path):
     code, output = grade({})
     assert code == 0 and "etcdctl is not installed" in output, output
@@ -164,7 +164,7 @@ def test_the_last_stage_works_without_etcdctl_and_leaves_no_files(grade, only_la
 
 
 @pytest.mark.slow
-@pytest.mark.process
+@pytest.mark.real("the command's own processes")
 def test_the_last_stage_shows_the_exception_of_a_server(grade, only_last_stage):
     code, output = grade({"self.append(command)": "assert b'value-' not in command, 'oops'; self.append(command)"})
     assert code == 1 and "AssertionError: oops" in output and "in on_command" in output, output

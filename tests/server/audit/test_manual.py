@@ -141,6 +141,7 @@ def test_doctor_reports_a_full_and_a_hung_disk_and_the_member_goes_on(tmp_path, 
 
 
 @pytest.mark.slow
+@pytest.mark.real("a stalled pipe of a real process")
 def test_a_member_serves_and_stops_although_both_logs_share_a_full_pipe(tmp_path, monkeypatch):
     reader, writer = os.pipe()
     os.set_blocking(writer, False)

@@ -8,6 +8,8 @@ import pytest
 
 from ostraka.server.connections.sockets import ALL_ADDRESSES, UNIX, bind
 
+pytestmark = pytest.mark.real("the kernel's sockets")
+
 
 def test_the_port_is_taken():
     with bind("localhost", 0) as sock:

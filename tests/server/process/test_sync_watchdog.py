@@ -13,6 +13,8 @@ import pytest
 from ostraka.server.process.sync_watchdog import FULL_SOCKET_BYTES, STALL_CHECKS, SyncWatchdog, Watched
 from ostraka.transport.peers.peer_traffic import unread_bytes
 
+pytestmark = pytest.mark.real("the kernel's sockets")
+
 
 @pytest.mark.parametrize(
     ("unread", "is_cut"),

@@ -13,7 +13,7 @@ from distributed import LocalCluster
 
 from ostraka.cli.__main__ import main
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real("the workers of Dask and Ray")]
 
 
 SWEEP = ("simulate", "--seeds", "5", "--nodes", "1", "--minutes", "0.002", "--counters")

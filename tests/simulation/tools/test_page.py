@@ -106,6 +106,7 @@ def test_the_page_shows_the_steps_of_a_lesson(browser: Browser, tmp_path: Path) 
 
 
 @needs_browser
+@pytest.mark.real("a browser")
 def test_a_fork_continues_from_the_chosen_event(browser: Browser, server: ViewServer) -> None:
     browser.open(server.url, ["All checks passed", "Fork here"])
     frame = "frames.find(each => !each.lost && each.from > end / 8)"

@@ -18,6 +18,8 @@ from ostraka.transport.http2.server import ServerConnection
 
 from .wire import Log, Service
 
+pytestmark = pytest.mark.real("gRPC's own client and server")
+
 SOON = 20.0
 """Seconds. Only a test that hangs takes so long."""
 

@@ -17,6 +17,8 @@ from ostraka.transport.peers.tcp import TcpNetwork
 from ostraka.transport.tls import Credentials, TlsConfig
 from ostraka.transport.tls_acceptor import TlsAcceptor
 
+pytestmark = pytest.mark.real("each event loop")
+
 uvloop = pytest.importorskip("uvloop")
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from ostraka.transport.peers.peer_traffic import round_trip_time
 
+pytestmark = pytest.mark.real("the kernel's sockets")
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells the round-trip time")
 def test_the_kernel_tells_the_round_trip_time() -> None:

@@ -24,6 +24,8 @@ from ostraka.transport.peers.tcp import TcpNetwork
 from ostraka.transport.peers.wire import MAX_FRAME, Hello, Roster, RosterMember
 from ostraka.transport.tls import Credentials, TlsConfig
 
+pytestmark = pytest.mark.real("the kernel's sockets")
+
 
 def run(scene: Callable[[], Coroutine[None, None, None]]) -> None:
     asyncio.run(scene())

@@ -25,6 +25,8 @@ from ostraka.transport.tls import Credentials, TlsConfig
 from ostraka.transport.tls_acceptor import TlsAcceptor
 from ostraka.transport.urls import endpoint
 
+pytestmark = pytest.mark.real("TLS on real event loops")
+
 Scene = Callable[[], Coroutine[None, None, None]]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
+import re
 import signal
 import subprocess
 import sys
@@ -447,13 +447,17 @@ def test_a_reused_file_is_overwritten(disk: ThreadDisk) -> None:
     assert disk.read("b") == b"new"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs posix_fadvise")
+@pytest.mark.skipif(not os.path.exists("/proc/thread-self/io"), reason="needs Linux's counters of reads")
 @pytest.mark.parametrize("dsync", [getattr(os, "RWF_DSYNC", 0), 0], ids=["one call", "two calls"])
 def test_a_reused_file_is_not_read_from_the_disk(disk: ThreadDisk, dsync: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The files of a large table evict the spare file of the log from the kernel's cache."""
 
     def bytes_read() -> int:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_inblock * 512
+        """Only by the threads that write this file. Those of earlier tests may still read."""
+        counters = [
+            Path(f"/proc/self/task/{each.native_id}/io") for each in (threading.current_thread(), *disk._threads)
+        ]
+        return sum(int(re.search(r"^read_bytes: (\d+)", each.read_text(), re.MULTILINE)[1]) for each in counters)
 
     monkeypatch.setattr("ostraka.storage.disk._DSYNC", dsync)
     with (disk.path / "a").open("wb", buffering=0) as old:
@@ -466,7 +470,7 @@ def test_a_reused_file_is_not_read_from_the_disk(disk: ThreadDisk, dsync: int, m
     for batch in batches:
         file.append(batch)
         file.flush("data")
-    assert bytes_read() - before < len(batches) * BLOCK // 2  # Other threads may read a little.
+    assert bytes_read() - before < len(batches) * BLOCK // 2  # The threads may load a little code.
     assert disk.read("a").startswith(b"".join(batches))
 
 

@@ -260,7 +260,7 @@ def operated(directory, case, monkeypatch, seed=0):
         yield Operator(cluster, case)
 
 
-@pytest.mark.parametrize("seed", range(60 if IS_SOAK else 3))
+@pytest.mark.parametrize("seed", range(60) if IS_SOAK else (1, 2, 3))  # These have each layout, and both kinds.
 def test_backups_go_before_history_and_history_before_puts(tmp_path, monkeypatch, seed):
     print(case := drawn(seed))
     with operated(tmp_path, case, monkeypatch, seed) as operator:
@@ -279,7 +279,7 @@ def test_backups_under_another_device_number_cost_no_puts(tmp_path, monkeypatch)
 
 
 def test_backups_yield_to_another_program_between_two_saves(tmp_path, monkeypatch):
-    case = Case(members=1, values=0.04, puts=1, history=10, saves_stop_at=0.5, other_files=0.3)
+    case = Case(members=1, values=0.04, puts=1, history=10, saves_stop_at=0.5, other_files=0.42)
     with operated(tmp_path, case, monkeypatch) as operator:
         assert operator.run() == {"backups thinned"}
 

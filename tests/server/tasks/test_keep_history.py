@@ -11,8 +11,8 @@ import pytest
 from ostraka.embed import Node
 from ostraka.errors import Compacted, Corruption, NoSpace
 from ostraka.files import directory_size
+from ostraka.server.monitoring.needed_room import largest_snapshot, snapshot_room
 from ostraka.server.process.config import DAY, Retention
-from ostraka.server.tasks.needed_room import largest_snapshot, snapshot_room
 from ostraka.transport.keys import make_keys
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import World

@@ -38,11 +38,11 @@ from ostraka.server.backup.process import BackupProcess
 from ostraka.server.backup.surveys import Surveyor
 from ostraka.server.connections.detector import ProtocolDetector
 from ostraka.server.connections.listener import Listener
+from ostraka.server.monitoring.needed_room import needed_room
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import founding
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.tasks.disk_space import free_bytes, volume_bytes
-from ostraka.server.tasks.needed_room import needed_room
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.unix import short_path

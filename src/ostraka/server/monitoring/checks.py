@@ -15,10 +15,10 @@ from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirr
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
+from ostraka.server.monitoring.needed_room import SLACK, largest_snapshot, room_without_warning, snapshot_room
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.needed_room import SLACK, largest_snapshot, room_without_warning, snapshot_room
 
 MIN_FREE_SHARE: Final = 0.2  # The part of a quota that should be free.
 CERTIFICATE_NOTICE: Final = 30 * 86_400

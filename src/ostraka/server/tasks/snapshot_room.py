@@ -19,10 +19,16 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.monitoring.needed_room import (
+    SHRINK_AT,
+    data_limit,
+    largest_snapshot,
+    room_for_history,
+    snapshot_room,
+)
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import OnDropped, measure_history
-from ostraka.server.tasks.needed_room import SHRINK_AT, data_limit, largest_snapshot, room_for_history, snapshot_room
 
 SHRINK_TO: Final = 0.6  # The part of the limit that it aims at.
 MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow between two attempts.

@@ -84,6 +84,8 @@ class DirectedCluster(EngineCluster):
             self.run(1)
 
     def restart(self, n: NodeId) -> None:
+        """Crash a member, and start it again. It loses all saves that are not durable yet."""
+        self.members[n].saving.clear()
         self.crash(n)
         self.start(n)
 

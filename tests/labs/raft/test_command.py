@@ -5,6 +5,7 @@ import json
 import re
 import shlex
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -48,6 +49,14 @@ def test_the_new_skeleton_is_silent_and_is_told_where_to_begin(lab):
     code, output = lab(*shlex.split(output.splitlines()[-1])[3:])
     assert code == 1
     assert "no member has sent a message" in output and "on_election_timeout" in output
+
+
+@pytest.mark.slow
+def test_the_grader_needs_no_pytest():
+    """It uses `ostraka.testing`, but an installation has no pytest."""
+    program = "import sys; sys.modules['pytest'] = None; from ostraka.cli.__main__ import main; main(sys.argv[1:])"
+    command = [sys.executable, "-c", program, "lab", "raft", "--grade", SKELETON]
+    assert "no member has sent" in subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
 def test_a_new_skeleton_replaces_no_file(lab):
@@ -114,6 +123,7 @@ def test_wrong_code_in_a_handler_is_explained(grade, monkeypatch, code, explanat
         monkeypatch.setattr(guard, "MAX_CPU_SECONDS", 0.2)
     exit_code, output = grade({FIRST_VOTE: f"{FIRST_VOTE}\n        {code}"})
     assert exit_code == 1 and explanation in " ".join(output.split())
+    assert "contextlib" not in output
     assert bool(re.search(rf"my_raft.py:\d+, in on_election_timeout\n *{re.escape(code)}", output)) == names_the_line
 
 

@@ -18,7 +18,7 @@ NO_WAITING: Final = (
     "A handler must not wait. Nothing arrives and no time passes until it returns. Keep what you need in an attribute, "
     "and continue in the handler of the reply."
 )
-_OWN_CODE: Final = str(Path(__file__).parents[3])
+_OWN_CODE: Final = Path(__file__).parents[3]
 
 
 class _EndlessLoop(BaseException):
@@ -60,9 +60,9 @@ def guarded(subject: str) -> Iterator[None]:
 
 
 def _lines(error: BaseException) -> str:
-    """The last calls outside of Ostraka and the `with` statement, as in a traceback."""
+    """The last calls outside of Ostraka, as in a traceback."""
     frames = traceback.extract_tb(error.__traceback__)
-    of_reader = [each for each in frames if not each.filename.startswith(_OWN_CODE) and each.name != "__exit__"]
+    of_reader = [each for each in frames if not Path(each.filename).is_relative_to(_OWN_CODE)]
     return "".join(
         f"\n    {each.filename}:{each.lineno}, in {each.name}\n        {each.line}" for each in of_reader[-MAX_FRAMES:]
     )

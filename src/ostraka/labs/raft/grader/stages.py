@@ -181,7 +181,9 @@ def random_faults(cluster: ObservedCluster, crashes: bool = False, reads: bool =
                 cluster.read(dice.choice(everyone))
             cluster.run(dice.choice((5, 50, 1000)))
             if crashes and dice.random() < 0.2:
-                cluster.restart(dice.choice(everyone))
+                crashed = dice.choice(everyone)
+                cluster.crash(crashed)  # Unlike `restart`, this may keep a part of an unfinished save.
+                cluster.start(crashed)
     cluster.heal()
     if cluster.rules.checks_logs:
         commit(cluster)
@@ -283,7 +285,7 @@ def power_cut(cluster: ObservedCluster) -> None:
     cluster.connect(side)
     succeeds(cluster, side, lambda leader: cluster.propose(leader)[0])
     for n in cluster.members:
-        cluster.crash(n)
+        cluster.restart(n)
     cluster.heal()
     commit(cluster)
 

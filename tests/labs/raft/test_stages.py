@@ -18,6 +18,7 @@ CLASSIC = {
 }
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mistake_is_explained_in_its_stage(name):
     stage, explanation, changes = MUTANTS[name]

@@ -12,18 +12,18 @@ from ostraka.labs.raft import Entry, Message, RaftMember, make_engine
 MAX_ENTRIES = 16  # The maximum number of entries in one message.
 
 
-class RequestVote(Message):
+class RequestVote(Message, frozen=True):
     term: int
     last_log_index: int
     last_log_term: int
 
 
-class RequestVoteReply(Message):
+class RequestVoteReply(Message, frozen=True):
     term: int
     vote_granted: bool
 
 
-class AppendEntries(Message):
+class AppendEntries(Message, frozen=True):
     term: int
     prev_log_index: int
     prev_log_term: int
@@ -32,7 +32,7 @@ class AppendEntries(Message):
     read_round: int  # The number of reads that the leader has got so far.
 
 
-class AppendEntriesReply(Message):
+class AppendEntriesReply(Message, frozen=True):
     term: int
     success: bool
     match_index: int  # The logs are equal up to here. After a refusal: they may be equal up to here.

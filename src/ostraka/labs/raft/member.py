@@ -16,7 +16,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     command: bytes | None = None
 
 
-class Message(events.Message, frozen=False, tag=True):  # type: ignore[misc]  # Subclasses need no `frozen`.
+class Message(events.Message, frozen=True, tag=True):
     """The base class of messages. A subclass declares its fields with their types, as a dataclass does."""
 
 

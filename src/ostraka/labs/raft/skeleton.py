@@ -19,18 +19,18 @@ MAX_ENTRIES = 16  # The maximum number of entries in one message.
 # The messages of Figure 2. Change them as you like. The sender's id comes with each message.
 
 
-class RequestVote(Message):
+class RequestVote(Message, frozen=True):
     term: int
     last_log_index: int = 0  # Stage 3.
     last_log_term: int = 0  # Stage 3.
 
 
-class RequestVoteReply(Message):
+class RequestVoteReply(Message, frozen=True):
     term: int
     vote_granted: bool
 
 
-class AppendEntries(Message):
+class AppendEntries(Message, frozen=True):
     term: int
     prev_log_index: int = 0  # Stage 2, as are the next three.
     prev_log_term: int = 0
@@ -38,7 +38,7 @@ class AppendEntries(Message):
     leader_commit: int = 0
 
 
-class AppendEntriesReply(Message):
+class AppendEntriesReply(Message, frozen=True):
     term: int
     success: bool
     match_index: int = 0  # Stage 2. A reply is not tied to its request, so it must say which entries it confirms.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -102,6 +103,24 @@ def test_an_outdated_row_gets_its_index_entries_back(old, is_seat_taken, capsys)
         assert client.get("people/@schema").mod_revision > schema.mod_revision
         check_indexes(client)
         assert client.get_prefix("others/").kvs == others
+
+
+@pytest.mark.cluster
+def test_a_saved_keyspace_has_no_entries_that_contradict_its_rows(old, tmp_path, capsys):
+    run(old, "keyspace create shop --sharded")
+    with ostraka.connect(old, keyspace="shop") as client:
+        people_of(client).put_many(Person(number, "Bern", number) for number in range(5))
+        client.put("between", large(0))
+        people_of(client).put(Person(1, "Oslo", 100, large(1)))
+    drop_log(old)
+    flip_in(old.glob("table/*.sst"), large(1)[2000:2020])
+    report = recover(capsys, old, "--partial", f"--save-keyspaces={tmp_path / 'saved'}")
+    with ostraka.connect(old.with_name("new")):
+        run(old.with_name("new"), *re.findall(r"ostraka (keyspace .*)", report))
+        with ostraka.connect(old.with_name("new"), keyspace="shop") as client:
+            assert people_of(client).get(1) == Person(1, "Bern", 1), "the row is outdated"
+            check_indexes(client)
+    assert "MUST BE BUILT AGAIN: 'people'\n" in report
 
 
 @pytest.mark.cluster

@@ -34,7 +34,7 @@ def check_indexes(client):
     rows = [*without_indexes.scan()]
     owners = {row.seat: row for row in rows}
     if len(owners) < len(rows):
-        with pytest.raises(Refused, match="can't have the same seat; correct this through a collection"):
+        with pytest.raises(Refused, match=r"can't have the same seat.*; correct this through a collection"):
             people.build_indexes()
         for row in rows:
             if owners[row.seat] != row:

@@ -149,8 +149,8 @@ class CommitSessions:
     def __init__(self, calls: Calls) -> None:
         self._calls: Final = calls
         self.pool: Final = SessionPool(calls)  # The client of a shared node also uses it for its other writes.
-        self._unreserved: Final = WriteQueue(MAX_RUNNING_COMMITS)
-        self._reserved: Final = WriteQueue(MAX_RUNNING_COMMITS)
+        self._unreserved_queue: Final = WriteQueue(MAX_RUNNING_COMMITS)
+        self._reserved_queue: Final = WriteQueue(MAX_RUNNING_COMMITS)
         self.slots = ReservationSlots()
         self.hot_keys: Final[set[bytes]] = set()  # They had been changed when their last reservation was granted.
         forks.register(self)
@@ -162,7 +162,7 @@ class CommitSessions:
         """Send a `CommitRequest` until its outcome is known."""
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
             return await self._calls.unary(COMMIT, request, repeatable=True)
-        queue = self._reserved if request.reservation else self._unreserved
+        queue = self._reserved_queue if request.reservation else self._unreserved_queue
         return await self.pool.write(queue, COMMIT, request, None)
 
     async def txn(self, make: Callable[[int], etcd.TxnRequest]) -> Any:
@@ -172,7 +172,7 @@ class CommitSessions:
         """
         if self._calls.has_session:
             return await self._calls.unary(TXN, make(0), repeatable=True)
-        return await self.pool.write(self._unreserved, TXN, make, None)
+        return await self.pool.write(self._unreserved_queue, TXN, make, None)
 
 
 class Ownership(Protocol):

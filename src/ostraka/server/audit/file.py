@@ -29,7 +29,8 @@ MAX_QUEUED_BYTES: Final = 16 << 20  # Lines that wait for the disk. Further ones
 RETRY_INTERVAL: Final = 1.0  # Seconds between two attempts to write the count of dropped lines.
 MAX_WAIT: Final = 2.0  # Seconds for which a node's start or stop waits for the file.
 
-_TEMPORARY_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ENXIO)  # The last: a FIFO without a reader.
+# They don't prevent the start. The last: a FIFO without a reader, or a socket.
+_TOLERATED_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ENXIO)
 _STDOUT_DESCRIPTOR: Final = 1
 _STDERR_DESCRIPTOR: Final = 2
 
@@ -65,7 +66,7 @@ class AuditFile:
         """Raise ConfigurationError if the path is wrong. A full or hung disk does not prevent the start."""
         self._has_tried.wait(MAX_WAIT)
         error = self.error
-        if error is not None and error.errno not in _TEMPORARY_ERRORS:
+        if error is not None and error.errno not in _TOLERATED_ERRORS:
             raise ConfigurationError(
                 f"--audit-log: {self._output.path} can't be used: {error.strerror}; give a file that this user owns or "
                 "may create, or - for the standard output"
@@ -227,8 +228,8 @@ def _open(path: Path) -> int:
             with suppress(OSError):  # It may be closed.
                 if os.path.samestat(found, os.fstat(output)):
                     return os.dup(output)
-        if stat.S_ISSOCK(found.st_mode):  # `open` would give the same error as for a FIFO without a reader.
-            raise OSError(errno.ENOTSUP, "it is a socket")
+        if stat.S_ISSOCK(found.st_mode):  # `open` gives this error too, but with the text "No such device or address".
+            raise OSError(errno.ENXIO, "it is a socket")
     # O_APPEND: the further processes share the file, and logrotate may truncate it.
     # O_NONBLOCK: a FIFO without a reader is an error, and does not hang.
     return open_checked(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.model.ids import MILLISECOND
-from ostraka.server.monitoring.call_texts import without_values
+from ostraka.server.monitoring.call_texts import loggable_part
 
 MAX_LINE_BYTES: Final = 4096  # With the newline. Linux never splits such a write to a pipe (PIPE_BUF).
 MAX_TEXT_BYTES: Final = 400  # One key or name, as JSON. A line with one key has too few of them to exceed its limit.
@@ -125,7 +125,7 @@ def bounded(text: str) -> str:
 
 def add_key(fields: Fields, name: str, key: bytes) -> None:
     """Add a key as text, or in hex if it is not UTF-8. The field `cut` says that it was too long, or had values."""
-    if (public := without_values(key)) != key:
+    if (public := loggable_part(key)) != key:
         key, fields["cut"] = public, True
     try:
         text = key.decode()

@@ -1,6 +1,6 @@
 """Names, addresses and keys of calls, as texts that are safe for logs and terminals. They never contain a value.
 
-`without_values` and `login_name` decide what is secret, both for the server's log and for the audit log.
+`loggable_part` and `login_name` decide what is secret, both for the server's log and for the audit log.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class NamedRange(NamedTuple):
     is_written: bool = False
 
 
-def without_values(key: bytes) -> bytes:
+def loggable_part(key: bytes) -> bytes:
     """The part of a key that a log may show. An index entry has values of its row: see `client.collections.indexes`."""
     entry = _find_index_values(key)
     return key if entry is None else key[: entry.start("values")]
@@ -113,5 +113,5 @@ def _parts_of(ask: Any) -> Iterator[Any]:
 
 
 def _quoted(key: bytes) -> str:
-    public = without_values(key)
+    public = loggable_part(key)
     return shown(repr(public[:MAX_SHOWN_LENGTH])[1:] + ("" if public == key else "..."))

@@ -15,7 +15,7 @@ from ostraka.database.mvcc import key_of
 from ostraka.model.ids import roll
 from ostraka.node.tasks.runner import rest, spawn
 from ostraka.node.tasks.steps import Waits
-from ostraka.server.monitoring.call_texts import without_values
+from ostraka.server.monitoring.call_texts import loggable_part
 from ostraka.server.rpc.member import Member
 
 SAMPLES: Final = 2000  # Keys that are drawn from a full quota.
@@ -53,7 +53,7 @@ def largest(samples: dict[str, list[bytes]]) -> list[Prefix]:
         elif keys and len(keys) >= MIN_SHARE * total:
             yield Prefix(len(keys) / total, keyspace, start)
 
-    public = {keyspace: [without_values(key) for key in keys] for keyspace, keys in samples.items()}
+    public = {keyspace: [loggable_part(key) for key in keys] for keyspace, keys in samples.items()}
     found = [each for keyspace, keys in public.items() for each in split(keyspace, b"", keys)]
     return sorted(found, reverse=True)[:MAX_PREFIXES]
 

@@ -2,7 +2,10 @@
 
 import pytest
 
+from ostraka.client import unique
+from ostraka.client.collections.indexes import Indexes
 from ostraka.client.typed_json.advice import warn_once
+from ostraka.errors import NoSpace
 from tests.client.typed_json.records import record
 from tests.virtual.cluster import virtual_cluster
 
@@ -93,3 +96,28 @@ def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, caplog, inde
         rows, _ = deploy(reader, "tasks", index, rank=(int, 0))
         with reader.transaction() as t:
             assert [READS[name](rows.within(t), {"index": index, "end": end}) for name in ("count", "scan")] == [11] * 2
+
+
+@pytest.mark.parametrize("fields", [("rank",), BY_RANK])
+def test_a_default_that_a_unique_index_refuses_fails_no_lookup(cluster, caplog, fields):
+    client = cluster.client()
+    store_older_rows(client, "tasks", unique(*fields))
+    rows, row = deploy(client, "tasks", unique(*fields), rank=(int, 0))
+    assert rows.find(**dict(zip(fields, (7, 3)[-len(fields) :], strict=True))) == [row(id=10, user=7, rank=3)]
+    assert "call rewrite()" in caplog.text
+
+
+def test_a_lookup_that_cannot_store_defaults_does_not_try_each_row(cluster, monkeypatch):
+    client = cluster.client()
+    older, row = deploy(client, "tasks")
+    older.put_many(row(id=number, user=7) for number in range(150))
+    deploy(client, "tasks", BY_RANK, rank=int)[0].build_indexes()
+    tried = []
+
+    async def refuse(indexes, t, key):
+        tried.append(key)
+        raise NoSpace("the database is full")
+
+    monkeypatch.setattr(Indexes, "complete_row", refuse)
+    assert deploy(client, "tasks", BY_RANK, rank=(int, 0))[0].count(index=BY_RANK, end=(7, 5)) == 150
+    assert 0 < len(tried) < 150

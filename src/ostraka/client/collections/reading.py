@@ -21,7 +21,7 @@ from ostraka.client.connections.inline import to_loop
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
-from ostraka.errors import NoSpace, OstrakaError, PermissionDenied
+from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
@@ -101,12 +101,13 @@ class RowReader(Generic[Row]):
             while not is_last:
                 pairs, is_last = await next_step(t, prefix, after)
                 if pairs:
+                    after, has_found = pairs[-1].key, True
                     await to_loop()
                     if not all(await asyncio.gather(*(complete(index, pair.value) for pair in pairs))):
                         self._warn_of_missed_rows(index)
                         if null_position is not None:
                             ranges.assume_default(null_position)
-                    after, has_found = pairs[-1].key, True
+                        break  # Otherwise each lookup would try all of these rows again.
         return has_found
 
     async def _is_complete(self, index: IndexSchema, key: bytes) -> bool:
@@ -114,7 +115,7 @@ class RowReader(Generic[Row]):
         return not lacks_field(await t._value(self._indexes.row_prefix + key), index.fields)
 
     async def _try_complete(self, index: IndexSchema, key: bytes) -> bool:
-        """Store a row's defaults, and remove its mark. Returns False if the cluster refuses that."""
+        """Store a row's defaults, and remove its mark. Returns False if that is refused."""
         row_key = self._indexes.row_prefix + key
         mark = self._indexes.marks_of(index) + key
 
@@ -131,7 +132,7 @@ class RowReader(Generic[Row]):
             return True
         try:
             await self._client.transactional(complete)()
-        except (PermissionDenied, NoSpace):  # The default may be right for this row, so the read does not fail.
+        except (PermissionDenied, NoSpace, AlreadyExists):  # No read fails because of this write.
             return False
         return True
 

@@ -118,6 +118,7 @@ def test_a_field_that_is_compared_but_not_named_is_logged_before_the_deletion(cl
         ({"prefix": 7}, "prefix=7 with id", "index='user'"),
         ({"index": ("user", "time"), "end": 1003}, "end=1003 with user", "a value for each field: (user, time)"),
         ({"index": ("user", "time"), "start": (7,)}, "start=(7,) with user", "index='user'"),
+        ({"index": ("user", "time"), "start": (7, 0), "end": 1003}, "start=(7, 0) and end=1003 with user", "each"),
         ({"index": "user", "end": (7, 1003)}, "end=(7, 1003) with (user, time)", "index=('user', 'time')"),
     ):
         visits = visits_of(client)

@@ -39,9 +39,9 @@ def advice_on_bound(selection: Mapping[str, Any], name: str, field_count: int) -
 
 
 def compared_fields(selection: Mapping[str, Any], fields: Sequence[SearchField]) -> tuple[str, ...]:
-    """The names of the fields for which a deletion has values."""
-    count = max(len(_values(each)) for each in _given(selection).values())
-    return tuple(field.name for field in fields[:count])
+    """The names of the fields for which a deletion has values: in its `end`, or else in its `start` or `prefix`."""
+    *_, last = _given(selection).values()  # `start=(7, first), end=cutoff` reaches far beyond the 7.
+    return tuple(field.name for field in fields[: len(_values(last))])
 
 
 def advice_on_names(

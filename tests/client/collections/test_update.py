@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import warnings
 from dataclasses import dataclass, field, replace
 from datetime import date
 from random import Random
@@ -166,8 +167,8 @@ def test_it_stores_what_an_assignment_and_a_put_would(client, values):
 def test_a_check_of_two_fields_sees_both_new_values(client):
     class Period(pydantic.BaseModel, validate_assignment=True):
         id: int
-        first: int
-        last: int
+        first: date
+        last: date
 
         @pydantic.model_validator(mode="after")
         def is_ordered(self):
@@ -175,10 +176,47 @@ def test_a_check_of_two_fields_sees_both_new_values(client):
             return self
 
     periods = client.collection("periods", Period, key="id", values="exact")
-    periods.put(Period(id=1, first=1, last=2))
-    assert periods.update(1, first=5, last=6) == Period(id=1, first=5, last=6)
-    with pytest.raises(ValueError, match="is no valid Period"):
-        periods.update(1, first=7)
+    periods.put(Period(id=1, first=date.min, last=date.min))
+    for days in (
+        {"first": date(2026, 3, 1), "last": date(2026, 3, 2)},
+        {"first": "2026-04-01", "last": "2026-04-02"},
+        {"last": "2026-02-02", "first": "2026-02-01"},
+    ):
+        assert periods.update(1, **days) == Period(id=1, **days)
+    for days in ({"first": date.max}, {"first": "2026-05-02", "last": "2026-05-01"}):
+        with pytest.raises(ValueError, match="is no valid Period"):
+            periods.update(1, **days)
+
+
+class Address(pydantic.BaseModel):
+    city: str
+
+
+@pytest.mark.parametrize("validates", [False, True])
+@pytest.mark.parametrize("values", ["exact", "recomputed", None])
+def test_the_values_of_a_form_are_converted_without_a_warning(client, caplog, values, validates):
+    class Parcel(pydantic.BaseModel, validate_assignment=validates):
+        id: int = pydantic.Field(frozen=True)
+        due: date | None = None
+        to: Address | None = None
+
+    parcels = client.collection("parcels", Parcel, key="id", values=values)
+    parcels.put(Parcel(id=1))
+    form = {"id": 1, "due": "2026-03-01", "to": {"city": "Bonn"}}
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        assert parcels.update(1, **form) == parcels.get(1) == Parcel(**form)
+    assert not caught and "Parcel" not in caplog.text
+    with pytest.raises(ValueError, match="can't change the key"):
+        parcels.update(1, id=2)
+
+
+def test_an_iterator_is_refused_since_it_can_be_read_only_once(client):
+    row = record("model", id=int, tags=list[str])
+    rows = client.collection("rows", row, key="id")
+    rows.put(row(id=1, tags=["a"]))
+    with pytest.raises(TypeError, match="tags is an iterator"):
+        rows.update(1, tags=map(str.strip, ["b "]))
+    assert rows.get(1).tags == ["a"]
 
 
 def test_it_is_part_of_the_program_s_transaction(client):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -84,9 +84,11 @@ class RowType(Generic[Row]):
 
         return key, replacing
 
-    def require_fields(self, names: Iterable[str]) -> None:
-        """Raise ValueError unless the class stores fields with these names."""
-        for name in names:
+    def require_fields(self, fields: Mapping[str, Any]) -> None:
+        """Raise ValueError unless the class stores fields with these names, and TypeError for an iterator."""
+        for name, value in fields.items():
+            if isinstance(value, Iterator):
+                raise TypeError(f"the value of {name} is an iterator, which can be read only once: give a list")
             if name not in self._fields:
                 raise ValueError(f"{self.row_class.__name__} has no field {name!r}, only {', '.join(self._fields)}")
 
@@ -99,10 +101,21 @@ class RowType(Generic[Row]):
             set_field(row, name, value)
         kind: Any = self.row_class
         if (getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})).get("validate_assignment"):
-            # All fields are set by now, so a check that compares two of them sees no half of the change.
-            with self._naming("the new row"):
-                for name, value in fields.items():
-                    kind.__pydantic_validator__.validate_assignment(row, name, value)
+            self._validate_assignments(row, {name: fields[name] for name in fields if name not in self.key_names})
+
+    def _validate_assignments(self, row: Any, fields: Mapping[str, Any]) -> None:
+        """Let pydantic convert and check fields that are already set, so that no check sees half of the change."""
+        validate = row.__pydantic_validator__.validate_assignment
+        failed = []
+        for name, value in fields.items():
+            try:
+                validate(row, name, value)
+            except (TypeError, ValueError, AttributeError):
+                # A check of the whole row may have met a later value that is not converted yet.
+                failed.append(name)
+        with self._naming("the new row"):
+            for name in failed:
+                validate(row, name, fields[name])
 
     def key_of(self, data: bytes) -> bytes:
         """The encoded key in a row's JSON. Raises ValueError."""

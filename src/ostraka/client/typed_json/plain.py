@@ -31,7 +31,8 @@ def decoder(annotation: Any) -> Callable[[bytes], Any]:
 
 def _encode_other(value: Any) -> Any:
     if is_model(type(value)):
-        return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True))
+        # pydantic would warn of an assigned value of another type, but the codecs convert or refuse it.
+        return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True, warnings=False))
     if (real := real_value(value)) is not value:
         return real
     raise TypeError(f"JSON can't represent objects of type {type(value).__name__}")

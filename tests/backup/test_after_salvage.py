@@ -18,8 +18,10 @@ from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.salvage.structures import Structures
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve import command as serve
+from ostraka.database.commands import AuthEnable, UserGrantRole, encode
 from ostraka.errors import Refused
 from ostraka.model.engine import Settings
+from ostraka.model.requests import Request, pack
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.recipes import Queue, Saga
 from ostraka.server.process import platform
@@ -205,6 +207,53 @@ def test_a_gap_in_the_log_may_have_enabled_users(old, has_users, tmp_path, capsy
         assert_locked(old.with_name("new"))
     else:
         run(old.with_name("new"), "get later")
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("trace", ["auth enable", "login"])
+def test_any_trace_of_users_after_a_gap_keeps_the_database_locked(old, trace, tmp_path, capsys):
+    table = shutil.copytree(old / "table", tmp_path / "table")
+    run(old, *ENABLE)
+    if trace == "login":
+        run(old, "get a --user=root:secret")
+    shutil.rmtree(old / "table")
+    shutil.move(table, old / "table")
+    (log,) = old.glob("wal-*")
+    flip_in([log], "$2a$")
+    if trace == "login":
+        for command in (UserGrantRole("root", "root"), AuthEnable()):
+            flip(log, log.read_bytes().index(pack((Request(encode(command)),))))
+    assert "NEEDS A LOGIN" in recover(capsys, old, "--partial")
+    assert_locked(old.with_name("new"))
+
+
+@pytest.mark.cluster
+def test_without_the_rows_of_users_a_denied_call_changes_only_keys_in_doubt(old, tmp_path, capsys):
+    """The replay can't check permissions. But a member refuses a denied change of users before it reaches the log."""
+    with ostraka.connect(old) as client:
+        for number in range(10):  # These keys put the users into another block than the log position.
+            client.put(f"key{number}", large(number)[:2000])
+        run(old, "user add ann:secret", "role add app", "role grant-permission app write b", "user grant-role ann app")
+        run(old, "role add Qx7Zk2Wv9", *ENABLE)
+    recover(capsys, old)  # The log of this directory begins after the users were enabled.
+    shutil.rmtree(old)
+    old.with_name("new").rename(old)
+    table = shutil.copytree(old / "table", tmp_path / "table")
+    with ostraka.connect(old):
+        run(old, "user add bob:secret --user=root:secret", "put b 2 --user=ann:secret")
+        for denied in ("user add eve:secret", "user grant-role bob root", "del a"):
+            assert main([*denied.split(), "--user=ann:secret", f"--endpoints={old}"]) == 1
+    shutil.rmtree(old / "table")
+    shutil.move(table, old / "table")
+    flip_in(old.glob("table/*.sst"), "Qx7Zk2Wv9")
+    report = recover(capsys, old, "--partial")
+    assert "DELETION:\n  'a'\n  'b'\nUSERS" in report
+    login = f"--user=root:{root_password(report)}"
+    with ostraka.connect(old.with_name("new")):
+        run(old.with_name("new"), f"user list {login}", f"user get bob {login}", f"get b {login}")
+    shown = capsys.readouterr().out
+    assert "eve" not in shown and shown.count("root") == 1, shown
+    assert shown.endswith("2\n"), "the write of a user whose row is lost is kept"
 
 
 @pytest.mark.cluster

@@ -6,13 +6,26 @@ Evidence: tests/backup/test_after_salvage.py, tests/backup/test_salvage.py.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from ostraka.backup.recovery.salvage.losses import Losses, commands_in
 from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.access.users import Role, User
-from ostraka.database.commands import ForServer, ForUser, decode_command
+from ostraka.database.commands import (
+    AuthCommand,
+    ForServer,
+    ForUser,
+    TokenCreate,
+    TokenCreateUpTo,
+    TokenExpire,
+    TokenRenew,
+    decode_command,
+)
 from ostraka.model.requests import Entry
 from ostraka.sharding.commands import ALL_KEYS
+
+_TRACE_OF_USERS: Final = AuthCommand | ForUser | ForServer | TokenCreate | TokenCreateUpTo | TokenRenew | TokenExpire
+"""These commands count even if the replay refuses them, as it refuses `AuthEnable` after the loss of root."""
 
 
 def needs_lock(auth: AuthState, losses: Losses, entries: Iterable[Entry]) -> bool:
@@ -25,8 +38,8 @@ def needs_lock(auth: AuthState, losses: Losses, entries: Iterable[Entry]) -> boo
     if losses.users:
         return True
     # Lost entries may have enabled users. Without any trace of users, all saved data is from the time before that.
-    has_logins = (isinstance(each, ForUser | ForServer) for each in commands_in(entries, decode_command))
-    return losses.ranges() == [*ALL_KEYS] and (bool(auth.users()) or any(has_logins))
+    traces = (isinstance(each, _TRACE_OF_USERS) for each in commands_in(entries, decode_command))
+    return losses.ranges() == [*ALL_KEYS] and (bool(auth.users()) or any(traces))
 
 
 def lock(auth: AuthState, password: bytes) -> None:

@@ -377,7 +377,7 @@ def _doubts(losses: Losses, indent: str = "") -> Iterator[str]:
         yield from (f"{indent}  {_range_text(*each)}" for each in losses.ranges())
     if losses.settings:
         yield f"{indent}USERS, ROLES, LEASES, REPLICATED OBJECTS AND THE LIST OF KEYSPACES AND BUCKETS ARE IN DOUBT."
-        yield f"{indent}  An earlier user, password or permission may be back, and a denied change may have happened."
+        yield f"{indent}  An earlier user, password or permission may be back, and a denied write may have happened."
     if losses.history:
         yield f"{indent}The history is damaged, so only the last version of each key is kept."
 

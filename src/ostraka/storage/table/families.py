@@ -1,7 +1,7 @@
 """A RocksDB database that keeps the history of keys and the logs of indexes apart from all other rows.
 
 The history has its own column family, which is a separate set of files. The rows of the history are written in the
-order of their keys, and are never overwritten. So RocksDB hardly ever rewrites their files. If these files also had
+order of their keys, and are never overwritten. So only deletions need a rewrite (`history_files`). If these files had
 other rows, each compaction would rewrite them. (The keys of hints in buckets look like those of the history, so these
 few rows are in this family, too.) The log of a table's index (`storage.index`) has a family for a similar reason: its
 many short-lived rows would cause compactions that rewrite other rows. All other rows are in the common family.

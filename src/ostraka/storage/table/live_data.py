@@ -2,7 +2,7 @@
 
 RocksDB removes deleted rows from its files much later, with a compaction. So after many deletions, a thread reads the
 rows that still exist: all rows of a small range, or those in some of its files. Groups share files, and each reads only
-its own rows.
+its own rows. The deletions that `history_files` postpones stay for long, so their estimate is used instead.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 from ostraka.storage.table.families import Families
+from ostraka.storage.table.history_files import LAST_LEVEL, HistoryFiles
 from ostraka.storage.table.rocks_library import rocksdict
 
 MAX_READ_FILES: Final = 8
@@ -23,6 +24,9 @@ MAX_READ_FILES: Final = 8
 
 DELETIONS_PER_COUNT: Final = 0.2
 """New deletions before the rows are read again, as a fraction of all rows."""
+
+GROWTH_PER_COUNT: Final = 1.25
+"""Growth of files with postponed deletions before the rows are read again. The few deleted rows may be the largest."""
 
 _MAX_MEASUREMENTS: Final = 4  # One is repeated if the files have changed during it.
 _GROUPS: Final = b"g"  # The first key of the groups. Files before it have only a few tiny rows, such as the format.
@@ -39,16 +43,23 @@ class _Range:
     deletions: int = 0  # Number of deletions in the files when the rows were last read.
     dead_bytes: int = 0  # Size of the deleted rows that were found then, and of the rows of other ranges.
     must_count: bool = False
+    least_bytes: int = 0  # The lowest size of the files since the rows were last read.
+    names: Sequence[str] = ()  # The files of the upper levels.
 
 
 class LiveData:
     """Estimates the size of the live data in ranges of a database."""
 
     def __init__(
-        self, families: Families, version: Callable[[], int], run: Callable[[Callable[[], None]], object]
+        self,
+        families: Families,
+        history: HistoryFiles,
+        version: Callable[[], int],
+        run: Callable[[Callable[[], None]], object],
     ) -> None:
         """`version` changes with the set of files. `run` runs a job on another thread."""
         self._families: Final = families
+        self._history: Final = history
         self._version: Final = version
         self._run: Final = run
         self._ranges: Final[dict[bytes, _Range]] = {}  # By the start of each range.
@@ -71,7 +82,9 @@ class LiveData:
         if version != found.version:
             found.version = version
             self._measure(found, start, stop)
-        return max(found.file_bytes - found.dead_bytes, 0)
+        postponed = self._history.postponed
+        dead = max(found.dead_bytes, sum([postponed.get(name, 0) for name in found.names]))
+        return max(found.file_bytes - dead, 0)
 
     def uncompressed(self, measure: Callable[[], int]) -> int:
         """The size without compression of the rows whose size in the files `measure` returns."""
@@ -91,12 +104,15 @@ class LiveData:
         files = [file for file in everything if file["start_key"] < stop and file["end_key"] > start]
         size = sum([file["size"] for file in files])
         rows = sum([file["num_entries"] for file in files])
-        deletions = sum([file["num_deletions"] for file in files])
+        found.names = [file["name"] for file in files if 0 < file["level"] < LAST_LEVEL]
+        deletions = sum([file["num_deletions"] for file in files if not self._history.postpones(file)])
         if deletions < found.deletions or size < found.file_bytes:  # A compaction has removed deleted rows.
             found.deletions = found.dead_bytes = 0
         found.file_bytes = size
-        if rows and (found.must_count or deletions - found.deletions > DELETIONS_PER_COUNT * rows):
-            found.must_count, found.deletions = False, deletions
+        found.least_bytes = min(found.least_bytes, size)
+        has_grown = size > GROWTH_PER_COUNT * found.least_bytes and any(self._history.postponed.values())
+        if rows and (found.must_count or has_grown or deletions - found.deletions > DELETIONS_PER_COUNT * rows):
+            found.must_count, found.deletions, found.least_bytes = False, deletions, size
             self._run(partial(self._count, found, files, start, stop))
 
     def _count(self, found: _Range, files: list[Any], start: bytes, stop: bytes) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from itertools import groupby, zip_longest
+from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 from time import perf_counter, sleep
@@ -20,6 +20,7 @@ from ostraka.storage.disk import Observe, Post
 from ostraka.storage.pools import LastingPool
 from ostraka.storage.table.damage import opening_error, storage_error
 from ostraka.storage.table.families import Families
+from ostraka.storage.table.history_files import FILES_PER_COMPACTION, LAST_LEVEL, HistoryFiles, overlapping
 from ostraka.storage.table.live_data import LiveData
 from ostraka.storage.table.readers import has_readers
 from ostraka.storage.table.rocks_library import rocksdict
@@ -50,9 +51,6 @@ QUICK_MEMTABLE_BYTES: Final = 4 << 20
 MEMTABLES_OF_BACKLOG: Final = 8
 """The backlog of compactions above which writes wait, in memtables."""
 
-FILES_PER_COMPACTION: Final = 8
-"""Number of flushed files after which a compaction begins."""
-
 MAX_DELETED_RUN: Final = 50_000
 """Number of deleted rows next to each other from which a file is compacted at once. A scan skips them in 7 ms."""
 
@@ -65,8 +63,6 @@ SMALL_FILES_PER_MEMTABLE: Final = 16
 MAX_MANIFEST_BYTES = 4 << 20
 """Size of RocksDB's MANIFEST after which it begins a new one. Each flush adds a few hundred bytes. Each start and each
 backup reads the whole file, which takes 20 ms per MB."""
-
-_LAST_LEVEL: Final = 6
 
 TABLE_FORMAT: Final = 6
 """RocksDB's format version of new files. Earlier versions of Ostraka can read it."""
@@ -91,8 +87,11 @@ class Compactor:
         self._observe: Final = observe
         self._memtable: Final = memtable
         self._worker: Final = LastingPool(1, "ostraka-compact")
-        self.live_data: Final = LiveData(families, self._version, self._worker.submit)
         self.writeback: Final = Writeback(path)
+        self.history: Final = HistoryFiles(
+            families, path, memtable, self._has_room_for_copy, self.writeback.expect_files
+        )
+        self.live_data: Final = LiveData(families, self.history, self._version, self._worker.submit)
         self._waiting: list[Compacted] = []  # Callbacks of the present compaction.
         self._next: list[Compacted] = []  # Callbacks of the next one, for rows deleted during the present one.
         self._closing = False
@@ -115,8 +114,8 @@ class Compactor:
         if measured != version:
             size = 0
             for family in self._families.all():
-                second = min(self._value(family, "rocksdb.base-level"), _LAST_LEVEL - 1)
-                files = _overlapping(self._families.files(family))
+                second = min(self._value(family, "rocksdb.base-level"), LAST_LEVEL - 1)
+                files = overlapping(self._families.files(family))
                 size += sum([file["size"] for file in files if file["level"] <= second])
             self._upper_files = measured, size
         return self.unflushed() + size
@@ -146,7 +145,8 @@ class Compactor:
         return self._room() > 0
 
     def flushed(self) -> None:
-        """Count a flush. After every `FLUSHES_PER_MERGE` flushes, begin to merge small files of the history."""
+        """Begin the history's compactions. After every `FLUSHES_PER_MERGE` flushes, also merge its small files."""
+        self.history.flushed()
         self._flushes += 1
         if self._flushes % FLUSHES_PER_MERGE == 0 and self._families.history is not None:
             self._worker.submit(self._merge_small_files)
@@ -179,6 +179,7 @@ class Compactor:
         self._closing = self.live_data.closing = True
         self._families.common.cancel_all_background(False)
         self._worker.shutdown()
+        self.history.close()
         self.writeback.close()
 
     def _begin(self, waiting: list[Compacted]) -> None:
@@ -207,9 +208,9 @@ class Compactor:
         options = _rewriting_options()
         size = self._memtable // SMALL_FILES_PER_MEMTABLE
         files = self._families.files(self._families.history)
-        overlapping = {file["name"] for file in _overlapping(files)}
+        entangled = {file["name"] for file in overlapping(files)}
         files.sort(key=itemgetter("start_key"))
-        for can_merge, group in groupby(files, lambda file: file["size"] < size and file["name"] not in overlapping):
+        for can_merge, group in groupby(files, lambda file: file["size"] < size and file["name"] not in entangled):
             small = list(group)
             if can_merge and len(small) > FILES_PER_COMPACTION:
                 self._require_room(sum([file["size"] for file in small]))
@@ -259,7 +260,7 @@ class Compactor:
 
         RocksDB's own limit is not enough: it takes two upper files at once, with all lower files between them.
         """
-        files = [each for each in self._families.files(family) if each["level"] == _LAST_LEVEL]
+        files = [each for each in self._families.files(family) if each["level"] == LAST_LEVEL]
         start: bytes | None = None
         size = 0
         for file in sorted(files, key=itemgetter("end_key")):
@@ -272,7 +273,10 @@ class Compactor:
     def _must_wait_for_readers(self, pinned_before: int) -> bool:
         """True while backups or snapshots keep replaced files, and the disk has no room for a second copy of all."""
         are_kept = has_readers(self._path) or self._pinned_bytes() > pinned_before + self._memtable
-        return are_kept and self._room() < self._file_bytes()
+        return are_kept and not self._has_room_for_copy()
+
+    def _has_room_for_copy(self) -> bool:
+        return self._room() >= self._file_bytes()
 
     def _room(self) -> int:
         """Free bytes that neither the backlog nor other writes need."""
@@ -335,17 +339,6 @@ def _rewriting_options() -> Any:
 def _spare_bytes(disk_bytes: int) -> int:
     """The space that a compaction must leave free on a disk of this size: see `SPARE`."""
     return min(SPARE, disk_bytes // 32)
-
-
-def _overlapping(files: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The files of a family whose ranges of keys overlap with those of other files. RocksDB merges such files."""
-    files = sorted(files, key=itemgetter("start_key"))
-    found, end = [], b""
-    for file, following in zip_longest(files, files[1:]):
-        if file["start_key"] <= end or (following is not None and following["start_key"] <= file["end_key"]):
-            found.append(file)
-        end = max(end, file["end_key"])
-    return found
 
 
 def require_known_format(path: Path, key: bytes, known: tuple[int, ...], max_open_files: int) -> None:

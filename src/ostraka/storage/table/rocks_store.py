@@ -176,9 +176,10 @@ class RocksStore(RocksReader):
             common.set_max_background_jobs(threads)
         # Compactions begin after the first flush, so that clients are served sooner after a start. But on a small
         # volume, which has smaller memtables, they begin at once, because they free space.
-        self._delays_compactions = exists and memtable >= MEMTABLE_BYTES
-        if self._delays_compactions:
+        self._delays_compactions = is_delayed = exists and memtable >= MEMTABLE_BYTES
+        if is_delayed:
             common.set_disable_auto_compactions(True)
+            history.set_disable_auto_compactions(True)  # Until `HistoryFiles` decides.
         try:
             families = Families(path, common, history, index_log)
         except Exception as error:
@@ -195,6 +196,7 @@ class RocksStore(RocksReader):
             self._flush_db()
         self._flusher: Final = LastingPool(1, "ostraka-flush")
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
+        self._rewriting.history.is_automatic = not is_delayed
         self._deleted.remove = self._rewriting.remove_deleted
 
     def read(self, key: bytes) -> bytes | None:

@@ -112,11 +112,6 @@ shared_cluster = pytest.fixture(inspect.unwrap(plugin._ostraka_session), name="_
 
 
 @pytest.fixture
-def virtual_processes(virtual_time):  # noqa: F811
-    """The former name of `virtual_time`."""
-
-
-@pytest.fixture
 def closed_endpoints() -> Iterator[list[str]]:
     """Two endpoints without a server. The test holds the ports, so no other program can listen there."""
     with socket.socket() as one, socket.socket() as other:

@@ -22,7 +22,7 @@ _may_start_servers = True  # False while a test without the marker runs.
 
 
 def is_real(test):
-    return IS_ALL_REAL or any(test.iter_markers("real")) or any(test.iter_markers("process"))
+    return IS_ALL_REAL or any(test.iter_markers("real"))
 
 
 def is_coroutine(test):

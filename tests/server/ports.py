@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from ostraka.api import etcd
@@ -24,16 +23,6 @@ from ostraka.transport.tls import Credentials
 from .scripted import World
 
 TEST_TIMEOUT = 120  # Seconds. Long enough for a busy machine, so only a hanging test reaches it.
-
-
-def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Run the test in its own event loop."""
-
-    @functools.wraps(test)
-    def run(**arguments: object) -> None:
-        asyncio.run(test(**arguments))
-
-    return run
 
 
 class Port:

@@ -41,7 +41,7 @@ TARGETS := $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' $(MAKEFILE_LIST))
 ## Every day
 
 test: install  ## run the quick tests of every part
-	$(PYTEST) -n 2 -m 'not cluster and not slow'
+	$(PYTEST) -n 2 -m 'not medium and not slow'
 
 fix: install  ## format the code, and apply ruff's automatic fixes
 	$(BIN)/ruff format .
@@ -118,8 +118,10 @@ unexport PYTHONDONTWRITEBYTECODE
 # Many of the dearer tests wait for elections and timeouts, so two cores have time for four at once.
 PYTEST := $(BIN)/pytest --dist worksteal
 
-test-cluster: install  ## run the tests of up to about two CPU seconds
-	$(PYTEST) -n 4 -m 'cluster and not slow'
+test-medium: install  ## run the tests of up to about two CPU seconds
+	$(PYTEST) -n 4 -m 'medium and not slow'
+
+test-cluster: test-medium  # Its former name.
 
 # The compiled build needs less CPU time. The source runs each test that has not passed there: those that patch compiled
 # code or its constants, and the real ones, whose programs may do so in other processes.
@@ -232,7 +234,7 @@ NEWEST := build/newest
 test-newest:  ## run the quick tests with the newest allowed dependencies, as users get them
 	$(new_venv) --upgrade-deps $(NEWEST)
 	$(NEWEST)/bin/python -m pip install --quiet --editable . --group dev
-	$(NEWEST)/bin/pytest --dist worksteal -n 2 $(or $(TESTS),-m 'not cluster and not slow')
+	$(NEWEST)/bin/pytest --dist worksteal -n 2 $(or $(TESTS),-m 'not medium and not slow')
 
 # conda-forge's Python is built for an old glibc, so it lacks some functions of others. Its newest and its free-threaded
 # build have no rocksdict, and must run all but the server.

@@ -12,7 +12,7 @@ from packaging.utils import canonicalize_name
 
 from tests import versions
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 ROOT = Path(__file__).parent.parent

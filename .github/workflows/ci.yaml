@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, check, test-cluster, test-slow, test-compiled, test-lowest]
+        target: [test, check, test-medium, test-slow, test-compiled, test-lowest]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:

@@ -17,7 +17,7 @@ from tests.advice.recovery import recover
 from tests.server.machines import Machines, add_member, keyspace_on, kill, ostraka, restored, start, until
 from tests.server.running import complaint
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def damage(machine, pattern, offset=0):

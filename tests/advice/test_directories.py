@@ -17,7 +17,7 @@ from tests.server.machines import Machines, add_member, keyspace_on, new_url, os
 
 from .recovery import recover
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def delete_as_advised(message):

@@ -82,7 +82,7 @@ def test_each_section_with_steps_has_a_test():
             assert all(map(exists, tests)), title
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_each_command_of_a_finding_has_a_test():
     sources = [path.read_text() for path in SOURCE.rglob("*.py")]
     trees = [ast.parse(each) for each in sources if re.search(r"\b(Problem|Finding|waits_for)\(", each)]

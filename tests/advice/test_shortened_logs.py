@@ -16,7 +16,7 @@ from ostraka.storage.log.log_directory import log_directory
 from tests.advice.recovery import recover
 from tests.server.machines import Machines, kill, ostraka, start, until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SHORTENED = "the log ends here"

@@ -52,7 +52,7 @@ def test_json_is_the_same_as_protobufs_and_converts_back(message):
     assert json_mapping.read(type(message), json_mapping.parse(text.encode())) == message
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @given(MESSAGES)
 def test_plain_text_converts_back_to_the_same_bytes(message):
     text = json_mapping.write(message, plain=True)
@@ -191,7 +191,7 @@ def test_other_values_and_large_objects_are_refused(text, said):
             pieces(text, size)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_finding_objects_takes_linear_time():
     """This test would take very long if each new piece caused another scan of the whole text."""
     documents: Callable[[bytes], object] = ObjectReader(5_000_000).feed

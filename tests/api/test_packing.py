@@ -10,7 +10,7 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer, pack_delete_event, pack_put_event, varint
 from ostraka.database.commands import KeyValue
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 signed = st.integers(-(2**63), 2**63 - 1) | st.sampled_from(

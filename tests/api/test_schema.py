@@ -98,7 +98,7 @@ def test_no_name_is_in_two_packages() -> None:
         etcd.PutRequset  # noqa: B018
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "order", [("aetcd.rpc.rpc_pb2", "ostraka.api.services"), ("ostraka.api.services", "aetcd.rpc.rpc_pb2")]
 )

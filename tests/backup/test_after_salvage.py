@@ -85,7 +85,7 @@ def old(tmp_path):
 # ---- Collections, queues and sagas -----------------------------------------------------------------------------------
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("is_seat_taken", [False, True])
 def test_an_outdated_row_gets_its_index_entries_back(old, is_seat_taken, capsys):
     with ostraka.connect(old) as client:
@@ -107,7 +107,7 @@ def test_an_outdated_row_gets_its_index_entries_back(old, is_seat_taken, capsys)
         assert client.get_prefix("others/").kvs == others
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_saved_keyspace_has_no_entries_that_contradict_its_rows(old, tmp_path, capsys):
     run(old, "keyspace create shop --sharded")
     with ostraka.connect(old, keyspace="shop") as client:
@@ -125,7 +125,7 @@ def test_a_saved_keyspace_has_no_entries_that_contradict_its_rows(old, tmp_path,
     assert "MUST BE BUILT AGAIN: 'people'\n" in report
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_report_names_queues_and_sagas(old, capsys):
     orders = Saga("orders")
 
@@ -170,7 +170,7 @@ def test_a_queue_is_named_wherever_its_item_is(key):
 ENABLE = "user add root:secret", "user grant-role root root", "auth enable"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, capsys, caplog):
     run(old, "role add Qx7Zk2Wv9", *ENABLE)
     drop_log(old)
@@ -190,7 +190,7 @@ def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, cap
         assert client.get("a").value == b"1" and LOCKED not in caplog.text
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("has_users", [False, True])
 def test_a_gap_in_the_log_may_have_enabled_users(old, has_users, tmp_path, capsys):
     table = shutil.copytree(old / "table", tmp_path / "table")
@@ -209,7 +209,7 @@ def test_a_gap_in_the_log_may_have_enabled_users(old, has_users, tmp_path, capsy
         run(old.with_name("new"), "get later")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("trace", ["auth enable", "login"])
 def test_any_trace_of_users_after_a_gap_keeps_the_database_locked(old, trace, tmp_path, capsys):
     table = shutil.copytree(old / "table", tmp_path / "table")
@@ -227,7 +227,7 @@ def test_any_trace_of_users_after_a_gap_keeps_the_database_locked(old, trace, tm
     assert_locked(old.with_name("new"))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_without_the_rows_of_users_a_denied_call_changes_only_keys_in_doubt(old, tmp_path, capsys):
     """The replay can't check permissions. But a member refuses a denied change of users before it reaches the log."""
     with ostraka.connect(old) as client:
@@ -256,7 +256,7 @@ def test_without_the_rows_of_users_a_denied_call_changes_only_keys_in_doubt(old,
     assert shown.endswith("2\n"), "the write of a user whose row is lost is kept"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_several_new_members_are_locked_with_the_same_state(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         (first,) = cluster.found(1)
@@ -315,7 +315,7 @@ def test_the_tables_that_a_start_has_set_aside_are_salvaged(started, tmp_path, m
         assert [each.key for each in client.get_prefix("key").kvs] == keys
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_earlier_damaged_table_is_ignored_beside_a_newer_one(old, capsys):
     shutil.copytree(old / "table", old / "table.damaged")
     run(old, "put b 2")
@@ -325,7 +325,7 @@ def test_an_earlier_damaged_table_is_ignored_beside_a_newer_one(old, capsys):
     assert " 2 keys" in recover(capsys, old, "--partial")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "name", ["table/MANIFEST-*", "table/CURRENT", "table/*.sst", "identity", "birth", "hard-state", "log-end"]
 )
@@ -335,7 +335,7 @@ def test_a_bad_sector_is_damage_like_any_other(old, name, capsys):
 
 
 @as_root
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("room", ["size=4k", "size=512k", "nr_inodes=2"])
 def test_a_full_tmpdir_is_named(old, room, tmp_path, capsys, monkeypatch):
     with ostraka.connect(old) as client:
@@ -353,7 +353,7 @@ def test_a_full_tmpdir_is_named(old, room, tmp_path, capsys, monkeypatch):
 
 
 @as_root
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_root_gives_the_new_directories_to_the_owner_of_the_old_one(old, tmp_path, capsys):
     for path in (old, *old.rglob("*")):
         os.chown(path, NOBODY, NOBODY)

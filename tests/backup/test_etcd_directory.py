@@ -22,7 +22,7 @@ from ostraka.storage.log.log_directory import DirectoryFiles
 from tests.backup.etcd_tools import ETCD, cluster, restore_flags, restores, tool
 from tests.backup.random_databases import random_database, saved
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server and tools")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 
 def adopt(directory: Path, *flags: str) -> int:

@@ -17,7 +17,7 @@ from tests.database.deletions.large_deletions import filled, use_small_steps
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("way", ["backup", "regular backup", "recover"])

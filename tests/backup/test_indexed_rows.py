@@ -57,7 +57,7 @@ def test_a_backup_has_the_newest_values_of_outdated_rows(with_outdated_rows, tmp
     assert values(restored(open_backup(file))) == NEWEST
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("loads_index", [False, True])
 def test_a_backup_without_history_has_them_too(with_outdated_rows, tmp_path, monkeypatch, loads_index):
     monkeypatch.setattr(export, "MAX_INDEX_BYTES", loads_index << 20)

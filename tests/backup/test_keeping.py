@@ -19,7 +19,7 @@ from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 INTERVAL = 3
@@ -147,7 +147,7 @@ def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, mon
     assert len(before) > 2 and set(cluster.place.glob("*.manifest.json")) == before
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_no_backup_goes_for_another_programs_files(cluster):
     [member] = cluster.found(1, *cluster.flags, "--backup-retention=7d")
     client, backups = cluster.client(), set()
@@ -161,7 +161,7 @@ def test_no_backup_goes_for_another_programs_files(cluster):
     assert settled(cluster) == backups and "deleting old backups would not help" in member.output()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_emptied_location_is_a_finding_although_another_member_takes_over(cluster):
     members = cluster.found(3, *cluster.flags, "--backup-retention=7d")
     [first] = {each.name[:2] for each in settled(cluster)}

@@ -15,7 +15,7 @@ from ostraka.database.commands import KeyValue
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import Corruption
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 NUMBERS = st.integers(0, 300) | st.integers(-(1 << 63), (1 << 63) - 1)

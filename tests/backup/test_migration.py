@@ -33,7 +33,7 @@ from tests.process.recorder import until
 from tests.sharding.local_group import LocalGroup, make_shard
 from tests.timeouts import DURING_FAULTS, FOR_BULK_WORK
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server and tools")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 RANGE = "/etcdserverpb.KV/Range"
 LEASE = 0x7000_0000_0000_0001

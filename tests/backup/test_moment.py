@@ -25,7 +25,7 @@ from tests.conftest import replaces_compiled_code
 from tests.server.machines import Machines, keyspace_on, until
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 async def run(machine, *words):

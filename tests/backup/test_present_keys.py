@@ -17,7 +17,7 @@ from tests.backup.random_databases import APPLIED, random_database
 from tests.seeds import share
 from tests.sharding.local_keyspace import LEDGER, RIGHT, LocalKeyspace
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(params=range(share(12)))

@@ -50,7 +50,7 @@ from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.database.rows.change_rows import change_row, original_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def test_history_leases_and_users_are_kept_if_no_write_can_be_missing(tmp_path, capsys):

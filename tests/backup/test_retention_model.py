@@ -61,7 +61,7 @@ def ages(saver):
     return [(saver.time - each.began).total_seconds() for each in Catalog(saver.place).backups]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_each_minute_stays_for_an_hour_each_hour_for_four_days_and_each_day_for_the_period():
     points = []
     for now in range(1000, 8 * DAY, 301):
@@ -88,7 +88,7 @@ def test_incomplete_backups_make_room_before_whole_ones():
     assert eviction_order(points, Rule(24)) == [*points[3:], *points[:3]]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("hours", [6, 24, 30, 48, 7 * 24])
 def test_no_backup_needs_a_file_that_is_twice_as_old_as_the_period(saver, hours):
     saver.period = hours * HOUR
@@ -109,7 +109,7 @@ def test_the_first_backup_after_a_long_outage_needs_no_older_file(saver):
     assert run(saver, 1, 1, lambda _: None).added >= COPY
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("room", "gap"), [(4, 4), (7, 2), (10, 1)])
 def test_few_points_still_cover_the_period_evenly(room, gap):
     points = []
@@ -126,7 +126,7 @@ def test_a_month_of_incomplete_backups_replaces_no_whole_one():
     assert kept(points, Rule(1, WEEK)) == {*points[:5], *points[-8:]}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_room_for_seven_copies_covers_the_week_and_is_reported(saver):
     saver.room = 7.5 * COPY
     run(saver, 40, 6 * 60)
@@ -154,7 +154,7 @@ def test_an_emptied_location_is_reported_until_the_period_is_covered_again(saver
     assert not saver.record.shortfall
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("jump", [0, -400, 400])
 def test_an_emptied_location_is_reported_by_a_member_that_never_saw_its_backups(saver, jump):
     run(saver, 2, 24 * 60)
@@ -207,7 +207,7 @@ def test_a_backup_that_somebody_deletes_is_reported(saver, period, text):
     assert text in saver.record.shortfall
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("periods", [(0, 0), (0, WEEK), (WEEK, 0), (HOUR, WEEK), (2 * DAY, WEEK)])
 def test_neither_the_deletions_of_another_member_nor_larger_settings_are_reported(saver, periods):
     for saver.period, saver.keep in zip(periods, (2, 10), strict=True):
@@ -216,7 +216,7 @@ def test_neither_the_deletions_of_another_member_nor_larger_settings_are_reporte
             assert not saver.record.shortfall
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("period", [0, WEEK])
 @pytest.mark.parametrize("read_ahead", [0, 1 << 20])
 def test_a_save_that_cannot_fit_deletes_no_backup(saver, monkeypatch, period, read_ahead):
@@ -278,7 +278,7 @@ def test_a_member_without_the_period_does_not_shorten_it(saver):
     assert len(ages(saver)) == 2
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_shorter_period_waits_a_day_so_that_a_wrong_one_can_be_corrected(saver):
     run(saver, 8, 24 * 60)
     saver.period = 6 * 60  # "6m", meant as months.

@@ -82,7 +82,7 @@ def transfers(request, store, monkeypatch):
         monkeypatch.setattr(f"boto3.s3.{module}.create_transfer_manager", create_manager)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.usefixtures("transfers")
 @pytest.mark.parametrize(("setting", "headers"), [("AES256", ["AES256", None]), (f"aws:kms,{KEY}", ["aws:kms", KEY])])
 @pytest.mark.real("boto3 and a real server")
@@ -99,7 +99,7 @@ def test_each_kind_of_upload_asks_for_encryption(store, setting, headers, monkey
     assert store.asked == [headers] * 6
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("boto3 and a real server")
 def test_a_refusal_names_the_setting_and_a_debug_log_lacks_the_token(store, caplog):
     caplog.set_level(logging.NOTSET, "botocore")

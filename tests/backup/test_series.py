@@ -80,7 +80,7 @@ def test_a_backup_leaves_a_part_of_the_disk_free(saver):
     assert list(saver.place.iterdir()) == []
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("needed", "deleted", "kept"), [(None, 1, 8), (300, 1, 6), (10_000, 2, 2)])
 def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, needed, deleted, kept):
     space = MemberSpace((str(saver.directory),), 100, needed) if needed else MemberSpace()

@@ -13,7 +13,7 @@ from ostraka.errors import Refused
 from tests.backup.saver import Cluster
 from tests.seeds import IS_SOAK
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Killed(BaseException):

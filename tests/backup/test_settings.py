@@ -21,7 +21,7 @@ from ostraka.mirror.switch import Switchover
 from ostraka.model.placement import OPTIONAL_SETTINGS
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("a cluster that the tests share")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("a cluster that the tests share")]
 
 EXAMPLES = {"leader_zones": ["east"], "spreads_on_demand": True}
 """For each optional setting, a value that is not its default."""

@@ -11,7 +11,7 @@ from ostraka.api import etcd
 from ostraka.errors import NoSpace
 from tests.virtual.system.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class SlowCluster:

@@ -38,7 +38,7 @@ from tests.backup.minio import running_minio
 from tests.server import machines
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's tools, MinIO and a cluster that the tests share")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's tools, MinIO and a cluster that the tests share")]
 ROOT = "--user root:secret"
 
 

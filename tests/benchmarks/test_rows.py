@@ -35,7 +35,7 @@ def test_a_file_system_in_memory_is_refused(monkeypatch, tmp_path):
     assert "move it to a real disk" in command.main()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("load_average", "busy_percent", "warns"),
     [

@@ -117,7 +117,7 @@ def change_ring(cluster, members):
     cluster.run(1)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [BOUNDED, ValueType.MAP])
 def test_rights_move_with_their_partition(kind):
     cluster = ready(4, bucket(kind, 2, 2, 2))

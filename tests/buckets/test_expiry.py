@@ -136,7 +136,7 @@ def test_a_stand_in_keeps_a_counter_alive_until_its_writes_end():
     assert not rows(cluster, home[0])
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("renewed", "value"), [(8, 111), (11, 11)])
 def test_a_timely_hint_renews_a_value_though_a_late_one_arrives_first(renewed, value):
     cluster = ready(5, replace(bucket(COUNTER, 2, 2, 2), ttl=10 * SECOND, available=True))

@@ -27,7 +27,7 @@ from . import specification
 from .operations import ACTORS, operation
 from .specification import Event
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 2

@@ -25,7 +25,7 @@ def deltas(cluster, member):
     return list(cluster.members[member].replica.data.store.scan(b"e", b"f"))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_addition_saves_and_decodes_no_more_in_a_larger_set(monkeypatch):
     costs = []
     for size in (1000, 9900):
@@ -90,7 +90,7 @@ def test_a_member_that_may_return_to_an_earlier_version_stores_no_deltas():
     assert not deltas(cluster, 1)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_random_faults_if_all_changes_are_deltas(monkeypatch, seed):
     monkeypatch.setattr(data, "MIN_OPEN_BYTES", 1)

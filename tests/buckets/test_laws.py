@@ -24,7 +24,7 @@ from . import specification
 from .operations import ACTORS, operation
 from .specification import Event
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @dataclass

@@ -315,7 +315,7 @@ def with_a_former_owner(kind):
     return cluster, former, others
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("purged", [False, True])
 @pytest.mark.parametrize("is_complete", [False, True])
 @pytest.mark.parametrize("asks_former", [False, True])

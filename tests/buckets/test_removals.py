@@ -252,7 +252,7 @@ def test_a_value_that_has_outgrown_its_limits_by_a_merge_can_shrink_and_be_resto
     assert isinstance(cluster.ask(1, msgspec.structs.replace(everything, restores=True)), Changed)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_long_keys_do_not_make_messages_large(monkeypatch):
     """Hundreds of keys of 1 MiB in one message would exceed the largest frame."""
     cluster = ready(2, bucket(SET, 1, 1, 1, replicas=2))

@@ -63,7 +63,7 @@ def observe_rows(cluster: Cluster) -> list[tuple[int, bytes]]:
     return sent
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("source", [1, 2])
 def test_a_repair_over_a_thin_link_repeats_little(source):
     """Each message takes longer than the time after which a small one is sent again."""
@@ -91,7 +91,7 @@ def test_hints_over_a_thin_link_are_sent_once():
     assert are_equal(cluster) and cluster.bytes.total() < 2_200_000
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("source", [1, 2])
 def test_the_messages_of_a_repair_grow_on_a_fast_link(source):
     cluster = ready(2, bucket(REGISTER, 1, 1, 1, replicas=2))
@@ -140,7 +140,7 @@ def repair(unchanged: int, changed: int, is_new: bool) -> tuple[int, int]:
     return cluster.bytes.total(), len(sent)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("is_new", [True, False])
 def test_the_traffic_of_a_repair_depends_on_the_difference_alone(is_new):
     """Cassandra's trees have a fixed number of leaves. So one difference among many rows sends hundreds of them."""
@@ -235,7 +235,7 @@ def test_both_replicas_complete_their_comparisons_while_clients_write():
         assert member.replica.status().repair_lag < 10 * SECOND
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [Store, Compared])
 def test_a_repair_sends_large_values_in_small_messages(monkeypatch, kind):
     """Hundreds of values of 1 MiB in one message would exceed the largest frame, which closes the connection."""
@@ -258,7 +258,7 @@ def test_a_repair_sends_large_values_in_small_messages(monkeypatch, kind):
     assert are_equal(cluster) and 0 < max(sizes) < 600_000
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.timeout(300 + CHANGED // 10)
 def test_replicas_are_equal_30_seconds_after_a_partition():
     """Both sides have changed many keys. Half of these keys were changed on both sides."""
@@ -524,7 +524,7 @@ def test_a_write_brings_what_its_session_has_seen():
 # ---- Members ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_partition_that_moves_away_and_back_loses_no_write():
     """In Riak, the node coordinated writes under its old id before it had its data again. (riak_kv#127)"""
     cluster = ready(4, bucket(SET, 1, 1, 1))

@@ -44,7 +44,7 @@ def settle(cluster):
     pytest.fail("the replicas differ, or hints are left")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("noticed", [True, False])
 @pytest.mark.parametrize("sides", [([1, 2, 3], [4, 5]), ([1], [2], [3], [4], [5])])
 def test_each_member_writes_and_its_side_reads_it(sides, noticed):

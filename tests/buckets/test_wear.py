@@ -30,7 +30,7 @@ def read(cluster, member=1):
     return cluster.ask(member, Get(1, b"key")).value
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_one_pass_removes_all_tombstones():
     cluster = ready(3, bucket(SET, 2, 2, 2))
     for number in range(1200):
@@ -137,7 +137,7 @@ def entries(cluster):
     return len(cluster.members[1].replica.data.row(1, b"key").cell.entries)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [ValueType.MAP, ValueType.REMOVE_WINS_SET])
 def test_a_sliding_window_stays_small(kind):
     cluster = ready(3, bucket(kind, 2, 2, 2))
@@ -240,7 +240,7 @@ def test_stand_ins_do_not_use_up_the_parts_of_a_value(monkeypatch):
     assert isinstance(cluster.ask(home[0], Change(1, b"key", ChangeMap(((b"c", COUNTER, Add(1)),)))), Refused)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("available", [False, True])
 def test_rows_keep_few_dependencies_of_a_long_session(available):
     cluster = ready(5, replace(bucket(COUNTER, 2, 2, 2), available=available))

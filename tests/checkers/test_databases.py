@@ -27,7 +27,7 @@ from .databases import (
     with_shuffled_slots,
 )
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SOAK = "OSTRAKA_EVERY" in os.environ

@@ -84,13 +84,13 @@ forms = st.recursive(
 )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @given(forms)
 def test_a_written_form_is_read_unchanged(form: object) -> None:
     assert read_all(write(form)) == [form]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @given(st.text())
 def test_any_text_is_read_or_refused_with_an_edn_error(text: str) -> None:
     with contextlib.suppress(EdnError):

@@ -51,7 +51,7 @@ from .every_history import (
     transaction_histories,
 )
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SOAK = "OSTRAKA_EVERY" in os.environ

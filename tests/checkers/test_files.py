@@ -241,7 +241,7 @@ values = st.recursive(
 )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @seed(13)
 @settings(max_examples=50)
 @given(st.lists(values, max_size=5))

@@ -23,7 +23,7 @@ from ostraka.checkers.models import (
     Register,
 )
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def op(f: str, argument: object, result: object, call: int, answer: int | None, process: int = 1) -> Operation:

@@ -12,7 +12,7 @@ from ostraka.checkers.history import Operation, Type, ends
 from ostraka.checkers.linearization import _before, explain
 from ostraka.checkers.models import MODELS, Impossible
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 CALLS = {

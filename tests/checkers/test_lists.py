@@ -197,7 +197,7 @@ def random_history(dice: random.Random) -> list[Operation]:
     return sorted(history, key=lambda each: each.called)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
     dice = random.Random("list-append")
     held: Counter[tuple[Level, bool]] = Counter()
@@ -254,7 +254,7 @@ def random_serial_history(dice: random.Random, count: int, clients: int) -> list
     return sorted(history, key=lambda each: each.called)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(5))
 def test_a_long_strict_serializable_history_passes(seed: int) -> None:
     verdict = check_list_append(random_serial_history(random.Random(seed), 2000, 10))

@@ -176,7 +176,7 @@ def random_history(dice: random.Random) -> list[Operation]:
     return sorted(history, key=lambda each: each.called)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
     dice = random.Random("registers")
     held: Counter[tuple[Level, bool]] = Counter()
@@ -229,7 +229,7 @@ def random_serial_history(dice: random.Random, count: int, clients: int, keys: i
     return sorted(history, key=lambda each: each.called)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_a_long_strict_serializable_history_passes(seed: int) -> None:
     verdict = check_registers(random_serial_history(random.Random(seed), 1000, 8, 20))

@@ -97,7 +97,7 @@ def random_sessions(dice: random.Random) -> list[Operation]:
     return sessions(*texts)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
     dice = random.Random("sessions")
     held: Counter[tuple[str, bool]] = Counter()

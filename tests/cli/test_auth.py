@@ -20,7 +20,7 @@ from ostraka.harness.cluster import HOST, Cluster, free_ports
 from tests.certificates import Authority
 from tests.client.conftest import ETCD
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server and tools")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 
 ETCDCTL = Path(ETCD[0]).with_name("etcdctl")

@@ -64,7 +64,7 @@ def as_json(node, tmp_path, capsys, monkeypatch, unreachable):
     return run
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @not_with_pbft
 def test_commands_with_a_short_result_print_json(as_json, tmp_path):
     assert as_json("saga") == []
@@ -80,7 +80,7 @@ def test_commands_with_a_short_result_print_json(as_json, tmp_path):
     assert as_json("bucket", "restore", "other", tmp_path / "cart") == {"keys": 1}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @not_with_pbft
 @pytest.mark.parametrize("spelling", ["d", "x", "#018X"])
 def test_the_ids_of_nodes_and_clusters_are_accepted(as_json, node, spelling, tmp_path, capsys):

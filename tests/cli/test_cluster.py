@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.harness import cluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("processes that compete for real ports")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("processes that compete for real ports")]
 
 
 SEARCH_PROGRAM = "from ostraka.harness import cluster; print(*cluster._free_below(10_300, 50))"

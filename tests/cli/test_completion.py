@@ -13,7 +13,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from ostraka.embed.directory.node import BlockingDirectoryNode
 from ostraka.errors import ConfigurationError, Unavailable
 from tests.embed.addresses import free_addresses
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

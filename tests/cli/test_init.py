@@ -70,7 +70,7 @@ def test_renewed_and_old_certificates_trust_each_other():
     assert (new[0].not_valid_after_utc - old[0].not_valid_after_utc).days == 170
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_renewal_names_the_nodes_that_it_lacks_and_needs_only_their_certificates(capsys):
     shutil.copytree("cluster/admin", "kept/admin")
     assert main(["init", "--renew", "--dir", "kept"]) == 1
@@ -118,7 +118,7 @@ def test_variables_leave_a_folder_its_tls():
     assert sum("would turn off the TLS" in each for each in warnings) == 2
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_keys_are_issued_and_revoked_without_a_cluster_and_a_new_one_knows_it(monkeypatch, capsys):
     def unreachable(*arguments, **options):
         raise NotExecuted("no member answers")
@@ -140,7 +140,7 @@ def test_keys_are_issued_and_revoked_without_a_cluster_and_a_new_one_knows_it(mo
     assert AsyncClient(config="new/ann/client.yaml").endpoints == ["https://db.example:2379"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_the_folders_merge_their_revocations_and_refuse_a_damaged_file(encoding, capsys):
     Path("cluster/n1/revoked-keys").write_text("ann@1=1000000002\r\nbob@1=1000000001\r\n", encoding)
@@ -171,7 +171,7 @@ def test_a_move_reaches_the_folders_of_other_nodes_and_of_users(capsys):
     assert "n2/ostraka.yaml cluster/shop/client.yaml" in printed.out and "broken/client.yaml yourself" in printed.err
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("target", ["db1.example:2379", "DB1.example:2380", "db1.example:2378", "localhost:4000"])
 def test_a_move_to_the_ports_of_another_node_warns_and_can_be_taken_back(target, capsys):
     before = contents("n[12]/ostraka.yaml")
@@ -200,7 +200,7 @@ initial-cluster: 'n1=https://HOST:2380,n2=https://10.0.0.1:23800'
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n")])
 @pytest.mark.parametrize(
     "urls",
@@ -334,7 +334,7 @@ def test_shared_settings_with_a_wrong_value_cause_a_warning(shared, warning, mon
     assert warning in capsys.readouterr().err
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("name", "value"), [("service", "https://db.data.svc:2379"), ("kubernetes", "data/db")])
 def test_a_file_with_one_value_may_have_comments_and_quotes_but_no_other_text(name, value, capsys):
     assert main(["init", "--kubernetes", "data/db", "--dir", "pods"]) == 0
@@ -348,7 +348,7 @@ def test_a_file_with_one_value_may_have_comments_and_quotes_but_no_other_text(na
     assert str(path) in capsys.readouterr().err
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("is_revoked", [False, True])
 def test_a_renewal_lets_a_data_node_join_for_another_week(is_revoked):
     issuer = Issuer.read(Path("cluster/admin"), 1)

@@ -17,7 +17,7 @@ from ostraka.cli.__main__ import main
 
 from .conftest import Run, running_node
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

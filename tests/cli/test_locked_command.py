@@ -17,7 +17,7 @@ from ostraka.api import etcd
 from ostraka.cli.commands.data import locked_command, watchdog
 from ostraka.client import Client
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("signals and child processes")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("signals and child processes")]
 
 OSTRAKA_LOCK = (sys.executable, "-m", "ostraka.cli", "lock")
 TIMEOUT = 60.0  # Seconds.

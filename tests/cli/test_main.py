@@ -31,7 +31,7 @@ def test_help_names_every_command(capsys, word):
 PAGE = (Path(__file__).parents[2] / "docs/use/cli.md").read_text()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_documentation_lists_all_commands(capsys):
     """Each command has a help text with the name that is used in the documentation."""
     commands = re.findall(r"^\| `ostraka ([^`]+)` \|", PAGE, re.MULTILINE)
@@ -116,7 +116,7 @@ def test_serve_with_a_wrong_flag_ends_with_2(capsys):
     assert "did you mean --name" in capsys.readouterr().err
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("the imports of a new interpreter")
 def test_help_imports_no_server():
     """Slow imports are done only by the commands that need them."""
@@ -129,7 +129,7 @@ def test_help_imports_no_server():
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_restore_imports_neither_the_recovery_nor_the_client_for_pbft():
     program = "import sys, ostraka.cli.commands.admin.snapshot; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()

@@ -110,7 +110,7 @@ def test_a_command_with_its_own_address_gets_no_such_warning(monkeypatch, caplog
     assert "is in use" not in caplog.text
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("use", [connect, put])
 def test_only_the_creation_of_a_database_logs_its_whole_path(use, caplog):
     for _ in range(2):

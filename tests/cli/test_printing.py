@@ -19,7 +19,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 OSTRAKA = (sys.executable, "-m", "ostraka.cli")

@@ -14,7 +14,7 @@ from ostraka.harness.proxies import Proxied
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the proxies' sockets")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the proxies' sockets")]
 
 
 @pytest.mark.parametrize("turns", range(6))

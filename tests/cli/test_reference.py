@@ -11,7 +11,7 @@ import pytest
 from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.cli.serve.flags import KINDS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 ROOT = Path(__file__).parents[2]

@@ -214,7 +214,7 @@ def test_an_import_with_a_wrong_line_writes_nothing(run, tmp_path, line, cause):
     assert run("ls") == (0, "")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_import_that_fails_later_says_what_it_has_written(run, tmp_path):
     (tmp_path / "file").write_text('{"key": "a", "value": ""}\n' + json.dumps({"key": "b", "value": "v" * 1_600_000}))
     code, shown = run("import", str(tmp_path / "file"))

@@ -19,7 +19,7 @@ from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the manual's commands")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the manual's commands")]
 
 
 ROOT = Path(__file__).parents[2]

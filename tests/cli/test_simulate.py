@@ -11,7 +11,7 @@ from ostraka.cli.__main__ import main
 from ostraka.simulation.cluster.world import WORKLOADS, World
 from ostraka.simulation.workloads.registers import Registers, Undecided
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SHORT_RUN = ("--minutes", "0.005", "--nodes", "3")

@@ -190,7 +190,7 @@ def test_a_file_that_is_nested_too_deeply_is_refused(words, tmp_path, capsys):
     assert str(tmp_path / "deep") in capsys.readouterr().err
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("login", ["--user=\udcff:secret", "--user=ann:secret\udcff", "--auth-jwt-token=secret\r"])
 def test_a_login_with_invalid_characters_is_a_usage_error(login, capsys):
     with pytest.raises(SystemExit, match="2"):

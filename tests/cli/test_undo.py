@@ -25,7 +25,7 @@ from ostraka.errors import AlreadyExists, Unavailable
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @dataclass

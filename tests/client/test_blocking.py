@@ -65,7 +65,7 @@ def test_all_blocking_classes_are_compared() -> None:
     assert signature(ostraka.client.AsyncClient) == signature(ostraka.client.Client)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_closing_a_client_in_one_thread_blocks_no_other_thread() -> None:
     """Calls during and after the end of the last client get an error, and do not wait forever."""
     for number in range(30):

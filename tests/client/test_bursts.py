@@ -16,7 +16,7 @@ from tests.seeds import share
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 KINDS = ("insert", "commit", "session", "shared")
 
 

@@ -133,7 +133,7 @@ async def test_refused_requests_raise_specific_errors(endpoint: str) -> None:
                 await client.get("a", timeout=timeout)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_thousand_calls_and_large_values_share_one_connection(endpoint: str) -> None:
     async with AsyncClient([endpoint], timeout=FOR_BULK_WORK) as client:
         big = bytes(range(256)) * 4096
@@ -162,7 +162,7 @@ async def test_members_status_and_generic_calls(endpoint: str) -> None:
             await client.call("/no.such.Service/Method", etcd.StatusRequest())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_blocking_client(endpoint: str) -> None:
     with Client([endpoint]) as client:
         revision = client.put("a", "1").revision
@@ -184,7 +184,7 @@ def test_the_blocking_client(endpoint: str) -> None:
         assert client.range(prefix="t/", count_only=True).count == 400
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @in_own_process
 def test_clients_share_a_thread_and_the_last_one_ends_it(endpoint: str) -> None:
     before = threading.active_count()

@@ -21,7 +21,7 @@ from tests.timeouts import WHILE_STARTING
 
 from .conftest import FAST
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

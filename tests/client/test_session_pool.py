@@ -100,7 +100,7 @@ def run_burst(calls, size):
     return run_virtually(burst())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_burst_may_take_longer_than_the_timeout_and_needs_few_sessions():
     size = 3 * MAX_RUNNING_WRITES
     calls = SlowCalls(rate=size / 9)

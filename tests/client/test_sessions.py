@@ -48,7 +48,7 @@ async def count_up(session: Any, key: str, times: int, first: int = 0) -> int:
     return refused
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -> None:
     dice = Random(1)
     async with AsyncExitStack() as stack:
@@ -208,7 +208,7 @@ async def test_after_a_lost_request_one_members_refusal_leaves_the_outcome_unkno
             await client.session().put("k")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_session_retries_a_write_until_its_deadline() -> None:
     async with Scripted(hang_up) as server, AsyncClient([server.endpoint]) as client, client.session() as session:
         with pytest.raises(OutcomeUnknown):

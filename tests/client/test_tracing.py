@@ -90,7 +90,7 @@ async def test_a_trace_continues_in_the_workers_of_queues_and_sagas(member, span
     assert [each.attributes["error.type"] for each in spans.ended if each.name == "step trip.pay"] == ["KeyError"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("the imports of a new interpreter")
 def test_a_program_without_tracing_loads_none_of_it(member):
     program = f"""

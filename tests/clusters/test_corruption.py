@@ -18,7 +18,7 @@ from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import status, until
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.skipif(CONSENSUS == "pbft", reason="its members compare their states at each checkpoint"),
 ]
 MAINTENANCE = "/etcdserverpb.Maintenance/"

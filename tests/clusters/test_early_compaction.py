@@ -13,7 +13,7 @@ from ostraka.harness.cluster import Cluster
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 QUOTA = ("--quota-backend-bytes", "4000000")

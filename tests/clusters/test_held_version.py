@@ -14,7 +14,7 @@ from tests.process.stored import stored_by
 from tests.process.stored.make_cluster import ZONES, MovableCluster
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RELEASE = "8b6a9973"  # Its command version must be older than the present one.

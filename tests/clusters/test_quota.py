@@ -18,7 +18,7 @@ from ostraka.errors import NoSpace
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.timeouts import FOR_BULK_WORK
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 MAINTENANCE = "/etcdserverpb.Maintenance/"

@@ -11,7 +11,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):

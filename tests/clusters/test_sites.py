@@ -16,7 +16,7 @@ from ostraka.harness.cluster import Cluster
 from ostraka.mirror.clusters import Source, Target
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PAGE = (Path(__file__).parents[2] / "docs/operate/sites.md").read_text()

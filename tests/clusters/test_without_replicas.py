@@ -12,7 +12,7 @@ from tests.clusters.spread_keyspace import connect, has_one_group_on_each_node, 
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PAIRS = {b"%c%d" % (first, number): b"%d" % number * 300_000 for number in range(3) for first in b"xka"}

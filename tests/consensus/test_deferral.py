@@ -17,7 +17,7 @@ from ostraka.model.events import Event, Receive, Saved
 from ostraka.testing.engine_cluster import EngineCluster
 from tests.seeds import IS_SOAK
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Watched:

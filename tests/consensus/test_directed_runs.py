@@ -16,7 +16,7 @@ from ostraka.testing.directed_runs import (
     replace_entries_of_an_old_term,
 )
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def divergences(test, engine):

@@ -158,7 +158,7 @@ def test_a_replaced_entry_is_not_acknowledged_and_does_not_return_after_a_restar
     assert drivers.ask(old, "list") == 'applied: ["first", "second"]'
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @both_engines
 def test_a_last_line_that_is_torn_anywhere_is_removed(drivers):
     drivers.ask(1, "append milk")

@@ -15,7 +15,7 @@ from ostraka.consensus.quorum import Quorum
 from ostraka.consensus.synod import Accept, Accepted, Memory, Prepare, Promise, chosen, on_accept, on_prepare
 from ostraka.simulation.tools.explore import Explored, explore
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 Message = Prepare | Promise | Accept | Accepted

@@ -4,7 +4,7 @@ import pytest
 
 from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def bytes_of_catching_up(engine, stored):

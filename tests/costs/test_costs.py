@@ -19,7 +19,7 @@ from tests.simulation.programs.transaction_programs import User
 from .one_member import simulate
 from .requests import REQUESTS, Data
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 FEW = 30

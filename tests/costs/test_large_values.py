@@ -19,7 +19,7 @@ from tests.storage.table_steps import P
 from .one_member import simulate
 from .requests import Data
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 VALUE_BYTES = 10_000

@@ -10,7 +10,7 @@ import pytest
 from ostraka.cli.commands.tools.check import HOLDS, VIOLATED, check
 from tests.dashboard.browser import Browser
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("a browser")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("a browser")]
 
 
 HOSTILE = "</script><img src=x onerror=document.title='run'>"

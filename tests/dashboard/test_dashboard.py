@@ -106,7 +106,7 @@ def test_no_other_files_are_served(base: str, path: str) -> None:
     connection.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_events_describe_all_members(base: str) -> None:
     with urllib.request.urlopen(f"{base}events", timeout=30) as answer:
         assert answer.headers["content-type"].startswith("text/event-stream")
@@ -142,7 +142,7 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
     assert first_data(sent[-1]["body"].decode())["members"] == []
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("view", "texts"),
     [
@@ -222,7 +222,7 @@ def test_long_names_stay_distinguishable(base: str, browser: Browser) -> None:
         assert browser.evaluate(f"[...shortNames({names.split()}, MAX_LABEL).values()]") == short.split()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not installed")
 def test_it_works_behind_nginx_with_default_settings(base: str, browser: Browser, tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"

@@ -18,7 +18,7 @@ from tests.dashboard.browser import Browser
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the demo's processes and signals")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the demo's processes and signals")]
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from ostraka.server.process.membership import members_file
 from tests.process.recorder import until
 from tests.process.security.secured import ADMIN, Nodes, address, init, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the dashboard's process")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the dashboard's process")]
 
 
 def test_it_starts_without_a_majority_and_logs_in_afterwards(browser, tmp_path, monkeypatch):

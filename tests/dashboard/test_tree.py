@@ -87,7 +87,7 @@ def test_an_endless_or_incomplete_request_does_no_harm(world: World, event: str,
     assert sent[0]["status"] == status
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_user_sees_only_folders_with_readable_keys(world: World) -> None:
     """`ann` may read [a, c), one key of a folder, and a part of another one."""
     root = enable(world)

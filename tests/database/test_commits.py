@@ -32,7 +32,7 @@ def writing(*writes):
     return c.CommitTransaction(0, (), writes)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_random_commits_agree_with_the_reference_model(database):
     dice, model, seen = Random(1), Reference(), Counter()
 

@@ -20,7 +20,7 @@ def test_the_manual_has_a_row_for_each_version():
     assert listed == {each.version for each in Feature}, f"name each version's main features at the end of {MANUAL}"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_no_other_module_names_a_command_version():
     naming = [each for each in SOURCE.rglob("*.py") if re.search(r"\bVERSION_\d+", each.read_text())]
     assert [each.name for each in naming if each.parent != SOURCE / "database/commands"] == ["features.py"]

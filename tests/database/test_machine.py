@@ -46,7 +46,7 @@ print(hashlib.sha256(repr((sorted(rows.items()), seen, digest)).encode()).hexdig
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_hash_seeds_change_no_byte() -> None:
     """Another process with another hash seed gets the same result: nothing depends on `hash` or a set's order."""
     rows, seen, digest = run(random_entries(4, 60), {20, 40})
@@ -72,7 +72,7 @@ def test_invalid_commands_are_refused_and_change_nothing(payloads: list[bytes], 
     assert not table.rows
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @settings(max_examples=share(300))
 @given(st.binary(max_size=30), st.binary(max_size=40))
 def test_any_payload_gets_a_reply(payload: bytes, batch: bytes) -> None:
@@ -244,7 +244,7 @@ def test_an_unknown_query_raises_a_type_error() -> None:
         LocalDatabase(DictTable()).database.read("k", DictTable())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_random_entries_have_all_kinds_of_requests() -> None:
     """The random entries have executed, repeated, refused and malformed requests. The tests above need all of them."""
     kinds = set()

@@ -53,7 +53,7 @@ def test_all_kinds_of_results_count(command, low_limits):
     assert not db.changes
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "get",
     [
@@ -70,7 +70,7 @@ def test_small_results_from_large_ranges_need_little_memory(get, low_limits):
         assert db.do(c.Txn((c.Compare(*ALL, relation=CompareResult.GREATER),), (c.Put(b"mark"), get))).succeeded
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("command", [c.DeleteRange(*ALL), c.Txn((), (c.DeleteRange(*ALL),)), c.LeaseRevoke(7)])
 def test_a_deletion_keeps_no_large_values(command):
     db = database(keys=30)

@@ -9,7 +9,7 @@ from ostraka.api import etcd
 from ostraka.database.commands import KeyValue
 from ostraka.database.stored_pairs import add_stored_key, packed_size, stored_lease, stored_version, with_empty_value
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 NUMBERS = [number for bits in range(1, 64) for number in (1 << bits - 1, (1 << bits) - 1)]

@@ -19,7 +19,7 @@ from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, client_at, url_of
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.real("the manual's commands")

@@ -40,7 +40,7 @@ from tests.deploy.shipped import (
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("Helm, and the processes of its chart")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("Helm, and the processes of its chart")]
 
 
 ROOT = Path(__file__).parent.parent.parent

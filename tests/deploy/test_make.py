@@ -11,7 +11,7 @@ import yaml
 
 from ostraka import __version__
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 ROOT = Path(__file__).parents[2]

@@ -139,7 +139,7 @@ def test_the_data_of_an_earlier_image_is_found_and_moved_as_the_doctor_says(tmp_
         assert beside(member, "get", "key") == "key\nvalue\n"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_image_has_each_command_that_a_finding_names() -> None:
     texts = [path.read_text() for path in (ROOT / "src/ostraka").rglob("*.py")]
     advice = "".join(text for text in texts if re.search(r"\b(Problem|Finding)\(", text))
@@ -149,7 +149,7 @@ def test_the_image_has_each_command_that_a_finding_names() -> None:
         assert not isinstance(command, Group) or word in ("", *command.commands)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_alarms_are_cleared_and_nodes_defragmented_without_etcdctl(tmp_path: Path, capsys) -> None:
     with Cluster(tmp_path, 1, flags=FAST) as cluster:
         cluster.start()
@@ -163,7 +163,7 @@ def test_alarms_are_cleared_and_nodes_defragmented_without_etcdctl(tmp_path: Pat
         assert capsys.readouterr().out == 2 * "member a: CORRUPT\n" + f"{cluster.endpoints[0]} is defragmented\n"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path) -> None:
     """`make test-wheels` tests the installation of the package."""
     install, copy, enable, *_ = documented_commands("ostraka.service")

@@ -16,7 +16,7 @@ from tests.process.recorder import until
 
 from .comparison import ETCD
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server")]
 
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"

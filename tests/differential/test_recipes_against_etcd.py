@@ -18,7 +18,7 @@ from ostraka.harness.cluster import SERVE, Cluster
 from .comparison import ETCD, FLAGS
 from .scripts import Session, elections, leases, locks, named, observing
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from .comparison import CLIENTS, OURS, REQUESTS, SHARDED, THEIRS, Comparison, co
 from .comparison import sides as sides
 from .streams import DELETE, MAX_REQUEST_BYTES, PUT, RANGE, TXN, Ask
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server")]
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND
 from tests.embed.simulated_service import Service
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def cut_off():

@@ -15,7 +15,7 @@ from ostraka.errors import NotExecuted
 from tests.embed.machines import Counter
 from tests.own_process import in_own_process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("embedded nodes with real threads and sockets")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("embedded nodes with real threads and sockets")]
 
 
 @in_own_process

@@ -15,7 +15,7 @@ from ostraka.model.ids import MILLISECOND
 from tests.embed.banks import source
 from tests.embed.simulated_service import Service
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 HEAD = """

@@ -25,7 +25,7 @@ from tests.embed.addresses import free_addresses
 from tests.embed.readme_service import SERVICE, SERVICE_TESTS
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(autouse=True)

@@ -20,7 +20,7 @@ from tests.embed.banks import EDITS
 from tests.embed.simulated_service import HOSTS, Service
 from tests.seeds import IS_SOAK
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict
 from tests.embed import simulated_service
 from tests.embed.simulated_service import Service
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("quick_deploys")]
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_deploys")]
 
 OUTSIDE = SimpleNamespace(numbers=itertools.count(), is_late=False)
 

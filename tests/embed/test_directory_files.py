@@ -24,7 +24,7 @@ from tests.client.connections.direct_calls import eager_connections, until_direc
 from tests.own_process import in_own_process
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 LONG = "too long for a socket" * 6
@@ -59,7 +59,7 @@ def test_a_long_directory_gets_new_connections_after_a_cleaning_of_tmpdir(tempor
 
 
 @on_linux
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_long_directory_needs_no_tmpdir(monkeypatch, capsys):
     monkeypatch.setattr(tempfile, "tempdir", "/missing")
     with eager_connections(), ostraka.connect(Path(LONG), timeout=WHILE_STARTING) as db:
@@ -69,7 +69,7 @@ def test_a_long_directory_needs_no_tmpdir(monkeypatch, capsys):
     assert capsys.readouterr().out == "key\nvalue\n"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("has_proc", [True, False])
 def test_another_program_reaches_the_endpoint_of_a_long_directory(temporary, monkeypatch, has_proc):
     if not has_proc:
@@ -103,7 +103,7 @@ def sockets():
     return sum(each.is_socket() for each in Path("/dev/fd").iterdir())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("it counts the sockets of a process")
 @in_own_process
 def test_dropped_clients_keep_no_connections(tmp_path):
@@ -124,7 +124,7 @@ def test_dropped_clients_keep_no_connections(tmp_path):
         asyncio.run(drop_clients())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:a client was not closed")
 def test_the_member_stops_after_the_last_object_of_a_dropped_client():
     rows = ostraka.connect("./db", timeout=WHILE_STARTING).collection("rows", Row, key="id")

@@ -21,7 +21,7 @@ from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
 from tests.embed.quick_settings import QUICK
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @dataclass(frozen=True)

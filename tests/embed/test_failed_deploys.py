@@ -16,7 +16,7 @@ from tests.embed.banks import load, source
 from tests.embed.quick_settings import QUICK
 from tests.embed.simulated_service import Service
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RENAMED = source().replace("credits", "balances")

@@ -26,7 +26,7 @@ from tests.seeds import IS_SOAK, with_long_searches
 
 LIAR = 4
 EMPTY_BANK = encode({"Bank": definition("").initial})
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("quick_deploys")]
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_deploys")]
 seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 

@@ -116,7 +116,7 @@ def test_running_the_code_does_not_change_it():
     assert loaded_parts(cls) == before
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_it_is_the_same_in_another_process(tmp_path):
     command = [sys.executable, "-c", f"from {__name__} import fingerprints; print(*fingerprints('{tmp_path}/a.py'))"]
     other = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "7"}, text=True)
@@ -144,7 +144,7 @@ def differing(one, other):
     return {name for name, _ in one.items() ^ other.items()}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("tail", "use", "names"),  # OWN is another number on each member.
     [
@@ -182,7 +182,7 @@ def test_a_value_of_one_member_is_one_part_and_the_others_show_each_edit(tail, u
         assert first[setting] == edited[setting]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_class_in_a_function_has_a_part_for_each_variable_and_decorated_method(run):
     def start(text, own):
         text = text.replace("return credit", "return own and credit").replace("    def ", "    @timed\n    def ")

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("programs that replace the clock")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("programs that replace the clock")]
 
 
 PROGRAM = """

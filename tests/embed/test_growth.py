@@ -12,7 +12,7 @@ import pytest
 
 from ostraka import Node
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PEERS = ["default=127.0.0.1:7101", "b=127.0.0.1:7102", "c=127.0.0.1:7103"]

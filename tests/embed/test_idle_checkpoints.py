@@ -6,7 +6,7 @@ from ostraka.embed.deploying import checkpointer
 from ostraka.model.ids import SECOND
 from tests.embed.simulated_service import SOURCES, Service, source
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.usefixtures("quick_deploys")

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensus", "ostraka.embed", "rocksdict")

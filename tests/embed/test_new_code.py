@@ -19,7 +19,7 @@ from ostraka.server.assembly import platform
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.banks import EDITS, NOTES, UNSTORABLE, bank, load, source
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

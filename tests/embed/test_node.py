@@ -30,7 +30,7 @@ from tests.embed.machines import Counter, Groups, Notes
 from tests.embed.quick_settings import QUICK
 from tests.own_process import in_own_process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("embedded nodes with real threads and sockets")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("embedded nodes with real threads and sockets")]
 
 
 def test_a_member_alone_keeps_its_data(tmp_path):

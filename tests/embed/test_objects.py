@@ -32,7 +32,7 @@ def call(objects, name, method, *arguments, version=COMMAND_VERSION):
 call.index = 0
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("version", "longest"), [(1, 20), (11, 54)])
 def test_a_restart_at_any_time_gives_the_same_state(version, longest):
     table = DictTable()
@@ -50,7 +50,7 @@ def test_a_restart_at_any_time_gives_the_same_state(version, longest):
     assert max(lengths) == longest, "all members must write a checkpoint after the same entry"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_smaller_checkpoint_replaces_all_rows_of_the_last_one(restarts, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 10)
@@ -101,7 +101,7 @@ class New:
         self.cents += 100 * euros
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("checkpoint_bytes", [1, 1000])  # With 1000, the new version repeats the call instead.
 def test_a_new_version_of_a_class_converts_the_state(checkpoint_bytes):
     table = DictTable()

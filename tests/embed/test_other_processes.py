@@ -97,7 +97,7 @@ def plant(link, target, is_hard=False):
 
 
 @as_root
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("is_hard", [False, True])
 def test_root_writes_through_no_link_of_the_owner(owned, capsys, is_hard):
     data, victim = owned
@@ -138,7 +138,7 @@ ostraka.connect(sys.argv[1])
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @as_root
 def test_a_socket_that_root_has_left_is_reported_with_the_remedy(tmp_path):
     with tempfile.TemporaryDirectory(dir="/tmp") as data:  # Only root can reach `tmp_path`.
@@ -152,7 +152,7 @@ def test_a_socket_that_root_has_left_is_reported_with_the_remedy(tmp_path):
     assert "client.sock" in ran.stderr and f"chown -R {OWNER[0]}" in ran.stderr
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.skipif(sys.platform != "linux", reason="the state of a process is in /proc")
 def test_errors_name_a_suspended_process_that_has_the_member(tmp_path):
     program = "import sys, ostraka; db = ostraka.connect(sys.argv[1]); print(flush=True); sys.stdin.read()"

@@ -25,7 +25,7 @@ from tests.embed.simulated_service import Service
 from tests.seeds import IS_SOAK, with_long_searches
 
 pbft = partial(Service, engine="pbft", nodes=4)
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("quick_deploys")]
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("quick_deploys")]
 seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 

@@ -114,7 +114,7 @@ def test_only_a_run_with_a_temporary_database_has_the_line():
     assert summary_of(tests, "--ostraka-environment") == []
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("pytest's own process")
 def test_a_run_that_never_connects_prints_nothing_and_needs_no_new_pytest():
     """The plugin `old` leaves only what pytest 6.2 and pluggy 1.0 have."""

@@ -116,7 +116,7 @@ def test_a_new_method_is_reached_if_the_old_code_has_tried_it(changes):
     assert changes(text, text + "  def _fee(self): ...")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_member_that_is_alone_starts_after_each_crash_unless_its_calls_reach_the_edit(started, program):
     documented = source().replace("credit = net", "'Pay.'; credit = net")
 
@@ -133,7 +133,7 @@ def test_a_member_that_is_alone_starts_after_each_crash_unless_its_calls_reach_t
     asyncio.run(run())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
 def test_a_quorum_continues_with_a_new_method_after_a_crash_of_all(engine, nodes, quick_deploys):
     service = Service(engine=engine, nodes=nodes)
@@ -144,7 +144,7 @@ def test_a_quorum_continues_with_a_new_method_after_a_crash_of_all(engine, nodes
     assert service.call(1, "bonus") == 7
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_call_that_the_old_code_has_refused_is_not_executed_later():
     service = Service()
     service.roll("new method", 1)

@@ -11,7 +11,7 @@ from tests.timeouts import DURING_FAULTS
 from tests.virtual.cluster import OSTRAKA
 from tests.virtual.system.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from tests.embed.machines import Counter, Groups
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize(("engine", "cls"), [("raft", Groups), ("multipaxos", Counter), ("pbft", Counter)])

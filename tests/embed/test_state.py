@@ -135,7 +135,7 @@ class Box:
         pass
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("name", VALUES)
 @pytest.mark.parametrize(("method", "attribute"), [("keep", "anything"), ("misplace", "teams")])
 def test_a_value_survives_failed_calls_restarts_and_checkpoints(name, method, attribute):
@@ -156,7 +156,7 @@ def test_a_value_in_two_places_stays_one_value():
     assert box.captain is box.teams["first"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_journal_keeps_an_object_that_can_not_be_stored(caplog):
     replica = Replica(Box, 1000)
     replica.call("keep_lock")
@@ -212,7 +212,7 @@ def test_a_new_version_of_a_class_keeps_tagged_attributes():
     assert replica.restart(Newer).anything == {"dataclass": Team({"ann"})}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_missing_class_is_named(monkeypatch):
     replica = Replica(Box)
     replica.call("keep", "enum")
@@ -305,7 +305,7 @@ class Exits(Box):
         signal.raise_signal(signal.SIGUSR1)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["SystemExit", "KeyboardInterrupt"])
 def test_a_method_that_ends_the_program_fails_as_any_other(kind):
     replica = Replica(Exits, 1000)
@@ -330,7 +330,7 @@ def time_out(number, frame):
     raise TimeoutError
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("handler", "kind"),
     [

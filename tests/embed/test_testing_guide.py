@@ -22,7 +22,7 @@ class Test(unittest.TestCase):
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("the guide's programs")
 def test_the_line_for_unittest_leaves_the_exported_database_alone(tmp_path):
     [line] = re.findall(r"^.* python -m unittest$", GUIDE, re.MULTILINE)
@@ -33,7 +33,7 @@ def test_the_line_for_unittest_leaves_the_exported_database_alone(tmp_path):
     assert list(tmp_path.glob("tmp*/identity")) and not (tmp_path / "real").exists()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_service_works_in_each_new_event_loop(tmp_path, monkeypatch):
     """Each `with TestClient(app)` runs the lifespan and its requests in a new loop."""
     monkeypatch.setattr("ostraka.connecting.directory_for_tests", lambda: tmp_path)

@@ -18,7 +18,7 @@ from tests.client.typed_json.records import TWICE, Price
 from tests.embed.addresses import free_addresses
 from tests.releases import ROOT, check_out, needs_history
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("embedded nodes with real threads and sockets")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("embedded nodes with real threads and sockets")]
 
 
 @dataclass

@@ -33,7 +33,7 @@ from tests.client.connections.direct_calls import eager_connections, until_direc
 from tests.embed.banks import bank, load, source
 from tests.embed.machines import Counter
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("embedded nodes with real threads and sockets")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("embedded nodes with real threads and sockets")]
 
 
 @dataclasses.dataclass

@@ -61,13 +61,13 @@ def run_lab(name: str) -> list[Step]:
     return steps
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("name", [name for name in LABS if name != "cap"])
 def test_a_lab_explains_events_that_happen(name: str) -> None:
     run_lab(name)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_cap_a_member_that_is_cut_off_refuses_the_stock_but_serves_the_cart_which_is_merged_later() -> None:
     steps = run_lab("cap")
     alone = f"n{steps[1].explained.node}"
@@ -79,7 +79,7 @@ def test_cap_a_member_that_is_cut_off_refuses_the_stock_but_serves_the_cart_whic
     assert merged[alone]["stock"] == "0"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("name", EXERCISES)
 def test_a_check_notices_the_missing_rule(name: str) -> None:
     if ostraka.is_compiled() and EXERCISES[name].without_rule is not nullcontext:
@@ -90,19 +90,19 @@ def test_a_check_notices_the_missing_rule(name: str) -> None:
     assert name.startswith("cap") or len(events) < 2000, "a short run is easier to follow"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_group_stays_locked_when_its_leader_crashes():
     steps = LABS["transactions"].play(lambda event: None)
     assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 2, 0]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_picture_shows_that_a_reader_gets_the_outcome_from_the_ledger():
     flights = list(LABS["transactions"].play(lambda event: None))[3].clip.flights
     assert {each.label.name for each in flights if each.sender == "ledger"} == {"committed at 4"}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_exercise_that_is_left_early_ends_its_clients():
     steps = EXERCISES["safety no-fencing"].play(lambda event: None)
     workers = next(steps).cluster.world.workload
@@ -136,7 +136,7 @@ def test_on_a_terminal_the_learner_guesses_first_and_then_sees_one_step_at_a_tim
     assert printed.count("Enter: next step") == 2
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_exercise_runs_from_the_source_if_the_build_is_compiled(monkeypatch, capfd):
     monkeypatch.setattr("ostraka.cli.commands.tools.lab.is_compiled", lambda: True)
     assert lab(["election", "--break", "two-votes"]) == 0

@@ -67,20 +67,20 @@ def test_a_disconnected_leader_is_replaced_and_steps_down():
     assert ("leader", "2") in members.values() and members["n3"] in (("follower", "1"), ("pre-candidate", "1"))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_disconnected_follower_keeps_its_term():
     (_, away, back), _ = try_it("election", 6, "disconnect n1", "wait", "heal")
     assert away["n1"] == ("pre-candidate", "1")
     assert back["n1"] == ("follower", "1") and back["n3"] == ("leader", "1")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_two_of_three_members_can_write_and_one_cannot():
     _, answers = try_it("replication", 4, "crash n1", "write at n3", "crash n2", "write at n3")
     assert answers == ["done", "NotLeader"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_only_a_connected_follower_answers_a_linearizable_read():
     (members, _), answers = try_it("consistency", 1, "read at n1", "read at n2")
     assert members["n1"][0] == "follower" and answers == ["x=new", None]

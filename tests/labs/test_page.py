@@ -19,7 +19,7 @@ from tests.dashboard.browser import Browser
 from tests.process.recorder import until
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.skipif(ostraka.is_compiled(), reason="the exercises replace a part of what is compiled"),
 ]
 SIMULATED = [name for name in labs.NAMES if labs.load(name).is_simulated]

@@ -8,7 +8,7 @@ import pytest
 from ostraka import labs
 from ostraka.simulation.tools.trace import Sent
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Shown:

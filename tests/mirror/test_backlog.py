@@ -12,7 +12,7 @@ from ostraka.server.monitoring.backlogs import BacklogSampler
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ from tests.client.proxy import Proxy
 from tests.mirror.sites import MIRROR_MARKS, WAIT, Site, lose_reply, stop, switch_with
 from tests.mirror.sites import quick_polls as quick_polls
 
-pytestmark = [pytest.mark.cluster, *MIRROR_MARKS]
+pytestmark = [pytest.mark.medium, *MIRROR_MARKS]
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
 from tests.mirror.sites import MIRROR_MARKS, PAUSE, Site, client, quick_polls, run
 
-pytestmark = [pytest.mark.cluster, *MIRROR_MARKS]
+pytestmark = [pytest.mark.medium, *MIRROR_MARKS]
 
 __all__ = ["MIRROR_MARKS", "quick_polls"]
 ENDED = "`ostraka mirror finish` has ended"

@@ -16,7 +16,7 @@ from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
 from tests.mirror.sites import MIRROR_MARKS, PAUSE, Site, quick_polls, run, stop
 
-pytestmark = [pytest.mark.cluster, *MIRROR_MARKS]
+pytestmark = [pytest.mark.medium, *MIRROR_MARKS]
 
 __all__ = ["MIRROR_MARKS", "quick_polls"]
 

@@ -15,7 +15,7 @@ from tests.server.placed_keyspace import RANGE
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RELOAD = a.Load([created(b"x", 5)], 9), a.Loaded(9, 9)

@@ -27,7 +27,7 @@ from tests.mirror.local_mirror import ALL, created
 from tests.sharding.sweeps import FORGETFUL
 from tests.sharding.worlds import LEDGER, NO_FAULTS, World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 50

@@ -22,7 +22,7 @@ from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # n
 
 from .bucket_requests import add, ask, ring, with_bucket
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from ostraka.node.catalog import publisher
 from ostraka.node.placement import placer
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

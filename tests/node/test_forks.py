@@ -9,7 +9,7 @@ from ostraka.node.divergence.forks import Eras
 from tests.database.dict_table import DictTable
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 FIRST_PUT = 25  # Its index. Each member that starts adds entries, but only the keys shall make a lineage longer.

@@ -246,7 +246,7 @@ def test_a_snapshot_is_pulled_piece_by_piece_and_installed_at_once() -> None:
     assert again.engine.applied_at_start == 7 and again.group.query(b"x3") == b"3"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_largest_row_fits_into_a_frame_with_others() -> None:
     scene = Scene()
     for key, size in ((b"a", scene.host.upkeep.chunk_bytes - 2), (b"b", MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES)):
@@ -550,7 +550,7 @@ def test_changes_that_took_long_are_flushed_soon(monkeypatch: pytest.MonkeyPatch
     assert scene.group.flushed == 2
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_long_log_is_written_to_the_store_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Scans of a table take longer with more pending rows."""
     sizes, write = [], MemoryStore.write

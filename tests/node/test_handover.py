@@ -13,7 +13,7 @@ from ostraka.model.requests import Request
 from ostraka.node.handover import Handover
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 engines = pytest.mark.parametrize("engine", ["raft", "multipaxos"])

@@ -54,7 +54,7 @@ def random_command(chance: Random, revision: int) -> c.Command:
     return chance.choices(list(weights), list(weights.values()))[0]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("seed", "cache_bytes"), [(0, 0), (1, 0), (2, 2000), (3, 1 << 20)])
 def test_commands_have_the_same_replies_and_rows_as_without_an_index(seed, cache_bytes, monkeypatch):
     monkeypatch.setattr(group, "TABLE_CACHE_BYTES", cache_bytes)
@@ -91,7 +91,7 @@ def test_a_pin_has_the_newest_rows():
     assert values(dict(outdate(InspectedCluster(members=1)).default.pin().scan(b"", None))) == NEW
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_restarted_member_loads_the_index():
     """The puts were flushed, so the log does not repeat them."""
     cluster = InspectedCluster()
@@ -105,7 +105,7 @@ def index_log(node: InspectedNode) -> dict[bytes, bytes]:
     return {key: row for key, row in stored(node).items() if key.startswith(indexed.INDEX_LOG)}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("misses_before_index", [UNLIMITED, 0], ids=["never an own index", "an own index at once"])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_snapshot_with_outdated_rows_is_installed_with_its_index(restarts, misses_before_index, monkeypatch):
@@ -168,7 +168,7 @@ def test_an_idle_member_fills_its_index(monkeypatch):
     assert indexed.FIRST_UNINDEXED not in stored(leader)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_refreshing_continues_in_the_table_of_a_snapshot(monkeypatch):
     """The second step is held back until the snapshot is installed."""
     cluster = with_short_logs()

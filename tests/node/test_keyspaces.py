@@ -13,7 +13,7 @@ from ostraka.storage.table.rocks_store import RocksStore
 from tests.conftest import replaces_compiled_code
 from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(params=["raft", "multipaxos"])

@@ -21,7 +21,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, REVISION_TIMEOUT, LeveledReads
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 counts_requests = pytest.mark.skipif(ostraka.is_compiled(), reason="methods of a compiled group can't be replaced")

@@ -10,7 +10,7 @@ from ostraka.model.requests import Request
 from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 crash_engines = pytest.mark.parametrize("engine", ["raft", "multipaxos"])

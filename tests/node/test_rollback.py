@@ -13,7 +13,7 @@ from ostraka.storage.log.hard_state import FILE
 from ostraka.transport.peers import wire
 from tests.virtual.inside import InspectedCluster, close_clusters, flip_bit  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 engines = pytest.mark.parametrize("engine", ["raft", "multipaxos"])

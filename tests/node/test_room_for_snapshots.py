@@ -9,7 +9,7 @@ from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from tests.node.absent_member import Absence, each_engine
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def give_room(member, room):

@@ -24,7 +24,7 @@ from tests.process.conftest import STEADY
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 REAL, _, EMBEDDED, SIMULATED = re.findall(

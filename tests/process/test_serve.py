@@ -17,7 +17,7 @@ from ostraka.server.process.main import stop_signals
 from tests.process.conftest import Start
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def serve(*flags: str, cwd: Path) -> subprocess.CompletedProcess[str]:

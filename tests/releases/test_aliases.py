@@ -38,7 +38,7 @@ def test_former_parameters_work():
     assert engine.can_recover_log and engine.refills
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_subclass_may_override_former_methods():
     from ostraka.simulation.misfortunes import Crashes
     from ostraka.simulation.world import World

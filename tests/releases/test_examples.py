@@ -22,7 +22,7 @@ from tests.client.manual.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 from tests.seeds import IS_SOAK
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the releases' programs"), needs_history]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the releases' programs"), needs_history]
 PAGES_HERE = (
     "docs/operate/backup.md",
     "docs/use/buckets.md",

@@ -23,7 +23,7 @@ from .sweeps import SEEDS
 from .works import tampered
 from .worlds import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def join(key, start, end, lease=0):

@@ -152,7 +152,7 @@ def with_older_nodes(work, dice):
         result = yield step
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("rows", [1, 2, 2000])
 def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows):
     """Limit, sorting, filters and counts are as in etcd, wherever the keys are."""
@@ -377,7 +377,7 @@ def random_transaction(dice, depth=0):
     return Txn(tuple(compares), *branches)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_random_transactions_over_groups_give_the_same_results_as_in_one_table(keyspace):
     dice, table, done, revision = Random(2), DictTable(), 0, 1
     while done < 100:

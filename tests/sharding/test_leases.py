@@ -182,7 +182,7 @@ def test_a_dropped_range_leaves_no_index():
     assert [row[9:] for row in shard.table.rows if row.startswith(b"k")] == [b"b"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_many_leases_end_in_few_transactions_and_none_is_divided(keyspace, monkeypatch):
     monkeypatch.setattr(leases, "MAX_BYTES_TOGETHER", 20_000)
     ids, coordinator = range(100, 700), keyspace.coordinator

@@ -88,7 +88,7 @@ def many_reads(*first):
 # ---- Results ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("writes", [(), (Put(b"b"),), (Put(b"z"),), (Put(b"z"), Put(b"a", LARGE))], ids=len)
 def test_too_large_results_are_refused_before_they_are_built(keyspace, writes, monkeypatch):
     monkeypatch.setattr(results, "MAX_RESULT_BYTES", 1 << 20)
@@ -99,7 +99,7 @@ def test_too_large_results_are_refused_before_they_are_built(keyspace, writes, m
     assert count(keyspace) == 1 and not any(keyspace.locks().values())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_entry_of_an_older_member_gets_its_locks_without_its_results():
     """Older members have executed it. So it must have the same effect."""
     group = group_with([(b"a", LARGE)])
@@ -123,7 +123,7 @@ def test_only_the_coordinator_builds_large_results(keyspace):
     assert max(map(len, replies)) < 100
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_results_that_grow_after_the_check_of_an_upgrading_cluster_are_refused(keyspace, monkeypatch):
     monkeypatch.setattr(results, "MAX_RESULT_BYTES", 1 << 20)
     works = keyspace.coordinator.execute(Put(b"a", LARGE)), keyspace.coordinator.execute(many_reads(Put(b"b")))
@@ -259,7 +259,7 @@ def single_writes_beside_single_ranges(size):
     return [Prepare(txn(1, number), 1, *part) for number, part in enumerate(parts)]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("order", [1, -1], ids=["ranges first", "writes first"])
 @pytest.mark.parametrize("commands", [writes_beside_ranges, single_writes_beside_single_ranges])
 def test_the_work_for_locks_grows_like_their_number(commands, order):
@@ -285,7 +285,7 @@ def puts_and_ranges(coordinator, size):
     return coordinator.execute(Txn((), (*operations, Put(b"z"))))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("request_of", [deletions_and_puts, overlapping_reads, puts_and_ranges])
 def test_the_work_for_a_request_grows_like_its_size(request_of):
     def work(size):

@@ -142,7 +142,7 @@ def test_the_source_removes_compacted_history_while_it_keeps_its_copy(keyspace):
     assert len(run(ask(LEFT, ReadVersions(KeyRange(b"", b"c"), revision, 1 << 20, b""))).versions) == 1
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 def test_money_is_neither_made_nor_lost_while_ranges_move(keyspace, monkeypatch, seed):
     monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 5)
@@ -259,7 +259,7 @@ def test_another_node_continues_or_cancels_a_move(keyspace, steps, cancel):
     assert sorted(held) == [(b"", Holding.NOTHING), (b"", Holding.OWNED)]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("callers", "size"), [(16, 40_000), (150, 10)])
 def test_a_move_ends_while_callers_write_faster_than_small_pages_copy(keyspace, monkeypatch, callers, size):
     monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 2000 if size > 10 else 150)
@@ -307,7 +307,7 @@ def test_no_limit_delays_a_range_that_an_earlier_attempt_has_frozen(keyspace):
     assert owners(keyspace)[b"c"] == RIGHT
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_idle_source_removes_a_moved_range(keyspace):
     coordinator = keyspace.coordinator
     keyspace.finish(*[keyspace.start(coordinator.execute(Put(b"f%d" % number, b"v"))) for number in range(1500)])

@@ -5,7 +5,7 @@ import pytest
 from tests.sharding import queue_model
 from tests.sharding.protocol_model import MUTANTS, WORLDS, explore
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def test_transactions_are_strictly_serializable_in_every_run_of_a_small_world():

@@ -201,7 +201,7 @@ class MovingRange:
         assert self.owner.read(query).changes == self.model.read(query).changes
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(share(90)))
 def test_random_moves_and_compactions_lose_nothing_and_leave_nothing(seed, monkeypatch):
     dice = Random(seed)

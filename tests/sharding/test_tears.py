@@ -61,7 +61,7 @@ def compare(of_ledger, of_group):
     return tear_of({LEDGER: after(LEDGER, of_ledger), GROUP: after(GROUP, of_group)}.get)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("history", HISTORIES.values(), ids=HISTORIES)
 def test_one_history_has_no_tear_however_it_advances_during_the_check(history):
     for moments in map(list, combinations_with_replacement(range(len(history) + 1), 5)):

@@ -194,7 +194,7 @@ def test_a_reservation_waits_for_its_turn_and_its_commit_passes_the_waiters(keys
     assert keyspace.finish(put)[0].revision == 3
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("size", [1, 70_000], ids=["batch", "general"])
 def test_nodes_of_a_held_cluster_share_a_key_without_the_new_commands(keyspace, size):
     busy, other = (node(number, version=lambda: VERSION_14) for number in (2, 3))

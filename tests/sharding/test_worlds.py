@@ -15,7 +15,7 @@ from .sweeps import FORGETFUL, SEEDS
 from .workloads import Bank, HotKey, ListAppend, LongFork, Phantoms, Registers, Scattered, Together, Workload, WriteSkew
 from .worlds import Faults, World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 MUST_SEE = ("crashes", "repeated commits", "Abort", "Floored", "Split", "Adopt")

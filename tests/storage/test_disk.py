@@ -404,7 +404,7 @@ os.read(0, 1)
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("a process that is killed")
 def test_a_killed_process_loses_nothing_acknowledged(tmp_path: Path, loop: Loop) -> None:
     for life in range(1, 3):

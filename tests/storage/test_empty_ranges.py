@@ -70,7 +70,7 @@ def test_lookups_in_any_order_find_out_that_a_section_is_empty(store, searched):
     assert len(searched) < 2_500
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_reads_agree_with_a_dictionary_also_if_scans_begin_after_later_writes(store, monkeypatch, seed):
     monkeypatch.setattr(empty_ranges, "ASCENDING_MISSES", 2)

@@ -14,7 +14,7 @@ from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.row_counts import RowCounts, read_row_counts
 from tests.storage.table_steps import LOOPS, P, flush
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 MEMTABLE = 256 << 10
 ROW_BYTES = 4_000

@@ -79,7 +79,7 @@ def test_a_new_log_writes_no_file_of_the_common_family(history: IndexedHistory) 
     assert families.common.property_int_value("rocksdb.total-sst-files-size") == size > 0
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("reopens", [False, True])
 def test_the_index_is_loaded_at_each_stage_of_the_change_of_format(history: IndexedHistory, reopens: bool) -> None:
     def check(number: bytes, families: set[str]) -> None:
@@ -174,7 +174,7 @@ def test_a_crash_keeps_the_last_flush_of_all_families(history: IndexedHistory, t
         assert visible_rows(MvccTable(store, P, 0)) == flushed
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @LINUX
 def test_a_failed_flush_writes_no_family(tmp_path: Path) -> None:
     """The disk has room for the files of two families, but not for the third."""

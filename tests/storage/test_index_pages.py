@@ -54,7 +54,7 @@ def test_the_pages_do_the_same_as_lists_of_buckets(count: int) -> None:
                 assert memory[offset : offset + BUCKET_BYTES] == (entries + END).ljust(BUCKET_BYTES, b"\0")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @linux_only
 def test_a_large_page_among_thousands_of_small_ones_costs_only_its_own_size() -> None:
     pages = IndexPages(2048)

@@ -201,7 +201,7 @@ def test_the_log_shrinks_with_the_index() -> None:
     logged.check()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_written_bytes_of_a_change_do_not_grow_with_the_number_of_keys() -> None:
     chance = random.Random(1)
     for keys in (200, 2000, 20_000):

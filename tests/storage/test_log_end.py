@@ -54,7 +54,7 @@ def assert_damaged(disk):
     assert read_undamaged_records(disk, ME)[1]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("filler", [b"", b"\0", b"\xff"])
 def test_a_log_that_is_cut_at_any_byte_is_damaged(disk, filler):
     name = max(disk.files)
@@ -73,7 +73,7 @@ def test_a_log_without_its_newest_segments_is_damaged(disk):
         assert_damaged(disk)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("crash", ["power cut", "kill"])
 def test_a_crash_at_any_step_is_no_damage(disk, crash):
     for step in range(1, len(disk.steps) + 1):

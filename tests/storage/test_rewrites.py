@@ -14,7 +14,7 @@ from ostraka.storage.table import rocks
 from ostraka.storage.table.rocks_store import RocksStore
 from tests.storage.table_steps import LOOPS, P, compact, flush
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 MEMTABLE = 256 << 10

@@ -93,7 +93,7 @@ ACTS = st.tuples(
 )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @settings(max_examples=share(200))
 @given(acts=st.lists(ACTS, max_size=60), cache_size=st.sampled_from([0, 1, 900, 1 << 20]))
 def test_a_cached_read_equals_an_uncached_one(acts: list[tuple[str, int, bytes]], cache_size: int) -> None:
@@ -359,7 +359,7 @@ def test_rows_that_are_flushed_with_a_drop_count_towards_the_size(store: Store) 
     assert live_size(store, new) > 10_000
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @given(steps=_STEPS)
 @settings(
     max_examples=60,
@@ -466,7 +466,7 @@ def test_a_kill_reverts_the_table_to_its_last_flush(tmp_path: Path) -> None:
     store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("a second process")
 def test_each_killed_process_leaves_a_complete_commit() -> None:
     command = [sys.executable, "-m", "tests.soak.table", "--processes", "30"]
@@ -537,7 +537,7 @@ def fixed_steps(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(deleted_rows, "MIN_LOST_SECONDS", 0.0)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_long_keys_are_counted_and_scanned_with_limited_memory(fixed_steps: None, store: Store) -> None:
     table = store.table(P)
     for number in range(30):

@@ -9,7 +9,7 @@ import pytest
 
 from tests.storage.table_model import PREFIXES, SEEDS, Compared
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 STEPS = 250

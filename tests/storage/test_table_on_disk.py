@@ -252,7 +252,7 @@ def test_an_unknown_format_is_refused_untouched(tmp_path: Path, number: int, rea
     assert before == {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_table_can_have_more_files_than_the_process_may_open(tmp_path: Path) -> None:
     write_many_files(tmp_path, 80)
     with few_files(60):
@@ -295,7 +295,7 @@ def test_a_compaction_without_enough_space_is_refused(tmp_path: Path, monkeypatc
     store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_compaction_fails_at_a_damaged_block(tmp_path: Path) -> None:
     store, _ = written(tmp_path, times=2)
     for file in _tables(tmp_path):
@@ -307,7 +307,7 @@ def test_a_compaction_fails_at_a_damaged_block(tmp_path: Path) -> None:
         store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @LINUX
 def test_the_table_works_after_a_compaction_ran_out_of_space(tmp_path: Path) -> None:
     store, table = written(tmp_path, times=2)
@@ -348,7 +348,7 @@ def require_first_commit(path: Path) -> None:
     store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @LINUX
 def test_a_full_disk_leaves_no_half_of_a_commit(tmp_path: Path) -> None:
     store = with_room_for_one_file(tmp_path)
@@ -358,7 +358,7 @@ def test_a_full_disk_leaves_no_half_of_a_commit(tmp_path: Path) -> None:
     require_first_commit(tmp_path)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @LINUX
 def test_a_store_that_is_never_closed_leaves_no_half_of_a_commit(tmp_path: Path) -> None:
     """The database is closed when Python deletes the store."""
@@ -367,7 +367,7 @@ def test_a_store_that_is_never_closed_leaves_no_half_of_a_commit(tmp_path: Path)
     require_first_commit(tmp_path)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_no_write_waits_for_a_slow_disk(tmp_path: Path) -> None:
     """A waiting write would stop the whole process. With `no_slowdown` RocksDB raises an error instead."""
     store = RocksStore(tmp_path, SimpleQueue().put, memtable=64 << 10)
@@ -402,7 +402,7 @@ def test_the_new_format_is_soon_durable(tmp_path: Path) -> None:
     store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_format_does_not_change_during_a_flush(tmp_path: Path) -> None:
     """A flush in an older format writes only the common family, so the history could be missing after a crash."""
     store, table = written(tmp_path)
@@ -452,7 +452,7 @@ def test_the_format_changes_after_an_error_of_the_disk(tmp_path: Path) -> None:
     again.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_format_changes_later_if_no_file_can_be_opened(tmp_path: Path) -> None:
     for more in range(5):
         store = RocksStore(tmp_path / str(more), lambda callback: None)
@@ -468,7 +468,7 @@ def test_the_format_changes_later_if_no_file_can_be_opened(tmp_path: Path) -> No
         again.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_flush_waits_for_its_rows_while_another_one_is_running(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, lambda callback: None)
     store.use_newest_format()
@@ -588,7 +588,7 @@ def test_a_deleted_history_frees_its_space_after_some_flushes(tmp_path: Path, ne
     store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_small_files_of_the_history_are_merged(tmp_path: Path) -> None:
     loop: Loop = SimpleQueue()
     store = RocksStore(tmp_path, loop.put)
@@ -606,7 +606,7 @@ def test_small_files_of_the_history_are_merged(tmp_path: Path) -> None:
     store.close()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_manifest_stays_small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rocks, "MAX_MANIFEST_BYTES", 2000)
     store, _ = written(tmp_path, times=40)
@@ -690,7 +690,7 @@ def test_no_compaction_begins_after_the_store_is_closed(tmp_path: Path) -> None:
     assert outcomes == []
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_closing_does_not_wait_for_a_long_compaction(tmp_path: Path) -> None:
     """The compaction is interrupted, and no failure is reported."""
     loop: Loop = SimpleQueue()

@@ -152,7 +152,7 @@ def test_a_damaged_entry_is_reported_and_not_returned(damage: str) -> None:
     assert isinstance(error, Corruption) == (damage != "unreadable")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("stride", [1, 200, 64 << 10])
 def test_random_appends_truncations_releases_and_restarts_are_consistent(
     stride: int, monkeypatch: pytest.MonkeyPatch

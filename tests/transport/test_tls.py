@@ -189,7 +189,7 @@ def test_the_common_name_is_no_host_name(authority: Authority, caplog: pytest.Lo
     assert "localhost.crt has no subject alternative name" in caplog.text
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "extensions", "said", "hint"),
     [

@@ -137,7 +137,7 @@ def send_hellos(count):
     return callers
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_hellos_and_answers_that_arrive_together_do_not_block_the_loop(credentials):
     """A machine that reconnects thousands of clients is too busy to answer at first."""
     with slow_port(credentials) as port:
@@ -150,7 +150,7 @@ def test_hellos_and_answers_that_arrive_together_do_not_block_the_loop(credentia
         assert port.longest_delay < 4 * STEP_TIME
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_above_its_capacity_a_port_completes_as_many_handshakes_as_it_can_and_says_so(credentials):
     with slow_port(credentials, round_trip=0.15) as port:
         times = asyncio.run(port.call_many(12 * 2 * CAPACITY, interval=1 / (2 * CAPACITY), timeout=3))
@@ -159,7 +159,7 @@ def test_above_its_capacity_a_port_completes_as_many_handshakes_as_it_can_and_sa
     assert [each.partition(":")[0] for each in port.problems] == ["TLS handshakes are behind"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_callers_that_connect_again_and_again_starve_nobody(credentials):
     async def call_four_times(port):
         return [await port.call() for _ in range(4)]
@@ -171,7 +171,7 @@ def test_callers_that_connect_again_and_again_starve_nobody(credentials):
         assert max(map(max, asyncio.run(all_callers(port)))) < 2.5
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("timeout", [None, 1], ids=["patient", "impatient"])
 def test_a_flood_from_one_address_hardly_delays_another(credentials, timeout):
     with slow_port(credentials) as port:
@@ -179,14 +179,14 @@ def test_a_flood_from_one_address_hardly_delays_another(credentials, timeout):
         assert max(asyncio.run(port.call_many(5, interval=0.5))) < 1  # The flood needs 6 s.
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_full_port_aborts_no_handshake_for_its_own_delay(credentials):
     with slow_port(credentials, max_handshakes=2 * CAPACITY) as port:
         assert None not in asyncio.run(port.call_many(4 * CAPACITY))
     assert not any("aborted" in each for each in port.problems)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_callers_that_stall_delay_nobody_and_time_out(credentials):
     with slow_port(credentials) as port:
         stalled = send_hellos(20)

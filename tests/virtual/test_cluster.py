@@ -17,7 +17,7 @@ from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.real import real_cluster
 from tests.virtual.system.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_compactions_end_before_a_virtual_thread_continues(tmp_path):
         assert len(list(tmp_path.glob("*.sst"))) == 1
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_variables_of_a_virtual_process_reach_no_later_real_one(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         cluster.found(1)

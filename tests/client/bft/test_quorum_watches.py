@@ -306,7 +306,7 @@ FAULTS = (
 )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault) -> None:
     """During the watch, keys change, and connections to correct members are lost."""
@@ -343,7 +343,7 @@ async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault)
         assert client._calls.open_watches == 0 and not any(client._calls.unconfirmed_bytes.values())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_lying_member_is_never_believed_in_any_order_of_reports() -> None:
     """Thousands of random orders of reports: three members are correct, and the fourth reports anything."""
     for seed in range(2000):
@@ -442,7 +442,7 @@ async def test_a_further_progress_request_keeps_the_answers_to_the_first(tmp_pat
         watch.cancel()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_paused_watch_stops_reading_from_all_members(tmp_path) -> None:
     store = Store()
     cluster = FaultyCluster(tmp_path, store)

@@ -22,7 +22,7 @@ from tests.costs.one_member import simulate
 from tests.costs.requests import Data
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 READ_AND_COMMIT = ["Txn", "Commit"]
 

@@ -16,7 +16,7 @@ from tests.client.both_keyspaces import ON_OSTRAKA, client, keyspace  # noqa: F4
 from tests.client.typed_json.records import BERLIN, KINDS, record
 from tests.releases.values import programs
 
-pytestmark = [pytest.mark.cluster, *ON_OSTRAKA]
+pytestmark = [pytest.mark.medium, *ON_OSTRAKA]
 
 ROWS = 12  # The fixture `keyspace` reduces pages and steps to 3 rows.
 GENERATED = object()  # In the model: a default factory chooses this value, and nobody has read it yet.

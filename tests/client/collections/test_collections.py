@@ -123,7 +123,7 @@ def test_each_kind_of_class_keeps_its_values_and_their_order(client, kind):
     assert sales.get((shop, noon)) == late and sales.find(price=9.5) == [late]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_ranges_and_pages(client):
     orders = orders_of(client, ("customer", "id"))
     for number in range(-3, 11):
@@ -324,7 +324,7 @@ def test_row_and_index_agree_after_a_new_default_or_validator(client):
     assert json.loads(client.get("orders/@row/p500:3#").value) == {"id": 3, "name": "ann", "count": 1}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("interruption", [ZeroDivisionError, KeyboardInterrupt])
 def test_a_rewrite_changes_each_row_once_despite_interruptions_and_writes(client, interruption):
     (orders, row), (newer, new) = version(client, "cents", cents=int), version(client, cents=int, note=str)
@@ -547,7 +547,7 @@ def test_rows_of_a_release_without_validation_open(client):
     assert orders.find(email="bob@example.com") == [orders.delete("A")] == [expected] and not list(orders.scan())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_reads_store_only_defaults_that_vary_and_never_in_their_transaction(client):
     older, old = version(client, text=(str, "x" * 650_000))  # Together, the rows are too large for one commit.
     for number in range(4):
@@ -564,7 +564,7 @@ def test_reads_store_only_defaults_that_vary_and_never_in_their_transaction(clie
     assert t.revision == 0 and list(orders.scan(end=9)) == rows
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kind", "values"),
     [
@@ -609,7 +609,7 @@ def test_rows_that_are_read_together_are_those_of_the_snapshot(client):
         orders.put(Order(0, email="no entry changes"))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_insert_whose_reply_is_lost_does_not_find_its_own_row(client, endpoint, keyspace):
     async with (
         Proxy(endpoint, Random(1), 8) as proxy,

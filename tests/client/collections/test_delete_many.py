@@ -16,7 +16,7 @@ from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
 from tests.client.both_keyspaces import keyspace as keyspace
 
-pytestmark = [pytest.mark.cluster, *ON_OSTRAKA]
+pytestmark = [pytest.mark.medium, *ON_OSTRAKA]
 
 BATCH = 4
 ROWS = 12

@@ -9,7 +9,7 @@ from ostraka.errors import NoSpace
 from tests.client.typed_json.records import record
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 BY_RANK = ("user", "rank")
 

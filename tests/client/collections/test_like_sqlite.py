@@ -16,7 +16,7 @@ from tests.client.typed_json.records import KINDS, record
 from tests.seeds import share
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 CALLS = 60  # For each deploy.
 VALUES = {

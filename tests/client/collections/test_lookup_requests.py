@@ -13,7 +13,7 @@ from ostraka.errors import Conflict, Refused
 from ostraka.server.kv import mapping, ranges
 from tests.costs.one_member import simulate
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @dataclass

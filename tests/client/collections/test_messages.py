@@ -12,7 +12,7 @@ from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, Refused
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from tests.client.typed_json.records import record
 from tests.releases import BLOCK, ROOT
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 NOON = datetime(2026, 3, 1, 12)
 HOUR = timedelta(hours=1)

@@ -7,7 +7,7 @@ import pytest
 from ostraka.client.typed_json.advice import warn_once
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @dataclass

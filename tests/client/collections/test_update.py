@@ -17,7 +17,7 @@ from ostraka.errors import AlreadyExists, Conflict
 from tests.client.typed_json.records import KINDS, record
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from ostraka.errors import Unavailable
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def lose_replies(cluster, node):

@@ -359,7 +359,7 @@ print("fine")
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("gevent in its own process")
 def test_the_client_works_with_gevent(endpoint: str) -> None:
     done = subprocess.run(

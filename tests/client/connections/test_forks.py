@@ -15,7 +15,7 @@ from ostraka.errors import Lost, NotExecuted
 from ostraka.recipes import Configuration, DoubleBarrier, Queue, Registry
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.real("forks"),
     pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning"),
 ]

@@ -142,7 +142,7 @@ def test_a_child_has_its_own_connection_and_session(client):
     assert client.get("n").value == b"30"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @only_ostraka
 def test_leases_and_watches_go_on_while_a_direct_call_is_paused(client):
     def pause(*arguments):
@@ -159,7 +159,7 @@ def test_leases_and_watches_go_on_while_a_direct_call_is_paused(client):
         assert not lease.lost.is_set()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @only_ostraka
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_an_interrupt_at_any_instruction_spoils_no_later_call(client):
@@ -187,7 +187,7 @@ def test_an_interrupt_at_any_instruction_spoils_no_later_call(client):
     gc.collect()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @only_ostraka
 def test_a_handler_can_call_the_client_at_any_instruction(client):
     def work():

@@ -180,7 +180,7 @@ def guarded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         yield cluster
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("etcd's server, and ours beside it")
 def test_errors_name_the_missing_permission_or_login(guarded: Cluster) -> None:
     with Client(guarded.endpoints, user="ada", password=PASSWORD) as client:
@@ -220,7 +220,7 @@ async def test_a_watch_ends_when_its_user_loses_the_permission(guarded: Cluster)
         await root.call(f"{AUTH}UserGrantRole", etcd.AuthUserGrantRoleRequest(user="ada", role="ada"))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("etcd's server, and ours beside it")
 async def test_everything_continues_after_the_server_has_forgotten_the_token(guarded: Cluster) -> None:
     """Watch, lease, lock and leadership. The restart also ends all connections."""

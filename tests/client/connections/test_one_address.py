@@ -135,7 +135,7 @@ async def test_a_sole_server_that_pauses_keeps_its_calls_and_gets_few_connection
         assert first.connections == [connection] and len(first.calls) == 11 and len(chosen) <= 4
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("outage", "most"), [("refuses", 15), ("waits", 35)])
 async def test_a_cluster_without_a_leader_gets_few_connections(outage, most):
     async with balanced(misses=1000) as (client, first, _, chosen):

@@ -46,7 +46,7 @@ async def test_fast_endpoints_take_turns_and_get_no_probes():
         assert min(count_calls(servers)) >= 8 and not any(each.probes for each in servers)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("way_to_leader", [0.03, 0.3])
 async def test_calls_go_to_the_nearest_site(way_to_leader):
     servers = [Distant(round_trip, way_to_leader) for round_trip in (0.001, 0.03, 0.25)]
@@ -57,7 +57,7 @@ async def test_calls_go_to_the_nearest_site(way_to_leader):
         assert count_calls(servers)[1:] == [0, 0]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("work", [0.1, 0.8, 1000])
 async def test_a_slow_endpoint_gets_only_probes_until_it_recovers(work):
     slow, *_ = servers = [Distant(work=0.002) for _ in range(3)]

@@ -205,7 +205,7 @@ def test_files_are_checked_when_the_client_is_created(ca: Authority, cert: str, 
         Client(["h:1"], cert=ca.directory / cert, cert_key=ca.directory / key)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_key_needs_its_certificate(ca: Authority) -> None:
     with pytest.raises(ValueError, match="cert_key needs cert"):
         AsyncClient(["h:1"], cert_key=ca.directory / "client.key")

@@ -22,7 +22,7 @@ from tests.client.connections.direct_calls import until, with_handler_at
 from tests.seeds import IS_SOAK
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.real("interrupts of real threads"),
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
 ]

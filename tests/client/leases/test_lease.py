@@ -30,7 +30,7 @@ def renews_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lease, "RENEWALS_PER_TTL", 120)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.usefixtures("renews_often")
 async def test_a_lease_keeps_its_keys_until_it_is_revoked(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
@@ -181,7 +181,7 @@ async def test_a_lease_is_granted_once_even_if_the_reply_is_lost() -> None:
                 await hasty.lease(5).__aenter__()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_closed_client_renews_no_leases(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         held, lock = client.lease(60), client.lock("left", ttl=2)

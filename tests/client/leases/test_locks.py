@@ -211,7 +211,7 @@ async def test_an_election_has_one_leader_after_another(endpoint: str) -> None:
         await asyncio.wait([watching])
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("etcdctl")
 async def test_locks_of_etcdctl_and_of_this_client_exclude_each_other(endpoint: str) -> None:
     environment = {**os.environ, "ETCDCTL_API": "3"}
@@ -238,7 +238,7 @@ async def test_locks_of_etcdctl_and_of_this_client_exclude_each_other(endpoint: 
         await lock.release()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("races of threads")
 def test_locks_and_elections_for_threads(endpoint: str) -> None:
     inside, maximum, tokens = 0, 0, []
@@ -277,7 +277,7 @@ def test_locks_and_elections_for_threads(endpoint: str) -> None:
                     client.lock("other").acquire(timeout=0.1)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["lock", "shared lease", "write lock", "semaphore"])
 def test_locks_follow_the_idioms_of_threading(endpoint, kind):
     with Client(endpoint) as client, client.lease(60) as lease:

@@ -85,7 +85,7 @@ def test_a_lock_outlives_connections_that_take_no_more_data(tmp_path, found):
         asyncio.run(run())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_lease_gets_second_connections_only_while_other_calls_hold_all_streams():
     def connections():
         return len(one.connections), len(other.connections)

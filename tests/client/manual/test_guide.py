@@ -24,7 +24,7 @@ ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 OTHER_KEYS = ("/registry/pods/a", "app/log-level", "balance", "counter", "jobs/7", "n/7", "orders/7", "users/7", "~")
 WITH_ERRORS_FOR_WARNINGS = "import sys, warnings; warnings.simplefilter('error'); exec(sys.argv.pop())"
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the manual's programs")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the manual's programs")]
 
 
 def examples():

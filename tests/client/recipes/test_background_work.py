@@ -132,7 +132,7 @@ async def test_a_waiting_worker_wakes_for_the_earliest_delay(endpoint):
                 await queue.put("", delay=wrong)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_bad_item_that_can_not_move_waits_too(endpoint):
     async with AsyncClient([endpoint]) as client, sharing(client, retry_delay=100) as queue:
         await queue.put("bad")
@@ -192,7 +192,7 @@ async def test_items_are_added_and_done_only_with_their_transaction(member):
             await queue.put("x", transaction=AsyncClient([member], keyspace="other").transaction())
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_steps_in_transactions_count_once_and_only_committed_ones_are_undone(member):
     async def take(step, t):
         await t.put("n", str(int((await t.get("n")).value) + 1))
@@ -242,7 +242,7 @@ async def test_the_transaction_of_a_step_commits_once(member, monkeypatch, fault
         assert (await client.get("n")).value == b"1"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_workers_finish_crashed_started_and_sleeping_runs(endpoint):
     log = []
 

@@ -102,7 +102,7 @@ async def replica(endpoint, function, **options):
     await working
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("missed", "hours"), [("all", [1, 2, 3, 4, 5]), ("last", [1, 5])])
 async def test_each_time_runs_once_between_deploys_and_after_an_outage(endpoint, clock, missed, hours):
     def note(run):
@@ -159,7 +159,7 @@ PeriodicJob(client, "job", every=0.1, ttl=2).work(report)
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("a process that is killed")
 def test_a_run_whose_process_is_killed_is_repeated_and_its_write_happens_once(member):
     for count in ("2", "5"):

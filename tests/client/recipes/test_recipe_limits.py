@@ -92,7 +92,7 @@ async def test_locks_elections_and_registries_ignore_longer_names(endpoint):
             assert [each.address for each in mail.instances()] == ["unix:///mail"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_the_largest_item_is_taken_by_one_worker_at_a_time(endpoint):
     async with (
         AsyncClient([endpoint]) as client,
@@ -137,7 +137,7 @@ async def test_only_the_oldest_worker_takes_items_of_a_full_database(endpoint):
             assert await new.length() == 0
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("delay", [0, 1e-6])
 async def test_many_workers_need_few_calls_for_an_item(endpoint, delay):
     """A dead worker has left its announcement. One worker needs 4 calls for an item, and 16 racing ones need 24."""
@@ -157,7 +157,7 @@ async def test_many_workers_need_few_calls_for_an_item(endpoint, delay):
     assert sorted(values) == [*range(128)] and len(calls) < 8 * 128
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_take_waits_through_an_outage(endpoint, caplog):
     async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs:
         waiting = asyncio.create_task(taken(jobs))
@@ -209,7 +209,7 @@ async def test_a_queue_can_be_emptied_while_the_database_is_full(endpoint):
         assert (await taken(new)).value == b"a"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_instance_registers_again_after_an_outage(endpoint, caplog):
     async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
         async with AsyncRegistry(client, "mail").register("here:25", ttl=5) as registration:
@@ -297,7 +297,7 @@ async def leave(client, begin):
         begin()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("loses_reply", [False, True])
 @pytest.mark.parametrize("call", [run_saga, count, proclaim, leave])
 async def test_no_call_is_called_not_executed_after_its_effect(endpoint, call, loses_reply, monkeypatch):

@@ -29,7 +29,7 @@ from ostraka.recipes import (
 from .recipe_steps import keys, until
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_waits_have_a_limit_and_leave_nothing_behind(endpoint):
     async with AsyncClient([endpoint]) as client:
         barrier = AsyncBarrier(client, "gate", timeout=0.1)
@@ -157,7 +157,7 @@ async def test_a_double_barrier_refuses_more_clients_and_survives_a_dead_round(e
             assert second.token > first.token
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_item_is_done_together_with_its_results(endpoint):
     async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as queue:
         await queue.put("first")
@@ -332,7 +332,7 @@ async def test_a_configuration_is_read_again_if_changes_were_compacted(endpoint,
             assert dict(settings) == {"b": "3", "c": "4"} and not changes[3].after_gap
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_recipes_for_threads(endpoint):
     with Client([endpoint]) as client:
         changes, changed = [], threading.Event()

@@ -134,7 +134,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("child processes")
 def test_a_job_can_start_and_end_child_processes(member):
     ended = subprocess.run([sys.executable, "-c", WITH_CHILDREN, member], capture_output=True, text=True, check=False)

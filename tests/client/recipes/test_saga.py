@@ -107,7 +107,7 @@ async def test_a_process_that_has_lost_its_lock_writes_nothing(endpoint):
         assert log == ["flight", "hotel", "car"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_progress_with_an_unknown_outcome_is_saved_once(endpoint, monkeypatch):
     log = []
     async with AsyncClient([endpoint]) as client:
@@ -210,7 +210,7 @@ UNSAVED = {
 }
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("act", UNSAVED.values(), ids=UNSAVED)
 async def test_a_step_that_can_not_be_saved_is_undone(endpoint, act):
     log = []
@@ -345,7 +345,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("a process that is killed")
 async def test_another_process_continues_after_kill_9(endpoint):
     with subprocess.Popen([sys.executable, "-c", CRASHING, endpoint], stdout=subprocess.PIPE) as dying:

@@ -161,7 +161,7 @@ async def test_a_step_that_exceeds_its_timeout_ends_before_its_undo(member, is_a
     assert log == ["end", "end", "undo"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_long_pauses_are_saved_and_end_with_their_time_limit(endpoint, clock):
     saga, times, start = Saga("trip", attempts=2), [], clock.seconds
 
@@ -182,7 +182,7 @@ def test_long_pauses_are_saved_and_end_with_their_time_limit(endpoint, clock):
             saga.step(**wrong)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["plain", "transaction", "impossible"])
 async def test_a_run_that_is_cancelled_at_any_moment_is_undone_or_refuses(member, kind):
     """The cancellation comes before each request in turn."""
@@ -226,7 +226,7 @@ async def test_a_run_that_is_cancelled_at_any_moment_is_undone_or_refuses(member
         assert moment > 8
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_sleeping_run_is_undone_as_soon_as_it_is_cancelled(endpoint):
     saga = saga_of(lambda step: step.sleep_after(3600))
     async with AsyncClient(endpoint) as client:
@@ -247,7 +247,7 @@ async def test_a_sleeping_run_is_undone_as_soon_as_it_is_cancelled(endpoint):
         assert await keys(client, "sagas/") == ["sagas/trip/2"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_step_that_conflicts_with_its_own_commits_gets_no_further_attempt(member):
     async def pay(step, t):
         await t.get("n")
@@ -300,7 +300,7 @@ def test_a_failure_has_its_traceback_in_the_log_the_error_and_the_run(member, cl
     assert main(["saga", "trip", "1", "--endpoints", member]) == 0 and f"    return {line}\n" in capsys.readouterr().out
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_finished_runs_expire_with_few_leases(endpoint):
     saga = Saga("trip", keep_finished=86_400)
     saga.step(lambda step: step.sleep_after(step.data))

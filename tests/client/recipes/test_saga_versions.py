@@ -118,7 +118,7 @@ with Client(sys.argv[1]) as client:
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @needs_history
 @pytest.mark.real("a process of the last release")
 def test_a_worker_of_the_last_release_leaves_new_runs_alone(client, tmp_path):
@@ -229,6 +229,6 @@ def test_an_older_version_keeps_the_new_fields_of_the_data(monkeypatch, make, is
         deploy(("gift", bool))[1].value(progress, DATA)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_class_can_replace_a_dict():
     assert repr(values(Credit).value(saved(values(Any).first({"at": NOON})), DATA)) == repr(Credit(NOON))

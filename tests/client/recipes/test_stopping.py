@@ -82,7 +82,7 @@ async def stopped_at(number, is_executed, endpoint, work):
     return is_reached.is_set()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("is_executed", [False, True])
 async def test_a_stop_during_any_request_repeats_no_finished_step_and_uses_no_attempt(member, is_executed):
     def pay(step):
@@ -232,7 +232,7 @@ else:
 """
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
 @pytest.mark.real("signals")
 def test_a_program_that_exits_at_sigterm_keeps_its_lock_for_longer_than_the_ttl(member, kind):

@@ -14,7 +14,7 @@ from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
 from tests.conftest import CONSENSUS
 from tests.timeouts import FOR_BULK_WORK
 
-pytestmark = [pytest.mark.cluster, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+pytestmark = [pytest.mark.medium, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from ostraka.errors import LeaseNotFound, SelfConflict
 from ostraka.harness.cluster import Cluster
 from tests.client.conftest import ALONE, create_keyspace
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("races of threads, on a member that the tests share")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("races of threads, on a member that the tests share")]
 DAY = 86_400
 
 

@@ -248,7 +248,7 @@ async def random_transaction(dice: Random, client: AsyncClient, keyspace: Keyspa
     return bool(own), conflict
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_random_transactions_give_the_same_answers_as_a_dict() -> None:
     keyspace = Keyspace(first="")
     for number in range(8):

@@ -8,7 +8,7 @@ from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.pbft.messages import Commit, HardState, NewView, Prepare, PrePrepare, ViewChange
 from ostraka.testing.engine_cluster import EngineCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Damaged(EngineCluster):

@@ -183,7 +183,7 @@ def test_a_deeply_nested_transaction_is_refused_before_its_permissions_are_read(
     assert Store().as_user("u", command) == errors.UNKNOWN_COMMAND
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_equal_the_reference_model(seed: int) -> None:
     """Random commands of random users, with changes of permissions between them. Some repeat an earlier request."""
@@ -307,7 +307,7 @@ def test_a_user_has_a_limited_number_of_tokens(monkeypatch: pytest.MonkeyPatch) 
     assert [bool(store.auth.token(each)) for each in (other, *own)] == [True, True, False, True, True]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_restarted_replica_evicts_the_same_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tokens, "MAX_TOKENS_PER_USER", 3)
     running, restarted, dice = Store(), Store(), Random(1)

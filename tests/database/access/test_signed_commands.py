@@ -16,7 +16,7 @@ from tests.database.local_database import entry
 
 from .arbitrary_values import any_value
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SIGNATURE = bytes(96)

@@ -117,7 +117,7 @@ def test_no_command_of_one_member_changes_the_cluster_or_another_member():
     assert four.do(1, c.UpdateMember(1, ("x" * 10_000,))) == error_messages.RECORD_TOO_LARGE
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_digests_and_certified_snapshots_are_right_during_a_deletion_in_steps(seed, monkeypatch):
     for name in ("ROWS_PER_ENTRY", "MIN_ROWS", "ROWS_PER_STEP"):

@@ -187,7 +187,7 @@ def test_version_14_deletes_the_addresses_that_one_member_has_piled_up(before, a
     assert len(four.addresses()) == after
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_no_commands_of_one_member_make_the_state_grow_for_ever(four):
     dice, sizes = Random(1), []
     for _ in range(3):

@@ -23,7 +23,7 @@ from tests.seeds import share
 
 from .random_commands import about_leases, commands
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 ALL = {"key": b"\0", "range_end": b"\0"}

@@ -77,7 +77,7 @@ def test_a_command_without_a_declaration_is_an_error(monkeypatch):
         runpy.run_path(declarations.__file__)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("state", STATES)
 def test_each_state_refuses_what_version_14_refuses(state):
     enter, refusal, expected = STATES[state]

@@ -115,7 +115,7 @@ def test_edits_that_come_with_replaced_members_are_not_excluded():
     assert CodeChoice(announced, 3, 0).preferred(code("a"), []) == code("a")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("use", "own_module", "other_module", "is_excluded"),
     [

@@ -11,7 +11,7 @@ from ostraka.database.ranges import key_counts
 from ostraka.model.requests import Request
 from tests.server.scripted import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("seed", range(3))

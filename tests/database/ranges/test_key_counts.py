@@ -14,7 +14,7 @@ from ostraka.database.ranges.pages import PageReader
 from ostraka.model.machine import Change
 from ostraka.storage.table.memory_store import MemoryStore
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from ostraka.database.ranges.listing import Counting, Listing
 from ostraka.database.ranges.pages import PageReader
 from ostraka.storage.table.memory_store import MemoryStore
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 NEWEST = 200

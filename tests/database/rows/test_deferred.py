@@ -11,7 +11,7 @@ from tests.database.rows.change_rows import original_of
 from tests.database.rows.table_histories import KEYS, History, unneeded_originals
 from tests.storage.table_steps import LOOPS, P, flush
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(params=["whole history", "compacted"])

@@ -231,7 +231,7 @@ def test_the_summary_of_a_pending_change_is_the_newest(history: IndexedHistory) 
     assert history.table.summary(b"c2") is None
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_large_row_is_not_indexed(history: IndexedHistory) -> None:
     """The stored copy of a large row refers to its original, which a compaction removes after the next change."""
     history.outdate()
@@ -593,7 +593,7 @@ STEP_WEIGHTS = {step.__name__: weight for step, weight in WEIGHTS.items()} | {
 }
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [*((Indexing, seed) for seed in range(SEEDS // 3)), *((IndexingInMemory, seed) for seed in range(SEEDS * 4))],

@@ -54,7 +54,7 @@ class Twins:
         assert list(self.table.scan(b"c", b"l")) == list(self.plain.table.scan(b"c", b"l"))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_rows_have_the_same_links_after_thousands_of_changes() -> None:
     """The links gain a level after 64 changes, and another after 4,096."""
     twins, changes = Twins(), 4096 + 130

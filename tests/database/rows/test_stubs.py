@@ -138,7 +138,7 @@ def random_command(chance, revision):
     return chance.choices(list(weights), list(weights.values()))[0]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("misses", [UNLIMITED, 20], ids=["plain", "indexed"])
 @pytest.mark.parametrize("seed", range(3))
 def test_replicas_with_and_without_stubs_agree_after_each_command(seed, misses, monkeypatch):
@@ -162,7 +162,7 @@ def test_replicas_with_and_without_stubs_agree_after_each_command(seed, misses, 
     assert seen > 200
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [*((Changing, seed) for seed in range(SEEDS // 3)), *((ChangingInMemory, seed) for seed in range(SEEDS))],

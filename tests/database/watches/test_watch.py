@@ -111,7 +111,7 @@ def test_earlier_changes_are_sent_in_batches_of_whole_revisions():
     assert events_of(watcher)[-1].revision == 6, "new changes come last"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @given(st.lists(st.tuples(st.sampled_from([None, 0, 1024, 1025, 2048, 3000]), st.booleans()), max_size=6))
 def test_a_change_keeps_a_previous_value_of_about_its_commands_size_and_it_equals_that_of_the_history(puts):
     db = WatchedDatabase()

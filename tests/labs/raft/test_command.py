@@ -85,7 +85,7 @@ def test_only_public_names_are_imported(file):
     assert {each.name for each in own.names} <= set(public_names()[own.module])
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_lesson_shows_the_real_report(grade):
     [report] = re.findall(r"\$ ostraka lab raft --grade my_raft.py\n(Stage 1.*?)```", PAGE, re.DOTALL)
     code, output = grade(MUTANTS["votes for any log"].changes)

@@ -18,14 +18,14 @@ CLASSIC = {
 }
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mistake_is_explained_in_its_stage(name):
     stage, explanation, changes = MUTANTS[name]
     assert explanation in failure_in(stage, engine_with(changes))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("stage", UNFINISHED)
 def test_a_stage_needs_no_rule_of_a_later_one(stage):
     engine = engine_with(UNFINISHED[stage])

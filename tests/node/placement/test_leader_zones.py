@@ -8,7 +8,7 @@ from ostraka.database import commands as c
 from ostraka.model.ids import MILLISECOND
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 GROUP = 2

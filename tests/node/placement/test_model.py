@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 MAX_VERSION = 5

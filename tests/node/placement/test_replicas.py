@@ -20,7 +20,7 @@ from ostraka.transport.peers import wire
 from tests.node.placement.reported_space import report_space
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 GROUP = 2

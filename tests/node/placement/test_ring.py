@@ -18,7 +18,7 @@ from tests.node.bucket_requests import add, ask, ring, with_bucket
 from tests.node.placement.reported_space import report_space
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 DEAD, SILENT, FULL = {"contact": Contact.DEAD}, {"contact": Contact.SILENT}, {"room": 0}

@@ -17,7 +17,7 @@ from tests.seeds import IS_SOAK
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 KEYS = [bytes([letter]) for letter in b"abcdef"]

@@ -79,7 +79,7 @@ class Pair:
         self.ends[1].to(2).call(7, request, SECOND, self.answers.setdefault(request, []).append)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("restarted", [(2,), (1, 2)])
 def test_a_call_is_carried_out_at_most_once_whatever_happens_to_frames_and_nodes(restarted):
     dice = random.Random(1)

@@ -20,7 +20,7 @@ from tests.conftest import replaces_compiled_code
 from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Watches:

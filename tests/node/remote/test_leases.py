@@ -7,7 +7,7 @@ from ostraka.sharding.steps import all_of
 
 from .spread import Spread
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def test_a_node_without_replicas_attaches_keys_in_a_batch_and_revokes_them():

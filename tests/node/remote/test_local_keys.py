@@ -7,7 +7,7 @@ from ostraka.server.services import routing
 from tests.server.sharded import ORDERS
 from tests.virtual.calls import Port
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def keys_at(cluster, node):

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RULES = ("needed entry", "seen in the group", "seen in the ledger", "wait for versions", "no locks", "no newer version")

@@ -33,7 +33,7 @@ from ostraka.transport.peers import wire
 from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def lag(cluster, node, group):

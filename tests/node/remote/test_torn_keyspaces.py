@@ -7,7 +7,7 @@ from ostraka.errors import Refused
 from tests.node.remote.fixed_placement import no_moves as no_moves
 from tests.virtual.inside import InspectedCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 LEDGER_NODE, GROUP_NODE = 4, 5

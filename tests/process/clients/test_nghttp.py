@@ -14,7 +14,7 @@ from ostraka.harness.cluster import Cluster
 from ostraka.transport.http2.frames import PREFIX
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.skipif(
         not (shutil.which("h2load") and shutil.which("nghttp")), reason="nghttp and h2load are not installed"
     ),

@@ -17,7 +17,7 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.harness.cluster import HOST, Cluster, free_ports
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 NGINX = """

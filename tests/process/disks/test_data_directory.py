@@ -32,7 +32,7 @@ from tests.process.disks.lying_server import NO_MAINTENANCE, SERVER
 from tests.process.recorder import fetch, leader_of, put, until
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 REFUSED = "is registered for it"

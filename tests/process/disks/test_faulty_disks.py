@@ -17,7 +17,7 @@ from tests.process.disks.damage import SEGMENT, flip, log_after_failure, make_un
 from tests.process.disks.lying_server import COMPACTS, SERVER
 from tests.process.recorder import Recorder, fetch, leader, put, settled, until, verify
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RECOVERED = "it votes and serves again"

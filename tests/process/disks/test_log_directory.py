@@ -14,7 +14,7 @@ from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def error(cluster: Cluster, node: MemberProcess, *flags: str) -> str:

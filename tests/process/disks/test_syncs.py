@@ -22,7 +22,7 @@ from tests.process.conftest import FAST
 from tests.process.disks.lying_server import COMPACTS, LEFT_OUT, NO_MAINTENANCE, SERVER
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 KEYS = 60

@@ -25,7 +25,7 @@ from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SIZE = 200 << 20  # Bytes of the volume.

@@ -26,7 +26,7 @@ from tests.process.formats import has_newest_format
 from tests.process.recorder import State, contents, fetch, put, settled, until
 from tests.timeouts import DURING_FAULTS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def cluster_of(directory: Path) -> int:

@@ -18,7 +18,7 @@ from tests.process.conftest import FAST
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("consensus", ["raft", "pbft"])

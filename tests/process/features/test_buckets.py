@@ -25,7 +25,7 @@ from tests.conftest import CONSENSUS
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")]
+pytestmark = [pytest.mark.medium, pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")]
 
 
 @pytest.fixture(scope="module")

@@ -30,7 +30,7 @@ from tests.process.member_changes import Members
 from tests.timeouts import DURING_FAULTS
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces"),
 ]
 

@@ -22,7 +22,7 @@ from tests.conftest import size
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(scope="module")

@@ -23,7 +23,7 @@ from tests.process.stored.make_cluster import KEYSPACES, MovableCluster, run
 from tests.releases import since
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 FIRST = {b"filler": FILLER, b"changed": b"first", b"deleted": b"first", b"recreated": b"first"}

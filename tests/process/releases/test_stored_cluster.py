@@ -22,7 +22,7 @@ from tests.process.stored.program import CUSTOMER, ORDERS, UNDECLARED, VISIT, Or
 from tests.releases import since
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(params=since("77ad1288"))

@@ -34,7 +34,7 @@ from tests.process.stored.make import ask
 from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shelf
 from tests.releases import RELEASES, since
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "8b6a9973": 8}

@@ -23,7 +23,7 @@ from tests.process.conftest import COMMAND
 from tests.process.recorder import until
 from tests.process.security.tls_settings import context, etcdctl, flags
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(scope="module")

@@ -268,7 +268,7 @@ def test_the_attempts_of_a_write_share_their_request_and_revision(world):
     assert first["request"] == session["ostraka-client"] + "/1" and again | {"time": ""} == first | {"time": ""}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_large_deletion_is_executed_although_its_caller_leaves_before_the_count(world):
     world.execute(c.CommitTransaction(0, (), tuple(c.Put(b"k%d" % number) for number in range(3000))))
     stream = world.stream(PATHS["KV/DeleteRange"], etcd.DeleteRangeRequest(key=b"k", range_end=b"l"))

@@ -22,7 +22,7 @@ from tests.virtual.calls import Connection
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 LOGIN = {"user": "root", "password": "secret"}
 TLS_PORT = 2479

@@ -16,7 +16,7 @@ from tests.seeds import with_long_searches
 from tests.server.audit.recipes import by_key, by_revision, needs_jq
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = [needs_jq, pytest.mark.cluster]
+pytestmark = [needs_jq, pytest.mark.medium]
 
 USERS = ("ann", "bob", "eve")
 FOLDERS = ("/app/", "/шоп")  # The end of the second prefix is not UTF-8.

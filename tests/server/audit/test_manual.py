@@ -72,7 +72,7 @@ def test_the_manual_finds_who_has_changed_or_deleted_a_key(tmp_path):
     assert users(downloads, "outcome") == [("bob", "executed")]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.skipif(not shutil.which("logrotate"), reason="logrotate is not installed")
 @needs_jq
 def test_logrotate_accepts_an_idle_node_and_the_search_finds_its_files(tmp_path):
@@ -86,7 +86,7 @@ def test_logrotate_accepts_an_idle_node_and_the_search_finds_its_files(tmp_path)
     assert list(tmp_path.glob("*.gz")) and [each["user"] for each in by_key(tmp_path, "a")] == ["0", "1", "3"]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_doctor_reports_a_node_without_the_setting_and_accepts_the_report_of_an_older_release(tmp_path):
     def different_settings():
         time.sleep(3)
@@ -174,7 +174,7 @@ def test_the_setting_has_a_flag_a_variable_and_a_key(tmp_path):
         assert str(configure(words, variables)[0].audit_log) == "-"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_embedded_node_lists_the_writes_of_its_program(tmp_path):
     async with ostraka.Node(data_dir=tmp_path / "data", audit_log=str(tmp_path / "audit.log")) as node:
         await node.client().put("a", "1")

@@ -65,7 +65,7 @@ def is_repeated(descriptor, field):
     return hasattr(getattr(schema.message(descriptor.full_name)(), field.name), "extend")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("user", ["root", "outsider"])
 def test_each_call_has_its_line_and_no_line_has_a_secret(user):
     world = AuditedShardedWorld()

@@ -57,7 +57,7 @@ def test_a_token_names_its_user_until_it_ends(tmp_path, method):
     assert tokens.caller(token, None) is None and other.caller(token, None) is None
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_claims_are_checked(tmp_path):
     private, public = files(tmp_path, "RS256")
     tokens = JwtTokens(JwtSettings("RS256", public, private), lambda: 1000.0)

@@ -173,7 +173,7 @@ async def test_a_long_reply_is_sent_in_pieces():
         assert status == 200 and [len(kv["value"]) for kv in json.loads(text)["kvs"]] == [300_000] * 4
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_long_reply_is_written_no_faster_than_it_is_read():
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1_000_000)))
@@ -241,7 +241,7 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
         assert [status for status, _ in answers.result()] == [200, 200, 200]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large_ones(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
@@ -443,7 +443,7 @@ async def test_the_service_waits_for_a_slow_reader():
         await port.until(lambda: not sum(here.unread_bytes.values()))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_client_that_does_not_read_is_not_read_from():
     async with a_port() as port:
         echo, client = echo_in(port), await http(port)

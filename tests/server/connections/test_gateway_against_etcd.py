@@ -23,7 +23,7 @@ from tests.conftest import CONSENSUS
 from tests.server.etcd_tools import CALL_TIMEOUT
 from tests.server.gateways import Side, coded, masked, running, same
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server")]
 
 
 @pytest.fixture(scope="module")

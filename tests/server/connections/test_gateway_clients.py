@@ -126,7 +126,7 @@ class Patroni:
                     return
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_patronis_calls_are_answered_as_etcd_does(sides):
     ours, theirs = (Patroni(side).life() for side in sides)
     assert ours == theirs
@@ -225,7 +225,7 @@ def test_etcd3gws_leases_and_locks_work(sides):
     assert ours == theirs and ours[0] is True
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_etcd3gw_does_the_same_with_both(sides):
     def session(side: Side) -> list[Any]:
         client = etcd3gw.Etcd3Client(port=side.server.client)

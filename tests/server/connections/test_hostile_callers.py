@@ -18,7 +18,7 @@ from ostraka.transport.http2.frames import window_update
 from ostraka.transport.http2.headers import literal
 from tests.server.ports import RANGE, STATUS, a_port
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the kernel's sockets and buffers")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the kernel's sockets and buffers")]
 
 
 async def test_the_number_of_connections_is_limited():

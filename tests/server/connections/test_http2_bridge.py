@@ -95,7 +95,7 @@ async def test_a_body_arrives_in_parts(has_length):
         assert base64.b64decode(json.loads((await client.response(3)).body)["kvs"][0]["value"]) == value
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_response_waits_for_a_slow_client():
     async with a_port() as port:
         for key in range(40):

@@ -332,7 +332,7 @@ def held_by_connections() -> Counter[str]:
     )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("aborts", [False, True])
 async def test_a_closed_connection_frees_its_memory_at_once(aborts):
     """The cyclic garbage collector runs too rarely: half-read replies are large."""
@@ -502,7 +502,7 @@ async def test_a_long_request_is_not_cut_off(monkeypatch):
         assert (await asking)[0] == 200
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("size", "each"), [(1 << 20, 8), (60 << 10, 200)])
 async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):
     """Each client stays below its own limit, so only the common limit protects the memory."""

@@ -30,7 +30,7 @@ async def call_over_http(port):
     await reader.readuntil(b"etcdcluster")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_hundreds_of_watches_over_http_leave_room_for_other_requests():
     async with a_port(max_connections=1000) as port:
         for _ in range(300):

@@ -41,7 +41,7 @@ async def test_a_member_that_serves_is_alive_and_ready():
         )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("leader", [ME, 0])
 async def test_probes_get_the_same_answer_before_the_http1_server_is_loaded(leader):
     async with a_port() as port:

@@ -26,7 +26,7 @@ from tests.server.machines import until
 from tests.server.ports import STATUS, a_port
 from tests.timeouts import NEVER_REACHED
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("TLS on the kernel's sockets")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("TLS on the kernel's sockets")]
 
 
 @pytest.fixture(scope="module")

@@ -44,7 +44,7 @@ async def refusal(arguments):
     return str(refused.value)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path, monkeypatch):
     async with running(flags(tmp_path, "m", "--zone=west")) as member:
         own = flags(tmp_path, "d", f"--join={member.url}", "--zone=east")
@@ -70,7 +70,7 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
             await call(client, PUT, key=b"k")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
     async with (
@@ -90,7 +90,7 @@ async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monke
             protocol.abort()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(tmp_path, monkeypatch):
     monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
     async with (
@@ -113,7 +113,7 @@ async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(t
             protocol.abort()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_identity_is_never_used_twice(tmp_path):
     async with running(flags(tmp_path, "m")) as member:
         own = flags(tmp_path, "d", f"--join={member.url}")
@@ -141,7 +141,7 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
                 await call_node(0, url, "", hello, Credentials(config.peer_tls))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_member_refuses_a_revoked_key_behind_a_data_node_that_lags(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(address())
@@ -187,7 +187,7 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
         assert len(member.group.query(c.ListNodes())) == 1
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -218,7 +218,7 @@ async def test_a_member_does_not_get_the_peer_url_of_a_data_node(tmp_path):
         await call(client, "/etcdserverpb.Cluster/MemberAdd", peerURLs=urls)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
     ca = Authority(tmp_path / "ca")
     (cert, key), ann = ca.issue("root", ["127.0.0.1"]), ca.issue("ann")  # A node's own name must give no rights.

@@ -32,7 +32,7 @@ from tests.server.machines import until
 from tests.server.ports import PUT, RANGE, Grpc
 from tests.timeouts import FOR_BULK_WORK, NEVER_REACHED, WHILE_STARTING
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("the kernel's pipes and their buffers")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("the kernel's pipes and their buffers")]
 
 
 WATCH = "/etcdserverpb.Watch/Watch"

@@ -15,7 +15,7 @@ from tests.server.sharded import ORDERS
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 REMOVE = "/etcdserverpb.Cluster/MemberRemove"

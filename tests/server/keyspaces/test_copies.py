@@ -18,7 +18,7 @@ from tests.node.bucket_requests import ring
 from tests.server.machines import Machines, until
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def unready(cluster, number):

@@ -18,7 +18,7 @@ from tests.server.sharded_calls import COMMIT, CREATE, GET, PUT, RANGE, REQUEST_
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 DELETE = "/ostraka.v1.Keyspaces/Delete"

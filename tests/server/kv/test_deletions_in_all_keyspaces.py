@@ -17,7 +17,7 @@ from tests.database.deletions.large_deletions import use_small_steps
 from tests.server.sharded import ORDERS, ShardedWorld
 from tests.server.users import enable
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 KV = "/etcdserverpb.KV/"

@@ -10,7 +10,7 @@ from tests.server.placed_keyspace import PUT, RANGE, Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def field(number, content):

@@ -53,7 +53,7 @@ def changes(listening: Listening) -> list[tuple[bytes, bytes, bytes]]:
     return [(event.prev_kv.key, event.prev_kv.value, event.kv.value) for event in events]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("rows_per_turn", [2, 250])
 @pytest.mark.parametrize(
     ("revision", "expected"), [(0, NEW), (OLD_REVISION + 2, OLD | {b"a": b"1", b"b": b"1"}), (OLD_REVISION, OLD)]
@@ -76,7 +76,7 @@ def test_counts_follow_creations_and_deletions_but_not_overwrites():
             assert world.reply(RANGE, etcd.RangeRequest(**EVERYTHING, **options)).count == count
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("other_range", [EVERYTHING, {"key": b"a"}], ids=["same range", "other range"])
 def test_a_live_watcher_gets_the_previous_values(other_range):
     """An earlier watcher wants no previous values."""

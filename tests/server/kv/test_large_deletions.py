@@ -115,7 +115,7 @@ def test_a_watch_that_waits_for_one_deletion_gets_the_previous_values_of_the_nex
     assert previous_values(heard[1]) + previous_values(heard[2]) == [(key, b"v") for key in KEYS]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("is_stepped", [True, False])
 @pytest.mark.parametrize("compacted", [3, 4])
 def test_a_compaction_while_a_watch_reads_a_long_revision(world, is_stepped, compacted):

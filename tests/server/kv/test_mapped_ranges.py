@@ -110,7 +110,7 @@ def test_an_invalid_mapping_is_refused(world, text):
     assert world.refused(KV + "Range", index(), **{MAPPING: text}) == INVALID_MAPPING
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_data_node_passes_the_mapping_on_and_a_sharded_keyspace_ignores_it():
     cluster = Placed()
     default, sharded = Port(cluster, HOLDERS[0], ""), Port(cluster, HOLDERS[0])

@@ -27,7 +27,7 @@ requests = st.builds(
 )
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @given(requests)
 def test_only_requests_for_one_key_are_point_reads(ask):
     found = parse_point_read(ask.SerializeToString())

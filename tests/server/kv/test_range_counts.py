@@ -21,7 +21,7 @@ from tests.node.in_memory import PatchableStore
 from tests.seeds import share
 from tests.server.scripted import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RANGE, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"

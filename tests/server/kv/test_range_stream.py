@@ -176,7 +176,7 @@ def long_values(world: World) -> int:
     return 1 + 3 * KEYS
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(5))
 def test_a_slow_reader_gets_one_revision_with_limited_memory(world, seed):
     """The keys change while the reader gets the parts one by one."""
@@ -202,7 +202,7 @@ def test_a_slow_reader_gets_one_revision_with_limited_memory(world, seed):
     assert [(kv.key, kv.value) for kv in found.kvs] == [(b"k%05d" % number, LONG_VALUE) for number in range(KEYS)]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_many_slow_readers_block_no_other_reader(world):
     long_values(world)
     slow = [asked(world, all_keys(serializable=True)) for _ in range(2 * MAX_LONG_READS)]
@@ -238,7 +238,7 @@ def test_a_cancelled_stream_leaves_no_work(world):
         assert not world.clock.soon and not world.server.streams
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_value_above_the_buffer_limit_is_sent():
     world = World(max_request_bytes=32 << 20)
     for number in range(2):

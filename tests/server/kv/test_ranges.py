@@ -17,7 +17,7 @@ from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 RANGE = "/etcdserverpb.KV/Range"

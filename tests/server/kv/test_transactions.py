@@ -300,7 +300,7 @@ def test_a_transaction_with_very_many_operations_is_refused_early(nested, monkey
     assert outcomes[0].trailers["ostraka-detail"] == "more than 20000 in all, with those of transactions within it"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_long_transaction_within_the_limit_is_checked():
     many = etcd.TxnRequest(success=[put(b"%06d" % number) for number in range(21_000)])
     assert World().refused(TXN, many)[1] == "etcdserver: too many operations in txn request"

@@ -30,7 +30,7 @@ from tests.server.placed_keyspace import PUT, RANGE
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Monitored(InspectedCluster):

@@ -46,7 +46,7 @@ def call_slowly(world, path, request, took=SECOND):
     world.settle()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_over_a_thousand_programs_log_in_as_one_user(world):
     for _ in range(1200):
         log_in(world, "ann")

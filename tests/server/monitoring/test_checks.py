@@ -81,7 +81,7 @@ def test_a_disk_without_room_for_a_snapshot():
     assert not node.found(size=10 * GIB, disk_headroom=9 * GIB), "a single member never lags"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_certificates_count_while_they_are_in_use(tmp_path):
     authority = Authority(tmp_path)
     cert, key = authority.issue("n", ["n"], DAY / 4)
@@ -102,7 +102,7 @@ ONLY_CLIENT = [x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH])]
 ONLY_SERVER = [x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
 @pytest.mark.parametrize("is_peer", [False, True])
 def test_a_renewal_that_cannot_be_used_is_reported_until_it_is_corrected(tmp_path, is_peer, version):
@@ -222,7 +222,7 @@ async def test_all_tools_show_the_same_findings(tmp_path, capsys):
         assert "secret" not in str(node_statuses(member.server.member, for_root=False))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_path):
     async with Machines(tmp_path) as machines:
         await (member := machines.new("m", "--auto-compaction-retention=1ms")).start()
@@ -237,7 +237,7 @@ async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_p
         assert "settings" not in findings(member)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_quota_warns_before_it_refuses_puts(tmp_path):
     async with Machines(tmp_path) as machines:
         await (member := machines.new("m", "--quota-backend-bytes=2000000")).start()

@@ -89,7 +89,7 @@ def lines(caplog):
     return [each for each in caplog.messages if each.startswith("permission denied")]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("keyspace", ["", "orders"])
 def test_each_kind_of_call_is_reported_with_its_forbidden_keys(world, caplog, keyspace):
     grant_orders(world, b"a", b"c", world.root)
@@ -106,7 +106,7 @@ def test_each_kind_of_call_is_reported_with_its_forbidden_keys(world, caplog, ke
     assert "secret" not in caplog.text
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_each_method_for_root_is_reported(world):
     paths = [each for each in METHODS if each not in NEEDS and each != LIST]
     assert len(paths) > 30
@@ -169,7 +169,7 @@ def test_a_rare_denial_is_reported_and_forgotten_after_its_end(world, caplog):
     assert not denials(world) and len(lines(caplog)) == 2
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_changing_keys_are_one_row_and_one_line_a_minute(world, caplog):
     calls = 2 * LOG_INTERVAL // (SAMPLE_SECONDS * SECOND)
     for number in range(calls):
@@ -216,7 +216,7 @@ def rows_after_denials(cluster, acts, *login):
     return {(node, user, " ".join(call)) for _, node, _, user, _, *call in rows}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_denials_at_a_data_node_reach_the_operator_and_ordinary_use_causes_none(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         cluster.found(1, "--bcrypt-cost=4")

@@ -81,7 +81,7 @@ def test_names_and_keys_are_only_for_root(path, needs_root):
     assert [bool(outcome.status) for [outcome] in calls] == [False, needs_root, True]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, caplog):
     caplog.set_level(logging.INFO, "ostraka.events")
     config = configuration(tmp_path, bcrypt_cost=4, slow_call_time=SECRET_KEYS_TIME)  # Slow calls show their keys.
@@ -130,7 +130,7 @@ async def check_measurements(server, config):
     assert busy.p99 >= busy.latency and idle.p99 is None and busy.free > 0
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_idle_member_logs_nothing(tmp_path, caplog):
     """In real time, the member would rightly warn of a busy machine or disk."""
 

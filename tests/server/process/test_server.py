@@ -38,7 +38,7 @@ from tests.storage.open_files import few_files, write_many_files
 pytestmark = pytest.mark.real("the threads, files and limits of a real process")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_the_process_raises_its_limit_of_open_files(tmp_path):
     config = configuration(tmp_path)
     write_many_files(config.data_dir / TABLE_DIRECTORY, 100)

@@ -28,7 +28,7 @@ from tests.server.running import Run, configuration
 from tests.timeouts import WHILE_STARTING
 from tests.virtual.coroutines import run_virtually
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

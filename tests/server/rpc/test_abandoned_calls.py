@@ -16,7 +16,7 @@ from ostraka.model.requests import Request
 from ostraka.simulation.cluster.world import World
 from tests.server.scripted import Caller
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"

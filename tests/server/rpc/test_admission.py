@@ -86,7 +86,7 @@ def test_each_request_of_an_entry_pays_for_its_own_work(world):
     assert successes(calls) == 3 and heavy.account.time > 0.9 * SCAN_TIME > 10 * light.account.time
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("path", "ask"), [(RANGE, LIST), (TXN, GUARDED)])
 def test_a_burst_that_fits_into_its_timeout_is_not_refused(world, path, ask):
     caller = world.connect("a")
@@ -95,7 +95,7 @@ def test_a_burst_that_fits_into_its_timeout_is_not_refused(world, path, ask):
     assert successes(calls) == len(calls) and world.member.gates.waiting.waited and not caller.account.waiting
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_late_writes_are_refused_before_the_log_and_small_ones_overtake_them(world):
     caller, before = world.connect("a"), world.group.applied
     calls = [world.send(caller, TXN, GUARDED, SECOND) for _ in range(200)]
@@ -111,7 +111,7 @@ def test_late_writes_are_refused_before_the_log_and_small_ones_overtake_them(wor
     assert caller.account.refused == len(refused) and world.group.applied - before == successes(calls) + 1
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("path", "ask"), [(RANGE, LIST), (TXN, GUARDED)])
 def test_work_stops_when_its_caller_has_gone(world, path, ask):
     caller = world.connect("a")
@@ -124,7 +124,7 @@ def test_work_stops_when_its_caller_has_gone(world, path, ask):
     assert caller.account.abandoned == len(calls) - successes(calls) > 30
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("tells_timeout", "cap"), [(True, 0.0), (False, 0.0), (True, 0.2)])
 def test_lists_at_four_times_the_capacity_still_succeed(world, tells_timeout, cap):
     world.host.accounts.set_caps({(ADDRESS, "a"): cap})
@@ -141,7 +141,7 @@ def test_lists_at_four_times_the_capacity_still_succeed(world, tells_timeout, ca
     assert done >= (0.7 if tells_timeout else 0.6) * (cap or 1) * SECOND / SCAN_TIME
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_cap_holds_on_an_idle_node_and_spares_the_operators_calls(world):
     world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
     caller = world.connect("a")
@@ -209,7 +209,7 @@ def test_a_process_that_stood_still_during_a_write_soon_admits_the_next(world):
     assert world.memory.on_row is None and successes(calls) == 10
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("input_share", [0.1, 0.3])
 def test_a_flood_of_refused_requests_leaves_half_of_a_cap(world, input_share):
     world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
@@ -223,7 +223,7 @@ def test_a_flood_of_refused_requests_leaves_half_of_a_cap(world, input_share):
     assert 3 <= successes(calls[100:]) <= 6
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(("burst", "load", "may_fail"), [(50, 0.4, 0), (50, 0.9, 0), (90, 0.6, 170)])
 def test_scanning_writes_that_fit_are_not_refused_beside_a_light_caller(world, burst, load, may_fail):
     """`may_fail`: the first calls, during and soon after a burst that is too long for its timeout."""
@@ -243,7 +243,7 @@ def distinct_list(number):
     return etcd.RangeRequest(key=b"k", range_end=b"l%d" % number, serializable=True, keys_only=True)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("are_equal", [True, False])
 def test_a_short_list_waits_for_no_long_one_of_its_connection(world, are_equal):
     caller = world.connect("a")
@@ -260,7 +260,7 @@ def test_a_short_list_waits_for_no_long_one_of_its_connection(world, are_equal):
     assert successes([short]) and successes(long) < 20
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_page_gets_a_seat_before_the_longer_lists_of_its_connection(world):
     caller = world.connect("a")
     long = [world.send(caller, RANGE, distinct_list(number)) for number in range(60)]
@@ -280,7 +280,7 @@ def test_reads_that_wait_for_other_nodes_make_room_for_more(world):
     assert successes([call])
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_lists_without_a_deadline_succeed_beside_an_impatient_poller(world):
     calls = [world.send(world.connect("a"), RANGE, LIST) for _ in range(20)]
     for _ in range(100):
@@ -290,7 +290,7 @@ def test_lists_without_a_deadline_succeed_beside_an_impatient_poller(world):
     assert successes(calls) == len(calls)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("cause", ["window", "cap", "backlog"])
 def test_a_write_without_a_deadline_waits_for_any_time(world, cause, monkeypatch):
     monkeypatch.setattr(world.member, "request_timeout", SECOND // 2)
@@ -321,7 +321,7 @@ def proposed_of(world, caller, ask, count):
     return len(world.engine.proposed) - before
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_window_follows_the_measured_time_of_similar_writes(world):
     caller, unknown = world.connect("a"), writes.WINDOW // writes.UNKNOWN_ESTIMATE
     assert proposed_of(world, caller, LOCK, 30) == unknown
@@ -494,7 +494,7 @@ def test_a_list_is_answered_inside_the_loop_of_a_stream(world):
     assert successes(calls) == 2 and backpressure.unread_bytes(caller.server)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_many_paused_streams_delay_only_further_streams(world, monkeypatch):
     monkeypatch.setattr(backpressure, "MAX_UNREAD_PER_CONNECTION", 4 << 20)
     ask, caller, streams = with_large_values(world), world.connect("a"), []

@@ -132,7 +132,7 @@ def test_a_serializable_read_on_the_stream_of_transactions_waits():
     assert stream.heard[0].range.kvs[0].value == b"v"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_member_still_requires_a_login_after_a_crash():
     cluster = InspectedCluster()
     for command in (c.UserAdd("root", b""), c.RoleAdd("root"), c.UserGrantRole("root", "root"), c.AuthEnable()):
@@ -143,7 +143,7 @@ def test_a_member_still_requires_a_login_after_a_crash():
     assert cluster.restart(1).member.access.enabled
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_waiting_calls_end_if_their_keyspace_was_deleted_while_the_member_was_down():
     cluster = InspectedCluster()
     cluster.create()

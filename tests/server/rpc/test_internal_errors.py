@@ -56,7 +56,7 @@ def guarded_world() -> World:
     return world
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "calls", [UNARY_CALLS, pytest.param(LONG_CALLS, marks=replaces_compiled_code)], ids=["unary", "long"]
 )
@@ -97,7 +97,7 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
         await port.disconnect()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_error_in_apply_stops_the_member(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.server.serves_clients.wait()
@@ -136,7 +136,7 @@ def test_an_error_in_one_watch_leaves_the_others(monkeypatch):
     assert good.outcome is None and good.heard[-1].events
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_an_error_in_one_of_several_reads_leaves_the_others():
     world = guarded_world()
     world.group.table.put(b"cbad", b"\0" * 30)

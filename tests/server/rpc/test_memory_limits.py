@@ -47,7 +47,7 @@ def turn(world: World) -> None:
     world.clock.turn()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_large_ranges_share_their_memory_and_all_are_answered(monkeypatch):
     monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 16 * MB)
     world, most = with_values(12), 0
@@ -135,7 +135,7 @@ def test_the_names_of_failed_logins_are_not_kept():
             login.clock.ring()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_number_of_new_passwords_that_wait_is_limited():
     world, thread = World(), Thread()
     token = users.enable(world)
@@ -157,7 +157,7 @@ def test_a_supplied_hash_with_a_high_cost_is_refused(method, start):
     users.administer(world, method, token, name=name, hashedPassword=b64encode(b"$2a$14$" + b"." * 53))
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_queue_with_long_keys_keeps_none_of_them():
     world = World()
     execute(world, LeaseGrant(1, 60), *(Put(b"l/%02d" % number + bytes(MB), b"", 1) for number in range(12)))

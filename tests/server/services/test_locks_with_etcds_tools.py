@@ -14,7 +14,7 @@ import pytest
 
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server and tools")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 
 @pytest.fixture(scope="module")

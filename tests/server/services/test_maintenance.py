@@ -85,7 +85,7 @@ def test_the_hash_covers_replaced_values(is_compacted):
     assert len(hashes) == 2
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_hash_does_not_depend_on_the_progress_of_a_compaction():
     one, other = filled(World(), rounds=200), filled(World(), rounds=200)
     before = hash_kv(one)

@@ -18,7 +18,7 @@ from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.real("etcd's server and tools"),
     pytest.mark.timeout(150),
     pytest.mark.skipif(

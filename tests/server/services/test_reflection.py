@@ -138,7 +138,7 @@ def test_an_invalid_request_ends_the_stream():
     assert questions.outcome.status == 13 and "unmarshalling" in questions.outcome.message
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_client_that_does_not_read_is_not_read_from_by_reflection():
     questions = Questions("v1")
     questions.call.pause()

@@ -293,7 +293,7 @@ def test_calls_are_counted_by_method_and_outcome():
     assert (tally.started, tally.handled[Status.OK], tally.handled[Status.INVALID_ARGUMENT]) == (3, 2, 1)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_client_with_unread_replies_gets_no_more():
     world = World()
     world.decided(PUT, etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
@@ -311,7 +311,7 @@ def test_a_client_with_unread_replies_gets_no_more():
     assert {outcome.status for outcome in outcomes} == {Status.OK}
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_unread_replies_to_writes_are_limited():
     world = World()
     put = etcd.PutRequest(key=b"k", value=bytes(1 << 20), prev_kv=True)

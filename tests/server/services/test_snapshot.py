@@ -140,7 +140,7 @@ def test_the_reason_of_a_failure_is_sent(reason, passes):
     assert is_temporary(error_of("", listening.outcome, writes=False)) == passes
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_keyspace_is_saved_although_one_of_its_groups_has_no_entry_yet(tmp_path):
     """Unlike Raft, Multi-Paxos needs no entry after an election."""
     async with Machines(tmp_path, "--consensus=multipaxos") as machines:

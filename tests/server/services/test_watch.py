@@ -311,7 +311,7 @@ def test_a_client_that_does_not_read_delays_no_other_and_misses_no_event(world):
     assert world.watch.watchers.slow_count == 0
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("fragment", [False, True])
 def test_a_revision_above_the_buffer_limit_is_sent(world, fragment):
     world.client.largest_message = 64 << 20

@@ -18,7 +18,7 @@ from tests.server.sharded import KeyspaceWorld
 CHANGES, WATCHES = 1000, 20
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", [World, KeyspaceWorld])
 def test_one_pass_serves_all_watches_and_decodes_only_their_changes(kind, monkeypatch):
     monkeypatch.setattr(service, "WatchLimits", lambda: WatchLimits(history_changes=10))

@@ -18,7 +18,7 @@ from aetcd.exceptions import RevisionCompactedError
 
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.real("etcd's server and tools")]
+pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 FREQUENT_PROGRESS = ("--experimental-watch-progress-notify-interval", "150ms")
 

@@ -51,7 +51,7 @@ def test_etcdctl_puts_and_gets(ours):
     assert ours.etcdctl("get", "--prefix", "greet", "--keys-only").stdout == "greeting\n\n"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_etcdctl_prints_the_same_for_deletions_transactions_and_compaction(ours, theirs):
     """The same session with both servers; revisions are not compared."""
 
@@ -201,7 +201,7 @@ def test_our_own_commands_work(ours, capsys):
     assert "key is not provided" in capsys.readouterr().err
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_writes_survive_a_kill_and_a_stop(tmp_path):
     server = Process(OURS, tmp_path)
     with Client([server.endpoint]) as client:

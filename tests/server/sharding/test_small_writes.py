@@ -67,7 +67,7 @@ def test_a_user_needs_permissions_for_the_key_and_the_lease():
     assert [world.finish(each).status for each in reads] == [0, DENIED[0], 0]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_node_with_outdated_users_writes_nothing():
     cluster = Placed(spares=(SPARE,))
     port = Port(cluster, SPARE)
@@ -89,7 +89,7 @@ def test_a_skipped_write_does_not_pass_an_alarm():
     assert "corrupt" in world.finish(call).message and b"a" not in stored(world)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_lost_decision_is_reported_as_unknown():
     cluster = Placed(spares=(SPARE,))
     port = Port(cluster, SPARE)

@@ -13,7 +13,7 @@ from tests.server.sharded_calls import RANGE
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 KEYSPACES = "/ostraka.v1.Keyspaces/"

@@ -13,7 +13,7 @@ from tests.server.placed_keyspace import HOLDERS, PUT, RANGE, SPARE, Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 TXN = "/etcdserverpb.KV/Txn"

@@ -84,7 +84,7 @@ def test_the_given_number_of_revisions_is_kept() -> None:
     assert scene.status.compact_revision == scene.status.revision - 7
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_removal_pauses_while_clients_write() -> None:
     scene = Scene(Retention(revisions=1))
     scene.put(5000)
@@ -99,7 +99,7 @@ def test_the_removal_pauses_while_clients_write() -> None:
     assert not scene.status.is_sweeping
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_compacted_rows_are_removed_without_further_writes() -> None:
     scene = Scene(Retention(revisions=1))
     start_sweeper(scene.host, scene.group)

@@ -16,7 +16,7 @@ from tests.server.placed_keyspace import HOLDERS, MEMBERS, SPARE, Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def start_checks(cluster, flags="--corrupt-check-time=1s"):

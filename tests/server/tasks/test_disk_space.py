@@ -154,7 +154,7 @@ def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():
         assert scene.alarms == alarms
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("used", [950, 1100])
 def test_the_alarm_outlasts_a_flush_that_merges_overwritten_rows(used):
     scene = Scene(quota=1000)

@@ -17,7 +17,7 @@ from ostraka.transport.keys import make_keys
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PERIOD = 20  # Seconds.
@@ -289,7 +289,7 @@ def test_history_stays_on_a_full_disk_if_it_is_less_than_the_missing_room(cluste
     assert has(cluster.client(), first) and "short_history" not in kinds_of_findings(cluster)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_history_goes_before_puts_are_refused_while_another_program_takes_the_disk(cluster):
     write_history(cluster, 1, 4, "--keep-history=24h")
     client, [member] = cluster.client(), cluster.nodes
@@ -300,7 +300,7 @@ def test_history_goes_before_puts_are_refused_while_another_program_takes_the_di
         client.put("key", "value")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_small_history_stays_while_another_program_fills_the_disk_in_steps(cluster):
     first, *_ = write_history(cluster, 1, 1, "--keep-history=24h", megabytes=8)
     for left in range(30, -1, -3):
@@ -310,7 +310,7 @@ def test_a_small_history_stays_while_another_program_fills_the_disk_in_steps(clu
     assert has(cluster.client(), first)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_full_disk_costs_only_the_oldest_history_and_doctor_says_so_while_it_is_missed(cluster):
     revisions = write_history(cluster, 1, 4, "--keep-history=60s")
     client, [member] = cluster.client(), cluster.nodes
@@ -325,7 +325,7 @@ def test_a_full_disk_costs_only_the_oldest_history_and_doctor_says_so_while_it_i
     until(lambda: time.sleep(5) or not kinds_of_findings(cluster), 60)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_history_stays_while_new_keys_fill_a_quota(cluster):
     cluster.found(1, "--quota-backend-bytes=4000000")
     old = overwrite(client := cluster.client())
@@ -337,7 +337,7 @@ def test_history_stays_while_new_keys_fill_a_quota(cluster):
     assert has(client, old)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_full_quota_has_room_again_soon_after_a_deletion(cluster):
     cluster.found(1, "--quota-backend-bytes=4000000")
     client = cluster.client()

@@ -108,7 +108,7 @@ def test_an_idle_cluster_with_leases_logs_timestamps() -> None:
     assert Scene().wait(60 * SECOND) == [], "without leases no timestamps are logged"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_no_timestamps_are_logged_besides_other_writes() -> None:
     scene = Scene(3600)
     for tenth in range(1, 51):

@@ -11,7 +11,7 @@ from ostraka.server.tasks.lease_timers import PRECISION, LeaseClock
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faulty_nodes import submit
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def test_few_times_are_kept_and_none_is_early_or_much_too_late():

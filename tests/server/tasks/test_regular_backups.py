@@ -295,7 +295,7 @@ async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path,
     assert "can be restored" in await ostraka("backup", "verify", tmp_path / "saved")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_a_late_report_of_a_removed_member_is_forgotten(tmp_path):
     """Otherwise the schedule would wait for this member's backup for ever."""
     async with Machines(tmp_path) as machines:

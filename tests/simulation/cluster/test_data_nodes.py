@@ -16,7 +16,7 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults import data_loss, faults, link_faults
 from tests.simulation.mutations import rewrite
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 FIRST_ID, SECOND_ID = DATA_NODE_IDS[:2]

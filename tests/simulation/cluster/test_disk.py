@@ -225,21 +225,21 @@ def run_processes(seed: int, count: int = 8, failing: int = 0, reuses: bool = Fa
     return torn, computer.seen.count("a torn write over old content")
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_log_keeps_acknowledged_records_after_any_crash() -> None:
     """Run the production log on the simulated disk, with many small segments, and crashes at any effect."""
     torn = sum(run_processes(seed)[0] for seed in range(100))
     assert torn > 20, f"only {torn} torn tails were cut"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_remains_of_deleted_segments_are_never_read() -> None:
     """Crash while a segment overwrites the file of a deleted one."""
     overwritten = sum(run_processes(seed, reuses=True)[1] for seed in range(150))
     assert overwritten > 50, f"only {overwritten} torn writes over old content"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_records_that_were_read_survive_crashes() -> None:
     """A record that a process has read must survive later crashes, even if it was only in the kernel's cache."""
     for seed in range(100):

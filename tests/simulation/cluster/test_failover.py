@@ -15,7 +15,7 @@ from ostraka.simulation.faults.link_faults import ClosedPorts
 from tests.seeds import share
 
 pytestmark = [
-    pytest.mark.cluster,
+    pytest.mark.medium,
     pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name),
 ]
 NEEDLESS = "an election although the leader lives"

@@ -18,7 +18,7 @@ from ostraka.simulation.cluster.member import peer_url
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Fault
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 REPLACED = {1, 2}

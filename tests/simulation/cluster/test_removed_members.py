@@ -12,7 +12,7 @@ from ostraka.model.requests import Members, Request
 from ostraka.simulation.cluster.world import World
 from ostraka.transport.peers import wire
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 GROUP = 2

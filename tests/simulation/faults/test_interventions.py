@@ -15,7 +15,7 @@ from ostraka.simulation.tools.scenario import Scenario
 from ostraka.simulation.tools.shrink import from_file
 from ostraka.simulation.tools.trace import Arrived, Died, Event, Lost, Run, Sent
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SCENARIO = Scenario(seed=6, nodes=3, minutes=0.003, faults=("losses:1", "partitions"))

@@ -11,7 +11,7 @@ from ostraka.server.services.cluster.member_changes import MemberRemove
 from ostraka.testing.engine_cluster import EngineCluster
 from tests.simulation.faults.thin_links import ThinLinks
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def test_a_member_that_is_removed_far_behind_stops_although_its_links_stay_open():

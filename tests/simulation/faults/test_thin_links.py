@@ -10,7 +10,7 @@ from ostraka.consensus.raft import RAFT
 from ostraka.model.ids import SECOND
 from tests.simulation.faults.thin_links import MB, ThinLinks
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 all_engines = pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS, PBFT], ids=lambda each: each.name)

@@ -14,7 +14,7 @@ from ostraka.simulation.workloads.mix.plain_calls import PlainCall
 from ostraka.simulation.workloads.programs import ClientPort
 from tests.simulation.faults.thin_links import MB, ThinLinks
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PUT = "/etcdserverpb.KV/Put"

@@ -10,7 +10,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Digest
 from tests.seeds import share
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 FAULT_DURATION = 1500 * MILLISECOND

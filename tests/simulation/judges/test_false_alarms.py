@@ -13,7 +13,7 @@ from ostraka.simulation.tools.trace import Arrived, Sent
 from ostraka.storage.log import hard_state
 from ostraka.transport.peers import wire
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def started(faults=(), **options):

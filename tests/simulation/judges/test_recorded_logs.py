@@ -10,7 +10,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from ostraka.simulation.tools.trace import Answered, Called, Event, LogChanged, LogEntry, TookEffect
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("engine", ENGINES)

@@ -42,7 +42,7 @@ from tests.seeds import with_long_searches
 from tests.simulation.lying_disk import skip_sync
 from tests.simulation.mutations import Patch, executes_a_retry_again, reads_without_a_quorum, rewrite
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 Kinds = tuple[type[Fault], ...] | None

@@ -14,7 +14,7 @@ from ostraka.simulation.faults.faults import Crashes, Partitions, Pauses
 
 from .recipe_programs import PROGRAMS, Locking
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 # At strength 1, members fail often enough, and the recipes still do a lot.

@@ -17,7 +17,7 @@ from tests.seeds import until_seen
 
 from .transaction_programs import Indexing, Inserting, Paying
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 FAULTS = [PlannedFault(fault, 1) for fault in (Partitions, Pauses, Crashes, DelayedRequests)]

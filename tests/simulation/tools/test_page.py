@@ -19,7 +19,7 @@ from ostraka.simulation.tools.trace_formats import html
 from ostraka.simulation.tools.view_server import ViewServer
 from tests.dashboard.browser import Browser
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 PROGRAM = shutil.which("chromium") or shutil.which("google-chrome")

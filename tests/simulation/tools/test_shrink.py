@@ -14,7 +14,7 @@ from ostraka.simulation.tools.sweep import run
 from ostraka.simulation.tools.trace import Called, Event, FaultsEnded
 from ostraka.simulation.workloads.registers import Registers
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class FailsAtSecondPause(Registers):

@@ -108,7 +108,7 @@ def test_the_former_name_of_the_argument_is_accepted() -> None:
     assert World(8, misfortunes=[Crashes]).scenario == World(8, faults=[Crashes]).scenario
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_naming_the_drawn_faults_gives_the_same_run() -> None:
     drawn: list[Event] = []
     world = World(8, sink=drawn.append)

@@ -9,7 +9,7 @@ from ostraka.sharding.groups.wait_queue import WaitQueue
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.workloads.contention import PATTERNS
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def calls_of(pattern):

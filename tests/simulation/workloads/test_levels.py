@@ -16,7 +16,7 @@ from ostraka.model.consistency import Consistency
 from ostraka.simulation.cluster.world import World
 from tests.seeds import until_seen
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300"))

@@ -10,7 +10,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.judges.mishaps import Answers, LastCopies
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.slow

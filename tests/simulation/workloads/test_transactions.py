@@ -20,7 +20,7 @@ from ostraka.simulation.faults.faults import Fault, Partitions
 from tests.seeds import until_seen, with_long_searches
 from tests.simulation.mutations import executes_a_retry_again, reads_without_a_quorum, rewrite
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 3

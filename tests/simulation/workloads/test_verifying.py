@@ -27,7 +27,7 @@ from ostraka.simulation.faults.faults import Crashes
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.simulation.workloads.verifying import verifying_client
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 class Ports(Programs):

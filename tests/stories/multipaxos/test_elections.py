@@ -12,7 +12,7 @@ HUB = ((1, 3), (2, 3), (3, 4), (3, 5))
 """Every member is connected to n3, and to no other."""
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_leader_without_a_quorum_is_replaced_by_a_member_with_one() -> None:
     """Quorum loss: the leader lives, but only n3 still hears a majority. (Omni-Paxos §2, Figure 1a)"""
     s = scene(5)
@@ -30,7 +30,7 @@ def test_a_leader_without_a_quorum_is_replaced_by_a_member_with_one() -> None:
     assert (s.role(3), s.term(3)) == ("leader", epoch), "n3 stays the leader"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_member_with_an_old_log_leads_if_no_other_can() -> None:
     """Constrained election: n3 alone is connected to a majority, and its log is behind. (Omni-Paxos §2, Figure 1b)"""
     s = scene(5)

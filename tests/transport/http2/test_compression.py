@@ -90,7 +90,7 @@ async def test_a_message_above_the_limit_is_refused_and_the_connection_stays() -
         assert [*port.listener.grpc] == [connection], "the client connected again"
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.real("gRPC's own client")
 async def test_large_messages_of_many_clients_are_decompressed_one_after_the_other() -> None:
     async with serving() as (port, client):
@@ -170,7 +170,7 @@ def test_a_call_may_end_or_pause_while_its_message_is_decompressed() -> None:
     assert log.messages == [bytes(MIB)]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_message_is_decompressed_only_up_to_the_limit() -> None:
     limit = 3 * STEP_BYTES
     message = Decompressor(gzip.compress(bytes(64 * MIB)), limit)

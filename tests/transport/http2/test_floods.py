@@ -41,7 +41,7 @@ def test_many_resets_at_the_same_deadline_are_allowed() -> None:
     assert not client.server.closed, client.server.reason
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_resetting_answered_calls_is_allowed() -> None:
     """Go's client resets the stream of each `KeepAliveOnce`. Others may send a reset before an answer arrives."""
     client = RawClient()
@@ -110,7 +110,7 @@ def test_stream_errors_count_as_resets() -> None:
     assert client.server.closed and "ENHANCE_YOUR_CALM" in client.server.reason
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("path", ["/test.Service/Nothing", "/test.Service/Echo"])
 def test_asking_only_for_what_nobody_can_serve_is_a_flood_too(path: str) -> None:
     """The method is unknown, or the call has no message. A client with enough valid calls may continue."""
@@ -123,7 +123,7 @@ def test_asking_only_for_what_nobody_can_serve_is_a_flood_too(path: str) -> None
     assert not other.server.closed, other.server.reason
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_cancelling_every_third_call_is_allowed() -> None:
     client = RawClient()
     for n in range(3 * MAX_RESETS):

@@ -215,7 +215,7 @@ def test_additional_header_fields_are_in_every_reply(channel: grpc.Channel, serv
     assert ("who", "me") in [*error.initial_metadata(), *error.trailing_metadata()]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_grpc_clients_can_make_calls_on_many_threads(channel: grpc.Channel) -> None:
     echo = channel.unary_unary("/test.Service/Echo")
     with ThreadPoolExecutor(16) as pool:
@@ -223,7 +223,7 @@ def test_grpc_clients_can_make_calls_on_many_threads(channel: grpc.Channel) -> N
         assert list(pool.map(lambda text: echo(text, timeout=SOON), texts)) == texts
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_grpc_clients_can_make_streaming_calls(channel: grpc.Channel) -> None:
     sent = [b"a", b"", b"b" * 100_000, b"c" * 2_000_000, b"d"]
     call = channel.stream_stream("/test.Service/EchoAll")(iter(sent), timeout=SOON)

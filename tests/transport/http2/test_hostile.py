@@ -16,7 +16,7 @@ from ostraka.transport.http2.server import ServerConnection
 
 from .wire import GREETING, Log, Service, call, cut, data, headers, message, request
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 MANY_EXAMPLES = settings(max_examples=share(200), derandomize=True, database=None)

@@ -12,7 +12,7 @@ from .wire import Pipe
 MS = 1_000_000
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("chunk", [1, 7, 1 << 30])
 def test_unary_calls_work_however_the_bytes_are_split(chunk: int) -> None:
     pipe = Pipe(chunk)
@@ -362,7 +362,7 @@ def test_pausing_and_resuming_keeps_the_byte_counts_right() -> None:
     assert pipe.server.incomplete_bytes == 0 and pipe.server._held == 0
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_deadlines_of_ended_calls_are_removed() -> None:
     pipe = Pipe()
     pipe.unary("Wait", deadline=3600_000 * MS)

@@ -183,7 +183,7 @@ def test_the_addresses_of_a_name_are_tried_until_one_is_reached(lookups, attempt
     assert asyncio.run(scene()) == [attempts[decisive]]
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("silence", ["drops packets", "accepts"])
 def test_peers_reach_the_second_address_of_a_name(monkeypatch, silence):
     found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (each, 0)) for each in ("127.0.0.2", "127.0.0.1")]

@@ -48,7 +48,7 @@ def test_frames_arrive_complete_and_in_order_in_both_directions() -> None:
     run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("turns", range(6))
 def test_a_connection_that_comes_while_the_network_closes_is_closed(turns: int) -> None:
     """`turns`: the number of turns of the event loop between the connection and the close."""
@@ -174,7 +174,7 @@ def test_a_refusal_by_the_caller_is_sent_to_the_other_member_and_logged_once(cap
         run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "noise",
     [b"GET / HTTP/1.1\r\n\r\n" * 50, b"\xff" * 100, (MAX_FRAME + 1).to_bytes(4, "big"), b"\x00\x00\x00\x01\x90"],
@@ -272,7 +272,7 @@ def test_a_slow_peer_s_frames_are_dropped_and_that_is_said(
         run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_the_largest_request_can_be_sent_after_other_frames() -> None:
     largest = bytes(MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES)
 
@@ -498,7 +498,7 @@ def test_silent_connections_are_limited_and_members_can_still_connect() -> None:
     run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_refused_connection_is_closed_after_a_delay() -> None:
     """So a caller can't repeat invalid attempts quickly."""
 

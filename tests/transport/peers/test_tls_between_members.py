@@ -93,7 +93,7 @@ async def until(caplog: pytest.LogCaptureFixture, *texts: str) -> None:
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_members_with_certificates_exchange_frames(run: Callable[[Scene], None], authority: Authority) -> None:
     async def scene() -> None:
         tls = config(authority, authority.issue("member", ["localhost"]))
@@ -148,7 +148,7 @@ def test_frames_for_a_member_whose_url_has_just_changed_are_dropped(
     run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_member_with_the_certificate_of_another_host_is_refused(
     run: Callable[[Scene], None], authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -287,7 +287,7 @@ def test_members_with_and_without_tls_log_the_mistake(
     run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_new_member_gets_the_list_of_members_by_tls(run: Callable[[Scene], None], authority: Authority) -> None:
     async def scene() -> None:
         tls = config(authority, authority.issue("member", ["localhost"]))
@@ -309,7 +309,7 @@ def test_a_new_member_gets_the_list_of_members_by_tls(run: Callable[[Scene], Non
     run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_unfinished_handshakes_are_limited(
     run: Callable[[Scene], None], authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -351,7 +351,7 @@ def test_a_network_can_be_closed_twice(run: Callable[[Scene], None], authority: 
     run(scene)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_port_that_closes_also_closes_new_connections(run: Callable[[Scene], None], authority: Authority) -> None:
     """The port may close at any time while it accepts a connection."""
 

@@ -14,7 +14,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
 from tests.server.machines import Machines, keyspace_on, kill, new_url, start, until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 async def test_a_data_node_moves_before_or_after_the_command(tmp_path, caplog):

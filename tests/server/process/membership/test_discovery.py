@@ -72,7 +72,7 @@ async def test_a_late_founder_keeps_its_place_in_the_running_cluster(tmp_path):
         assert await discover(late, hello_of(late)) is None
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 @pytest.mark.parametrize("has_majority", [True, False])
 async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeypatch, caplog, has_majority):
     async with Machines(tmp_path, "--auto-join") as machines:
@@ -94,7 +94,7 @@ async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeyp
         assert await founder.has()
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorded(tmp_path, caplog):
     config_file, record = tmp_path / "ostraka.yaml", tmp_path / "ostraka.yaml.members"
     config_file.write_text("auto-join: true")

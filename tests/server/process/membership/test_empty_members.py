@@ -5,7 +5,7 @@ import pytest
 from ostraka.database.commands import VERSION_12, ReadStatus
 from tests.virtual.cluster import until, virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def version_of(node):

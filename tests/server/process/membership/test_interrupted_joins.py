@@ -6,7 +6,7 @@ import pytest
 
 from tests.virtual.cluster import until, virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 def interrupt_replacement(cluster, step):

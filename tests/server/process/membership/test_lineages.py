@@ -17,7 +17,7 @@ from tests.server.forwarded_calls import patient_forwarding  # noqa: F401
 from tests.server.machines import Machines, add_member, kill, new_url, ostraka, start, until
 from tests.server.running import complaint
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(autouse=True)

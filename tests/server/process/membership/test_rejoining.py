@@ -54,7 +54,7 @@ def test_a_removed_member_founds_no_cluster_of_its_own(config):
     assert not bootstrap.is_new(config)
 
 
-@pytest.mark.cluster
+@pytest.mark.medium
 def test_a_node_that_learns_of_its_removal_under_the_new_id_still_comes_back(tmp_path):
     async def scene():
         async with Machines(tmp_path) as machines:

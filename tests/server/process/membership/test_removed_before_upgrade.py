@@ -7,7 +7,7 @@ import pytest
 from ostraka.database.commands import VERSION_12, ReadStatus
 from tests.virtual.cluster import until, virtual_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize(("kind", "version"), [("member", 1), ("member", 11), ("member", 12), ("node", 12)])

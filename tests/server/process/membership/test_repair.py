@@ -8,7 +8,7 @@ from ostraka.consensus.shared import log_recovery
 from ostraka.storage.table.damage import mark_damaged
 from tests.server.machines import Machines, add_member, kill, restored, start, until
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])

@@ -41,6 +41,9 @@ def check_explanations(steps: list[Step], events: list[Event]) -> None:
             assert callable(pkgutil.resolve_name(each.function))
 
 
+runs_real_members = pytest.mark.real("the lab `cap` runs real members")
+
+
 @pytest.fixture(autouse=True)
 def real_members(request, monkeypatch):
     """Let the lab `cap` use the cluster that all tests share, because starting one takes seconds."""
@@ -68,6 +71,7 @@ def test_a_lab_explains_events_that_happen(name: str) -> None:
 
 
 @pytest.mark.medium
+@runs_real_members
 def test_cap_a_member_that_is_cut_off_refuses_the_stock_but_serves_the_cart_which_is_merged_later() -> None:
     steps = run_lab("cap")
     alone = f"n{steps[1].explained.node}"
@@ -80,7 +84,9 @@ def test_cap_a_member_that_is_cut_off_refuses_the_stock_but_serves_the_cart_whic
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("name", EXERCISES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(each, marks=runs_real_members) if "cap" in each else each for each in EXERCISES]
+)
 def test_a_check_notices_the_missing_rule(name: str) -> None:
     if ostraka.is_compiled() and EXERCISES[name].without_rule is not nullcontext:
         pytest.skip("replaces a part of what is compiled")

@@ -238,3 +238,27 @@ def test_a_request_that_comes_with_the_end_of_the_handshake_is_served(credential
 
     with asyncio.Runner(loop_factory=new_loop) as runner:
         assert runner.run(serve()) == b"request"
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.real("each event loop")
+def test_a_port_can_close_at_any_turn_of_a_handshake(credentials, new_loop):
+    """A new member closes the ports on which it has waited for the others. An error in its loop would stop it."""
+    errors = []
+
+    async def close_after(turns):
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: errors.append(context))
+        sock = socket.create_server(("127.0.0.1", 0))
+        caller = Caller(sock.getsockname())
+        with caller.socket:
+            caller.send_hello()
+            with closing(TlsAcceptor(loop, sock, credentials, Echo, None, print)):
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+            await asyncio.sleep(0.01)
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        for turns in range(12):
+            runner.run(close_after(turns))
+    assert not errors

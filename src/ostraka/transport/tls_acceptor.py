@@ -145,7 +145,11 @@ class TlsAcceptor:
             return self._credentials.server_context()
 
         handshake = TlsHandshake(self._queue, caller, make_context, self._secured)
-        await self._loop.connect_accepted_socket(lambda: handshake, sock)
+        try:
+            await self._loop.connect_accepted_socket(lambda: handshake, sock)
+        except asyncio.CancelledError:
+            handshake.abandon()
+            raise
         await handshake.wait()
 
     def _send_alert(self, sock: socket.socket, alert: bytes) -> None:

@@ -49,6 +49,10 @@ class TlsHandshake(asyncio.Protocol):
             self._transport.abort()
             raise
 
+    def abandon(self) -> None:
+        """Take no further step. uvloop closes a transport that it has not returned yet without telling anybody."""
+        self._ended.cancel()
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
 
@@ -74,7 +78,7 @@ class TlsHandshake(asyncio.Protocol):
             self._ended.set_result(None)
 
     def _step(self) -> None:
-        if self._transport.is_closing():
+        if self._ended.cancelled() or self._transport.is_closing():
             return
         self._transport.resume_reading()
         if self._tls is None:

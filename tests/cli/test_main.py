@@ -77,6 +77,11 @@ def test_usage_is_printed_without_a_command(capsys):
     assert capsys.readouterr().out.startswith("Usage: ostraka")
 
 
+def test_the_help_leaves_a_gap_after_the_longest_command(capsys):
+    main(["backup", "--help"])
+    assert "  start-empty  open" in capsys.readouterr().out
+
+
 def test_version(capsys):
     assert main(["--version"]) == 0
     assert capsys.readouterr().out.startswith("ostraka 0.")

@@ -191,6 +191,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         arguments=" [LOCATION] [options]",
         notes=f"LOCATION is a directory, or s3://BUCKET/PREFIX.\n{OPTIONS}",
         runner="backup.commands.run",
+        width=13,
     ),
     "snapshot": Group(
         "save, check and restore one keyspace, as a file in etcd's format",

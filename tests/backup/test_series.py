@@ -100,3 +100,12 @@ def test_no_backup_is_deleted_in_vain_nor_the_newest_one_nor_a_foreign_one(saver
     saver.room = 160
     saver.save(6)
     assert saver.hours() == [1, 4, 6]
+
+
+def test_the_newest_backup_with_all_its_files_stays_if_a_newer_one_lacks_a_file(saver):
+    saver.keep, saver.size, saver.room = 24, 20, 900
+    saver.save(1, 2, 3)
+    next(saver.place.glob("*T03*.db")).unlink()
+    saver.room = 210
+    saver.save(4, member_space=MemberSpace((str(saver.directory),), 100, 160))
+    assert saver.hours() == [2, 3, 4]

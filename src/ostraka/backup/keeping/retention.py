@@ -168,8 +168,10 @@ class Retention:
         whole, incomplete = _by_kind(own)
         if not whole:
             return {}
-        intact = next(([name] for name in reversed(whole) if is_whole(own[name])), [])
+        with_files = (name for name in reversed(whole) if self.found.has_files(own[name]))
+        intact = next(([name] for name in with_files if is_whole(own[name])), [])
         spared = {*whole[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
+        spared.add(self._series.newest + WHOLE)  # A running save continues it, even if a later one was not recorded.
         names = [each.name for each in eviction_order(self._points(own), self._rule) if each.name not in spared]
         return {name: _replaced_parts(own[name], own[whole[-1]]) for name in names}
 

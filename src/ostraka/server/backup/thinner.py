@@ -15,7 +15,7 @@ from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.room import BackupRoom, reports_same_space
 from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.schedule import MemberSpace
+from ostraka.backup.whole.schedule import MemberSpace, SeenBackups
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
@@ -49,16 +49,21 @@ class DirectoryThinner:
         self._in_thread(partial(reports_same_space, self._location.path, space), done)
 
     def thin(
-        self, space: MemberSpace, series: Series, found: Survey, done: Callable[[Thinned | NotExecuted], None]
+        self,
+        space: MemberSpace,
+        series: Series,
+        found: Survey,
+        seen: SeenBackups | None,
+        done: Callable[[Thinned | NotExecuted], None],
     ) -> None:
         def delete() -> Thinned:
             checks = ChainChecks(self._location, self._location.stamps(), self._checked | self._backups.checked_files())
             self._checked = checks.files
             retention = Retention(self._location, series, "", found, self._rule)
-            seen = retention.coverage(self._backups.record().seen).seen()
+            before = retention.coverage(seen).seen()
             room = BackupRoom(self._location.path, space, retention, checks.is_whole)
             room.yield_to_member()
-            return Thinned(room.deleted, retention.coverage(seen).shortfall())
+            return Thinned(room.deleted, retention.coverage(before).shortfall(), before)
 
         self._in_thread(delete, done)
 

@@ -2,7 +2,8 @@
 
 Thinning only at a save would come too late: the next one may be an hour away, or the job of another member.
 
-Evidence: tests/clusters/test_shared_space.py.
+Evidence: tests/clusters/test_shared_space.py, tests/backup/test_thinning.py,
+tests/backup/test_thinning_during_saves.py.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from ostraka.backup.whole.schedule import MemberSpace
+from ostraka.backup.whole.schedule import MemberSpace, SeenBackups
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
@@ -31,6 +32,7 @@ POLL_INTERVAL: Final[Duration] = 20 * MILLISECOND
 class Thinned(NamedTuple):
     deleted: int  # The number of backups.
     shortfall: str  # See `Coverage.shortfall`.
+    seen: SeenBackups  # See `Coverage.seen`.
 
 
 class BackupThinner(Protocol):
@@ -46,7 +48,12 @@ class BackupThinner(Protocol):
         """Find out whether the location reports the same free space as the member's disk."""
 
     def thin(
-        self, space: MemberSpace, series: Series, found: Survey, done: Callable[[Thinned | NotExecuted], None]
+        self,
+        space: MemberSpace,
+        series: Series,
+        found: Survey,
+        seen: SeenBackups | None,
+        done: Callable[[Thinned | NotExecuted], None],
     ) -> None: ...
 
 
@@ -57,7 +64,7 @@ class BackupThinning:
         self._member: Final = member
         self._series: Final = series
         self._thinner: Final = thinner
-        self._task: Final = Task(member.host, self._thin)
+        self._task: Final = Task(member.host, self._attempt)
         self._retry_at: Instant = 0
         self._next_report: Instant = 0
         self._was_full = False
@@ -85,19 +92,30 @@ class BackupThinning:
         while self._task.is_running:
             yield Pause(POLL_INTERVAL)
 
-    def _thin(self) -> Waits[None]:
+    def _attempt(self) -> Waits[None]:
+        deleted = 0
+        try:
+            deleted = yield from self._thin()
+        finally:  # The pause counts from the end, or slow attempts would leave `_await_end` no gap.
+            self._retry_at = 0 if deleted else self._member.host.clock.now() + RETRY_INTERVAL
+
+    def _thin(self) -> Waits[int]:
+        """Returns the number of deleted backups."""
         clock, thinner, space = self._member.host.clock, self._thinner, self._space
-        self._retry_at = clock.now() + RETRY_INTERVAL
         if self._series.stored() is None:  # Until the cluster is upgraded, only a save knows its backups.
-            return
+            return 0
         if not (yield within(clock, COMPARISON_TIMEOUT, Wait(partial(thinner.compare_space, space)))):
-            return
+            return 0
         series, found = yield from self._series.preview()
-        thinned: Thinned = yield within(clock, THINNING_TIMEOUT, Wait(partial(thinner.thin, space, series, found)))
+        if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
+            return 0
+        thin = partial(thinner.thin, space, series, found, self._series.record.seen)
+        thinned: Thinned = yield within(clock, THINNING_TIMEOUT, Wait(thin))
         if thinned.deleted:
-            self._retry_at = 0
-            self._series.record.shortfall = thinned.shortfall
+            record = self._series.record
+            record.shortfall, record.seen = thinned.shortfall, thinned.seen  # With `seen`, the schedule reviews them.
             self._report(thinned.deleted)
+        return thinned.deleted
 
     def _report(self, count: int) -> None:
         host = self._member.host

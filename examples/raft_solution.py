@@ -36,7 +36,7 @@ class AppendEntriesReply(Message, frozen=True):
     term: int
     success: bool
     match_index: int  # The logs are equal up to here. After a refusal: they may be equal up to here.
-    read_round: int  # That of the request.
+    read_round: int  # That of the request, or 0 if the request is from an earlier term.
 
 
 class Raft(RaftMember):

@@ -127,6 +127,12 @@ def test_wrong_code_in_a_handler_is_explained(grade, monkeypatch, code, explanat
     assert bool(re.search(rf"my_raft.py:\d+, in on_election_timeout\n *{re.escape(code)}", output)) == names_the_line
 
 
+@pytest.mark.parametrize("save", ["self.save()", "pass"])
+def test_an_invalid_attribute_is_shown_with_the_message_before_it(grade, save):
+    _, output = grade({"self.log[index:] = [entry]": "self.log[index - 1 :] = [entry]", "self.save()": save})
+    assert re.search(r"gets AppendEntries: .*Entry\(1, None\).*belongs at prev_log_index", " ".join(output.split()))
+
+
 @pytest.mark.parametrize(
     ("changes", "explanation"),
     [
@@ -143,8 +149,9 @@ def test_a_file_that_does_not_load_is_explained(grade, changes, explanation):
 
 @pytest.mark.slow
 def test_the_simulator_runs_the_solution_as_the_lesson_says():
+    """Left to itself, this seed draws a cluster of one member, which the lesson does not ask for."""
     [command] = re.findall(r"(?m)^ostraka (simulate .*) --seeds", PAGE)
-    assert main([*command.replace("my_raft", SOLUTION.stem).split(), "--seed", "1"]) == 0
+    assert main([*command.replace("my_raft", SOLUTION.stem).split(), "--seed", "5"]) == 0
 
 
 @pytest.mark.slow

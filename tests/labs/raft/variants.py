@@ -50,6 +50,7 @@ PREVIOUS_DIFFERS = " or self.log[prev].term != request.prev_log_term"
 
 MUTANTS = {
     "votes twice": Mutant(1, "at most one candidate in a term", {" and self.voted_for in (None, sender)": ""}),
+    "misspells voted_for": Mutant(1, "voted_for has been", {"self.voted_for = sender": "self.votedfor = sender"}),
     "keeps its vote in a new term": Mutant(1, "can vote again", {"            self.voted_for = None\n": ""}),
     "counts a duplicated vote": Mutant(
         1, "arrive twice", {"self.votes = {self.id}": "self.votes = [self.id]", "votes.add(": "votes.append("}
@@ -87,6 +88,20 @@ MUTANTS = {
     ),
     "never goes back in the log": Mutant(2, "lowers next_index", {"min(before, reply.match_index + 1)": "before"}),
     "tells no follower of a commit": Mutant(2, "carries leader_commit", {FOLLOWER_COMMIT: "pass"}),
+    "forgets its vote at a heartbeat": Mutant(
+        2, "only a higher term clears it", {"self.leader_id = sender": "self.leader_id, self.voted_for = sender, None"}
+    ),
+    "counts an old confirmation": Mutant(
+        2, "earlier term is ignored", {'is_current and self.role == "leader"': 'self.role == "leader"'}
+    ),
+    "keeps match_index from its last term": Mutant(
+        2,
+        "at 0 after each election",
+        {
+            "        self.match_index = dict.fromkeys(self.peers, 0)\n": "",
+            "// 2 + 1\n": "// 2 + 1\n        self.match_index = dict.fromkeys(self.peers, 0)\n",
+        },
+    ),
     "votes for any log": Mutant(3, "§5.4.1", {UP_TO_DATE: "True"}),
     "votes for the longer log": Mutant(3, "§5.4.1", {UP_TO_DATE: "request.last_log_index >= self.last_index"}),
     "votes by the last term alone": Mutant(3, "§5.4.1", {UP_TO_DATE: "request.last_log_term >= self.log[-1].term"}),
@@ -116,6 +131,9 @@ MUTANTS = {
     "reads after an old reply": Mutant(
         5, "sent after the read", {"[sender], reply.read_round)": "[sender], self.read_round)"}
     ),
+    "repeats the counter of an earlier term": Mutant(
+        5, "must not repeat", {"False, self.last_index, 0)": "False, self.last_index, request.read_round)"}
+    ),
     "appends no no-op": Mutant(5, "appends a no-op", {NO_OP: "pass"}),
 }
 
@@ -132,6 +150,12 @@ CORRECT = {
     "with Figure 2's words for a follower's commit": {
         FOLLOWER_COMMIT: "if request.leader_commit > self.commit_index: "
         "self.commit_index = min(request.leader_commit, match)"
+    },
+    "with a match_index that a late reply lowers": {
+        "max(self.match_index[sender], reply.match_index)": "reply.match_index"
+    },
+    "with a vote for the leader that it follows": {
+        "self.leader_id = sender": "self.leader_id = self.voted_for = sender; self.save()"
     },
     "with reads through the log": {
         NEW_READ: "self.append(None); self.reads.append((self.last_index, read))",

@@ -15,6 +15,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     term: int
     command: bytes | None = None
 
+    def __repr__(self) -> str:
+        """A command's bytes would fill a report, and say nothing to the reader."""
+        command = f"<{len(self.command)} bytes>" if isinstance(self.command, bytes) else repr(self.command)
+        return f"Entry({self.term!r}, {command})"
+
 
 class Message(events.Message, frozen=True, tag=True):
     """The base class of messages. A subclass declares its fields with their types, as a dataclass does."""

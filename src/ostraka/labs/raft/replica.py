@@ -92,7 +92,7 @@ class Replica:
     ) -> None:
         self.settings = settings
         self.member: Final = member(own_id, tuple(n for n in applied.members.voters if n != own_id), self)
-        self.handling: events.Message | None = None  # The message in progress, for the report of an exception.
+        self.handling: events.Message | None = None  # The last handler's message, for the report of a mistake.
         self._effects: Final[list[effects.Effect]] = []
         self.pending = PendingRequests(own_id, dice.getrandbits(62), settings, self._effects)
         self.pending.stopped = own_id not in applied.members.voters
@@ -106,7 +106,7 @@ class Replica:
         self._delivered = applied.index
         self._stamp = applied.stamp  # The cluster time of the last delivered entry.
         self._clock_offset = 0  # A leader's cluster time, minus its clock.
-        self._now = self._heartbeat_at = self._election_at = now
+        self._now = self._heartbeat_at = self.election_at = now
         self.reset_election_timer()
 
         self._saves = self._durable = 0
@@ -155,7 +155,7 @@ class Replica:
     def deadline(self) -> Instant | None:
         if not self._can_run:
             return None
-        timer = self._heartbeat_at if self._leads else self._election_at
+        timer = self._heartbeat_at if self._leads else self.election_at
         return min([timer if self._has_started else self._now, *self.pending.deadlines()])
 
     def status(self) -> Status:
@@ -187,7 +187,7 @@ class Replica:
 
     def _run_next_handler(self) -> bool:
         """Returns False if nothing is due. Messages come before timers, since they may reset them."""
-        self.handling = None
+        handled, self.handling = self.handling, None
         if not self._has_started:
             self._has_started = True
             self.member.on_start()
@@ -198,10 +198,11 @@ class Replica:
             self._heartbeat_at = self._now + self.settings.heartbeat
             self.reset_election_timer()  # A leader that steps down must not begin an election at once.
             self.member.on_heartbeat()
-        elif not self._leads and self._now >= self._election_at:
+        elif not self._leads and self._now >= self.election_at:
             self.reset_election_timer()
             self.member.on_election_timeout()
         else:
+            self.handling = handled
             return False
         return True
 
@@ -292,7 +293,7 @@ class Replica:
 
     def reset_election_timer(self) -> None:
         timeout = self.settings.election_timeout
-        self._election_at = self._now + timeout + roll(self._dice, timeout)
+        self.election_at = self._now + timeout + roll(self._dice, timeout)
 
     def answer_read(self, read: Any) -> None:
         if not isinstance(read, Read):

@@ -67,6 +67,12 @@ class ObservedCluster(DirectedCluster):
                 self._answered(token, "crashed")
             super().crash(n)
 
+    def time_out(self, n: NodeId) -> None:
+        """Let a member's election timer run out now. Raft must be safe with any timing."""
+        self.tell(f"The election timer of n{n} runs out.")
+        self.members[n].engine.election_at = 0
+        self.wake_later(self.members[n])
+
     def step(self, member: EngineMember, happened: Sequence[events.Event]) -> list[effects.Effect]:
         n, replica = member.id, member.engine
         if not happened:  # Only the first step of a life has no event.
@@ -74,12 +80,12 @@ class ObservedCluster(DirectedCluster):
         try:
             with guarded(f"n{n}"):
                 wanted = super().step(member, happened)
+            state = state_of(replica.member, self.states[n])
         except Mistake:
             if replica.handling is not None:
                 self.tell(f"n{n} gets {type(replica.handling).__name__}: {trace.fields_of(replica.handling)}")
             self.states[n] = state_of(replica.member, self.states[n])  # An invalid attribute is the likelier cause.
             raise
-        state = state_of(replica.member, self.states[n])
         if member.saving or any(isinstance(effect, effects.Save) for effect in wanted):
             # A commit that follows a save does not count before the save is durable.
             state = state._replace(commit=min(state.commit, max(self.states[n].commit, replica.status().commit)))
@@ -214,7 +220,8 @@ class ObservedCluster(DirectedCluster):
                     f"A read at n{member.id} is stale. It began at {seconds(self._calls[token].at)}, and is answered "
                     f"with the entries up to {applied.index}. By then, a later write had been acknowledged.",
                     "Before a leader answers a read, it must have committed an entry of its own term. And a majority "
-                    "must have replied in this term to a message that the leader sent after the read arrived.",
+                    "must have replied in this term to a message that the leader sent after the read arrived. So the "
+                    "refusal of a message from an earlier term must not repeat that message's counter.",
                     "§8",
                 )
         super().answer_reads(member)

@@ -70,7 +70,8 @@ def state_of(member: RaftMember, before: State) -> State:
         require(type(value) is int, name, value, "an int")
     for name, n in (("voted_for", member.voted_for), ("leader_id", member.leader_id)):
         require(n is None or (type(n) is int and n in (member.id, *member.peers)), name, n, "a member's id or None")
-    require(type(log) is list and log[:1] == [Entry(0)], "log", log, "a list that keeps Entry(0) at index 0")
+    expected = "a list that keeps Entry(0) at index 0. The first entry of a message belongs at prev_log_index + 1"
+    require(type(log) is list and log[:1] == [Entry(0)], "log", log, expected)
     for index in range(common_length(before.log, log), len(log)):
         expected = "Entry(term, command), with a command from on_command, or with None for a no-op"
         require(_is_entry(log[index]), f"log[{index}]", log[index], expected)
@@ -135,6 +136,9 @@ class Rules:
     def holders(self, index: Index, entry: Entry) -> list[NodeId]:
         return [n for n, state in self.states.items() if state.has(index, entry)]
 
+    def _voters(self, term: int, voted_for: NodeId | None) -> set[NodeId]:
+        return {n for n in self.states if (n, term, voted_for) in self._votes}
+
     def _check_election(self, n: NodeId, state: State) -> None:
         first, _ = self._leaders.get(state.term, (n, state))
         both = f"n{first} and n{n} have both become the leader of term {state.term}."
@@ -147,12 +151,18 @@ class Rules:
             )
         counting = "A candidate needs the votes of more than half of all members, each given in its present term."
         if first != n:
-            raise Mistake(both, f"A member votes for at most one candidate in a term. {counting}", "§5.2")
-        # A member that votes only when it adopts a term needs no voted_for.
-        voters = [each for each in self.states if {(each, state.term, n), (each, state.term, None)} & self._votes]
-        if len({*voters, n}) < self.majority:
+            of_first, of_second = (names(self._voters(state.term, each)) for each in (first, n))
             raise Mistake(
-                f"n{n} leads term {state.term}, but only {names({*voters, n})} can have voted for it in this term.",
+                f"{both} In this term, voted_for has been {first} at {of_first}, and {n} at {of_second}.",
+                "A member votes for at most one candidate in a term: each vote sets voted_for, and only a higher term "
+                f"clears it. {counting}",
+                "§5.2",
+            )
+        # A member that votes only when it adopts a term needs no voted_for.
+        voters = {n} | self._voters(state.term, n) | self._voters(state.term, None)
+        if len(voters) < self.majority:
+            raise Mistake(
+                f"n{n} leads term {state.term}, but only {names(voters)} can have voted for it in this term.",
                 f"{counting} A reply may be late, or arrive twice. A vote sets voted_for.",
                 "§5.2",
             )
@@ -185,8 +195,8 @@ class Rules:
 
     def _check_commits(self, n: NodeId, state: State) -> None:
         rule = (
-            "A leader commits an entry when a majority has confirmed it in this term: match_index begins at 0, and "
-            "grows only by what a reply confirms."
+            "A leader commits an entry when a majority has confirmed it in this term: match_index begins at 0 after "
+            "each election, and grows only by what a reply confirms. A reply from an earlier term is ignored."
             if state.role == "leader"
             else "A follower commits up to leader_commit, but only after it has accepted the message and replaced each "
             "entry that conflicts with it, and only up to prev_log_index + len(entries). Its later entries may differ "

@@ -144,12 +144,7 @@ def no_majority(cluster: ObservedCluster) -> None:
     """No part of the network has a majority, and many messages arrive twice."""
     cluster.faults.doubling = 0.5
     cluster.connect((1, 2), (3, 4))
-    if leader := cluster.await_role("leader", cluster.members, 2 * ALL_TIMERS):
-        raise Mistake(
-            f"n{leader} leads, although it reaches only one of the {len(cluster.members) - 1} other members.",
-            "A candidate needs the votes of more than half of all members. A reply that arrives twice counts once.",
-            "§5.2",
-        )
+    cluster.run(2 * ALL_TIMERS)
 
 
 def late_votes(cluster: ObservedCluster) -> None:
@@ -233,6 +228,44 @@ def conflicting_entries(cluster: ObservedCluster) -> None:
     commit(cluster, at=leader)
 
 
+def late_rival(cluster: ObservedCluster) -> None:
+    """A member votes, hears from the winner, and is then asked by another candidate of the same term."""
+    first = elect(cluster)
+    voter, winner, rival, other = cluster.others(first)
+    cluster.connect(cluster.others(voter))  # The voter must refuse the winner's entries, or its log stops the rival.
+    commit(cluster, cluster.others(voter))
+    cluster.connect()
+    cluster.run(ROUND_TRIPS)  # No entry stays on its way to the voter.
+    cluster.connect((winner, voter, first))
+    cluster.time_out(winner)
+    cluster.until(lambda: cluster.states[voter].leader_id == winner, ROUND_TRIPS)
+    cluster.connect((rival, voter, other))
+    cluster.time_out(rival)
+    cluster.run(ROUND_TRIPS)
+
+
+def late_confirmations(cluster: ObservedCluster) -> None:
+    """A leader's entries reach one follower, and are replaced. It leads again, and gets that follower's old replies."""
+    first = commit(cluster)
+    follower, *rest = cluster.others(first)
+    cluster.connect((first, follower), rest)
+    cluster.write(first, 6)
+    cluster.run(ROUND_TRIPS)
+    cluster.delay(follower)
+    cluster.run(ROUND_TRIPS)
+    cluster.delay()
+    commit(cluster, rest)
+    cluster.connect((first, *rest))
+    commit(cluster, (first, *rest))
+    cluster.time_out(first)
+    cluster.await_role("leader", [first], ROUND_TRIPS)
+    cluster.connect((first, rest[0]))
+    cluster.write(first, 6)
+    cluster.run(ROUND_TRIPS)
+    cluster.release(follower, first)
+    cluster.run(ROUND_TRIPS)
+
+
 # Stage 3.
 
 
@@ -306,10 +339,22 @@ def reads(cluster: ObservedCluster) -> None:
 
 
 def deposed_leader(cluster: ObservedCluster) -> None:
-    """A leader is cut off and replaced. It gets a read, and then replies that were sent long before."""
+    """A leader is cut off and replaced. It gets a read, and then old replies, some to messages of an earlier term."""
     first = commit(cluster)
     others = cluster.others(first)
+    for n in cluster.members:
+        read(cluster, n)
+    cluster.delay(first)
+    cluster.run(ROUND_TRIPS)
+    cluster.delay()
+    cluster.restart(first)  # Now any counter of reads begins again.
+    cluster.time_out(first)
+    cluster.await_role("leader", [first], ROUND_TRIPS)
+    commit(cluster)
+
     cluster.delay(*others)
+    for n in others:
+        cluster.release(first, n)
     cluster.run(ROUND_TRIPS)
     cluster.delay()
     cluster.connect(others)
@@ -353,7 +398,16 @@ STAGES: Final = (
         {failover: (3, 5), two_candidates: (3, 3), no_majority: (4, 5), late_votes: (3, 3), random_faults: (3, 4, 5)},
         checks_logs=False,
     ),
-    Stage("a replicated log", {writes: (3, 5), unreliable_network: (3, 4, 5), conflicting_entries: (3, 3)}),
+    Stage(
+        "a replicated log",
+        {
+            writes: (3, 5),
+            unreliable_network: (3, 4, 5),
+            conflicting_entries: (3, 3),
+            late_rival: (5,),
+            late_confirmations: (5,),
+        },
+    ),
     Stage(
         "no committed entry is lost",
         {short_log: (3,) * 6, long_old_log: (3,) * 6, figure_8: (3, 3), random_faults: (3, 3, 4, 5)},

@@ -11,7 +11,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import write_queue
 from ostraka.client.kv import TXN
-from ostraka.client.session import REGISTER, REQUEST_WINDOW, SessionPool
+from ostraka.client.session import REGISTER, REQUEST_WINDOW, AsyncSession, SessionPool
 from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
 from ostraka.errors import Conflict, OutcomeUnknown, Unavailable
 from tests.virtual.coroutines import run_virtually
@@ -175,19 +175,53 @@ def test_waiting_writes_are_not_sent_if_the_member_is_silent_for_a_timeout(execu
     assert seconds == pytest.approx(executed / calls.rate + calls.timeout, abs=0.1)
 
 
-@pytest.mark.parametrize(("timeout", "is_sent"), [(0.05, False), (1.5, True)])
-def test_the_own_timeout_of_a_write_follows_the_same_rule(timeout, is_sent, ten_at_a_time):
+def test_a_write_with_its_own_timeout_keeps_to_it_behind_a_burst(ten_at_a_time):
     async def run():
         pool = Writes(calls)
-        burst = asyncio.gather(*(pool.write("put", n, None) for n in range(50)))
+        burst = asyncio.gather(*(pool.write("put", n, None) for n in range(30)))
         await asyncio.sleep(0)
-        with nullcontext() if is_sent else pytest.raises(Unavailable, match="not sent: earlier writes"):
-            await asyncio.wait_for(pool.write("put", "hasty", timeout), 6 if is_sent else 0.06)
+        with pytest.raises(Unavailable, match="not sent: earlier writes"):
+            await asyncio.wait_for(pool.write("put", "hasty", 0.2), 0.25)
         await burst
 
     calls = SlowCalls(rate=10)
     run_virtually(run())
-    assert calls.sent == [*range(50), *["hasty"] * is_sent]
+    assert calls.sent == list(range(30))
+
+
+@pytest.mark.parametrize(("timeout", "is_in_time"), [(4.5, False), (5.3, True)])
+def test_a_write_gets_only_the_rest_of_its_own_timeout(timeout, is_in_time, ten_at_a_time):
+    async def run():
+        pool = Writes(calls)
+        burst = asyncio.gather(*(pool.write("put", n, None) for n in range(50)))
+        await asyncio.sleep(0)
+        with nullcontext() if is_in_time else pytest.raises(OutcomeUnknown):
+            await asyncio.wait_for(pool.write("put", "hasty", timeout), timeout + 0.01)
+        await burst
+
+    calls = SlowCalls(rate=10)
+    run_virtually(run())
+    assert calls.sent == [*range(50), "hasty"]
+
+
+def test_a_burst_may_use_all_of_its_own_timeout_while_the_member_answers(ten_at_a_time):
+    async def run():
+        pool = Writes(calls)
+        await asyncio.gather(*(pool.write("put", n, 2.01) for n in range(200)))
+
+    calls = SlowCalls(rate=100)
+    run_virtually(run())
+    assert calls.sent == list(range(200))
+
+
+def test_in_a_session_answers_also_restart_the_own_timeout_of_a_write():
+    async def run():
+        session = AsyncSession(calls)
+        await asyncio.gather(*(session._write("put", n, 2) for n in range(500)))
+
+    calls = SlowCalls(rate=100)
+    run_virtually(run())
+    assert calls.sent == list(range(500))
 
 
 def test_writes_with_and_without_their_own_timeout_are_sent_in_order(ten_at_a_time):

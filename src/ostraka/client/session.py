@@ -94,7 +94,7 @@ class AsyncSession(AsyncKV):
         self._calls = calls
         self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
-        self._pool: Final = SessionPool(calls, may_grow=False)
+        self._pool: Final = SessionPool(calls, is_single=True)
         self._queue: Final = WriteQueue(REQUEST_WINDOW)
 
     @property
@@ -141,10 +141,10 @@ class SessionPool:
     of a single one.
     """
 
-    def __init__(self, calls: Calls, may_grow: bool = True) -> None:
-        """`may_grow`: False for the pool of an `AsyncSession`, whose writes wait for room in its only session."""
+    def __init__(self, calls: Calls, is_single: bool = False) -> None:
+        """`is_single`: True for the pool of an `AsyncSession`, whose writes wait for room in its only session."""
         self._calls: Final = calls
-        self._may_grow: Final = may_grow
+        self._is_single: Final = is_single
         self._after_fork()
         forks.register(self)
 
@@ -192,9 +192,10 @@ class SessionPool:
         await to_loop()
         forks.reset_if_forked()
         seconds = self._calls.seconds_for(timeout)
+        is_firm = timeout is not None and not self._is_single  # In a `session()`, it does not limit the wait for room.
         arrived = loop_time()
         try:
-            await queue.acquire(arrived, seconds)
+            await queue.acquire(arrived, seconds, is_firm)
         except TimeoutError:
             raise _not_sent(self._calls, _BEHIND_OTHERS) from None
         pooled = self._choose(queue)
@@ -205,10 +206,10 @@ class SessionPool:
             if pooled.ready_session() is None:
                 queue.pause()  # Waiting writes would overtake this one in the other sessions.
                 try:
-                    await pooled.prepare(queue.deadline(arrived, seconds))
+                    await pooled.prepare(queue.deadline(arrived, seconds, is_firm))
                 finally:
                     queue.resume()
-            reply = await pooled.write(path, request, queue.deadline(arrived, seconds) - loop_time())
+            reply = await pooled.write(path, request, queue.deadline(arrived, seconds, is_firm) - loop_time())
             was_answered = True
             return reply
         except OstrakaError as error:
@@ -222,7 +223,7 @@ class SessionPool:
         """A session for a write that has its turn in this queue."""
         # Each free place is reused at once, so a burst registers sessions only at its start.
         for each in self._sessions:
-            if each.accepts(queue) or not self._may_grow:
+            if each.accepts(queue) or self._is_single:
                 return each
         self._sessions.append(_PooledSession(self._calls))
         return self._sessions[-1]

@@ -4,6 +4,7 @@ Waiting writes hold few objects here, and a burst of any size needs only a few s
 
 This file has the rule for their timeouts: while a write waits, each answer to a write before it restarts its timeout.
 So a burst need not fit into a single timeout, and it ends one timeout after the cluster has stopped answering.
+A *firm* timeout is never restarted.
 
 Evidence: tests/client/test_session_pool.py, tests/client/test_bursts.py.
 """
@@ -43,11 +44,11 @@ class WriteQueue:
         self._last_answer = float("-inf")
         self._longest_timeout = 0.0  # Among the writes since the queue was last idle.
 
-    def deadline(self, arrived: float, timeout: float) -> float:
+    def deadline(self, arrived: float, timeout: float, is_firm: bool) -> float:
         """The present deadline of a write that has not been sent."""
-        return max(arrived, self._last_answer) + timeout
+        return (arrived if is_firm else max(arrived, self._last_answer)) + timeout
 
-    async def acquire(self, arrived: float, timeout: float) -> None:
+    async def acquire(self, arrived: float, timeout: float, is_firm: bool = False) -> None:
         """Wait for a turn. Raises TimeoutError."""
         if timeout > self._longest_timeout or (self._free == self._max_running and not self._suspended):
             self._longest_timeout = timeout
@@ -60,8 +61,8 @@ class WriteQueue:
         if self._free:
             loop.call_soon(self._give_turns)
         # Most writes need no timer, since the deadlines of the writes before them are not later than their own.
-        if timeout < self._longest_timeout:
-            self._expire(turn, arrived, timeout, now=arrived)
+        if is_firm or timeout < self._longest_timeout:
+            self._expire(turn, arrived, timeout, is_firm, now=arrived)
         self._suspended += 1
         try:
             has_turn = await turn
@@ -73,7 +74,8 @@ class WriteQueue:
             self._suspended -= 1
         if has_turn:
             # If the writes before it have timed out, it has only moments left. Sending it would hide its outcome.
-            if loop.time() < last_start(self.deadline(arrived, timeout), timeout):
+            after_silence = last_start(self.deadline(arrived, timeout, is_firm=False), timeout)
+            if loop.time() < min(after_silence, self.deadline(arrived, timeout, is_firm)):
                 return
             self.release(was_answered=False)
         raise TimeoutError
@@ -101,13 +103,13 @@ class WriteQueue:
                 self._free -= 1
                 turn.set_result(True)
 
-    def _expire(self, turn: _Turn, arrived: float, timeout: float, now: float) -> None:
+    def _expire(self, turn: _Turn, arrived: float, timeout: float, is_firm: bool, now: float) -> None:
         """End the wait for a turn at the write's deadline, which may move meanwhile."""
         if turn.done():
             return
-        deadline = self.deadline(arrived, timeout)
+        deadline = self.deadline(arrived, timeout, is_firm)
         if deadline <= now:
             turn.set_result(False)
         else:
-            timer = turn.get_loop().call_at(deadline, self._expire, turn, arrived, timeout, deadline)
+            timer = turn.get_loop().call_at(deadline, self._expire, turn, arrived, timeout, is_firm, deadline)
             turn.add_done_callback(lambda _: timer.cancel())

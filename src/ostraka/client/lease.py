@@ -5,7 +5,8 @@ Follows:  Gray and Cheriton, "Leases", SOSP '89: for its holder, a lease must en
           received it, which is later.
 Departs:  each renewal is a call of its own, not a message of a long stream, so that it is retried like other calls.
           A renewal without an answer is not given up: further ones are sent beside it, and each answer counts.
-          If the client's own calls may be the cause, each further one is also sent through the `bypass`.
+          If the client's own calls may be the cause, further ones go through the `bypass`. After one that has no
+          answer there either, the next takes the usual way. Sending each both ways would flood a slow server.
 Evidence: tests/client/leases/test_lease.py, test_renewals_under_load.py.
 
 Time during which the machine is suspended counts, too, if the system has a clock for that.
@@ -246,15 +247,17 @@ class AsyncLease:
         renewals: dict[asyncio.Task[bool], float] = {}  # The pending ones, with the times when they were sent.
         interval = self.ttl / RENEWALS_PER_TTL * random.uniform(0.8, 1.0)
         not_before = clock() + MIN_RENEWAL_PAUSE
+        bypassed = float("-inf")  # The time when the last renewal was sent, if it took the bypass.
         try:
             while not self.lost.is_set():
                 due = max(self._renewed + interval, not_before, *(sent + interval / 2 for sent in renewals.values()))
                 if clock() >= due:
                     # Only an earlier renewal can keep the lease alive for an answer that comes after its present end.
                     until = float("inf") if renewals else self.lost.expires - LAST_ANSWER_MARGIN
-                    bypass = self._calls.bypass.for_late_renewal(self.ttl) if renewals else None
-                    for calls in filter(None, (self._calls, bypass)):
-                        renewals[self._calls.loop.create_task(self._renew(until, calls))] = clock()
+                    may_bypass = bool(renewals) and self._renewed >= bypassed
+                    bypass = self._calls.bypass.for_late_renewal(self.ttl) if may_bypass else None
+                    bypassed = clock() if bypass else float("-inf")
+                    renewals[self._calls.loop.create_task(self._renew(until, bypass))] = clock()
                     not_before = clock() + MIN_RENEWAL_PAUSE
                     continue
                 pause = max(min(due, self.lost.expires) - clock(), 0.001)

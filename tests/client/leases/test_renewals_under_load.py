@@ -5,9 +5,12 @@ import time
 
 import pytest
 
+from ostraka.api import etcd
 from ostraka.client import AsyncClient
+from ostraka.client.lease import GRANT, KEEP_ALIVE, REVOKE
 from ostraka.transport.http2.server import MAX_STREAMS
 from tests.client.connections.distant import Distant
+from tests.client.scripted import Server, put_done
 from tests.timeouts import NEVER_REACHED
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
@@ -126,3 +129,36 @@ async def test_closing_the_client_closes_its_second_connection():
             assert len(server.connections) == 2
         await asyncio.sleep(0.1)
         assert not server.connections
+
+
+class Limited(Server):
+    """A server that answers this many renewals in a second, in order."""
+
+    LEASE = etcd.LeaseKeepAliveResponse(TTL=5).SerializeToString()
+
+    def __init__(self, rate):
+        super().__init__(put=put_done)
+        self.rate, self.busy_until = rate, 0.0
+        self.router.unary(KEEP_ALIVE, self.renew)
+        for path in (GRANT, REVOKE):
+            self.router.unary(path, lambda call, message: call.reply(self.LEASE))
+
+    def renew(self, call, message):
+        loop = asyncio.get_running_loop()
+        self.busy_until = max(self.busy_until, loop.time()) + 1 / self.rate
+        loop.call_at(self.busy_until, self.answer, call)
+
+    def answer(self, call):
+        call.reply(self.LEASE)
+        for connection in self.connections:
+            connection.flush()
+
+
+async def test_a_busy_client_does_not_flood_a_server_with_renewals_after_a_pause():
+    async with Limited(rate=30) as server, AsyncClient([server.endpoint]) as client:
+        leases = [await client.lease(5).__aenter__() for _ in range(30)]
+        await client.put("k", bytes(100_000))
+        await asyncio.sleep(1)
+        server.busy_until = asyncio.get_running_loop().time() + 1.5
+        await asyncio.sleep(8)
+        assert not any(each.lost.is_set() for each in leases)

@@ -13,6 +13,7 @@ import json
 import os
 import random
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -31,6 +32,7 @@ from ostraka.model.requests import Members, Request, genesis, unpack
 ENGINES = {"raft": RAFT, "multipaxos": MULTIPAXOS}
 CONNECT_TIMEOUT = 2.0  # Seconds.
 RECONNECT_DELAY = 0.1  # Seconds.
+UNACKNOWLEDGED_TIMEOUT = 3000  # Milliseconds until a connection with unacknowledged data is closed.
 MAX_MESSAGE_BYTES = 256 << 20
 MAX_UNSENT_BYTES = 32 << 20  # For each peer. Above it, messages are dropped.
 
@@ -55,17 +57,26 @@ class ShoppingList:
                 return "no such command: use `append WORD` or `list`"
 
 
+def sync_directory(path: Path) -> None:
+    directory = os.open(path, os.O_RDONLY)
+    os.fsync(directory)
+    os.close(directory)
+
+
 class Log:
     """The engine's records, in a file. Each line has a checksum, and then the log's owner or one save as JSON."""
 
     def __init__(self, path: Path, consensus: Consensus) -> None:
         self.path = path
         self.decoder = msgspec.json.Decoder(list[consensus.record])
-        self.file = path.open("a+b")
+        self.open()
+
+    def open(self) -> None:
+        self.file = self.path.open("a+b")
         try:
             fcntl.flock(self.file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            sys.exit(f"Another process uses {path}. Stop it, or start another member.")
+            sys.exit(f"Another process uses {self.path}. Stop it, or start another member.")
 
     def recover(self, owner: str) -> list[effects.Record]:
         """Return all records in their order, and remove a torn last line. Refuse the log of another owner."""
@@ -87,9 +98,7 @@ class Log:
             sys.exit(f"{self.path} belongs to {stored_owner}, not to {owner}. Check the id, --members and --engine.")
         # The engine takes these records for durable, but the last process may have died before its sync.
         os.fsync(self.file.fileno())
-        directory = os.open(self.path.parent, os.O_RDONLY)
-        os.fsync(directory)  # The name of a new file must be durable, too.
-        os.close(directory)
+        sync_directory(self.path.parent)  # The name of a new file must be durable, too.
         return [record for save in saves for record in self.decoder.decode(save)]
 
     def save(self, records: Sequence[effects.Record]) -> None:
@@ -141,12 +150,19 @@ class Network:
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(CONNECT_TIMEOUT):
                     reader, self.writers[peer] = await asyncio.open_connection(*address)
+                if hasattr(socket, "TCP_USER_TIMEOUT"):
+                    # After a long partition, TCP would wait a minute or two before it repeats the lost packets.
+                    connection = self.writers[peer].get_extra_info("socket")
+                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_TIMEOUT)
                 self.inbox.put_nowait(events.LinkUp(peer))
                 await reader.read()  # The peer sends nothing here, so this waits until the connection ends.
-            if writer := self.writers.pop(peer, None):
-                writer.close()
-                self.inbox.put_nowait(events.LinkDown(peer))
+            self.disconnect(peer)
             await asyncio.sleep(RECONNECT_DELAY)
+
+    def disconnect(self, peer: NodeId) -> None:
+        if writer := self.writers.pop(peer, None):
+            writer.close()
+            self.inbox.put_nowait(events.LinkDown(peer))
 
     async def receive(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
@@ -174,9 +190,12 @@ class Driver:
 
     def propose(self, command: bytes, answer: Callable[[str], None]) -> None:
         """Propose a command. `answer` is called once, with its outcome."""
+        self.inbox.put_nowait(events.Propose(((self.token_for(answer), Request(command)),)))
+
+    def token_for(self, answer: Callable[[str], None]) -> Token:
         token = next(self.tokens)
         self.waiting[token] = answer
-        self.inbox.put_nowait(events.Propose(((token, Request(command)),)))
+        return token
 
     async def run(self) -> None:
         while True:

@@ -33,7 +33,7 @@ ELSEWHERE = {
     "docs/use/buckets.md": r"",  # tests/process/features/test_buckets.py
     "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py
     "docs/use/embedding.md": r"ostraka serve ",  # tests/process/test_readme.py
-    "docs/use/consensus-library.md": r"python consensus_library",  # tests/consensus/test_library_example.py
+    "docs/use/consensus-library.md": r"python consensus_",  # tests/consensus/test_*_example.py
     "docs/use/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/features/test_keyspaces.py
     "docs/use/languages.md": r"",  # tests/soak/languages.py

@@ -25,7 +25,7 @@ from ostraka.model.events import Receive, Wake
 from ostraka.model.ids import MILLISECOND, SECOND
 
 PROGRAM = Path(example.__file__)
-GUIDE = PROGRAM.parents[1] / "docs/use/consensus-library.md"
+GUIDE = (PROGRAM.parents[1] / "docs/use/consensus-library.md").read_text().partition("## A larger driver")[0]
 MEMBERS = (1, 2, 3)
 WAIT_TIMEOUT = 120  # Seconds.
 
@@ -33,7 +33,7 @@ both_engines = pytest.mark.parametrize("engine", example.ENGINES)
 
 
 def test_the_guide_has_the_whole_program():
-    blocks = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
     after_docstring = PROGRAM.read_text().splitlines(keepends=True)[ast.parse(PROGRAM.read_text()).body[1].lineno - 1 :]
     assert "\n\n".join(blocks) == "".join(after_docstring)
 
@@ -120,7 +120,7 @@ def drivers(engine, tmp_path, monkeypatch):
 
 @both_engines
 def test_the_commands_of_the_guide_give_its_answers(drivers):
-    shown = re.findall(r"^\$ echo (.*) \| nc 127.0.0.1 800(\d)\n(.*)", GUIDE.read_text(), re.MULTILINE)
+    shown = re.findall(r"^\$ echo (.*) \| nc 127.0.0.1 800(\d)\n(.*)", GUIDE, re.MULTILINE)
     assert len(shown) == 3
     for command, node, answer in shown:
         assert drivers.ask(int(node), command) == answer

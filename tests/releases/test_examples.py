@@ -165,7 +165,8 @@ def lists_nothing(port):
 def test_the_programs_with_a_driver_of_their_own_run(tmp_path):
     page = "docs/use/consensus-library.md"
     texts = [*(read(release, page) for release in RELEASES), (ROOT / page).read_text()]
-    programs = dict.fromkeys("\n\n".join(BLOCK.findall(text)) for text in texts if text)
+    first_parts = [text.partition("## A larger driver")[0] for text in texts if text]  # Later blocks are another file.
+    programs = dict.fromkeys("\n\n".join(BLOCK.findall(text)) for text in first_parts)
     for number, program in enumerate(programs):
         (directory := tmp_path / str(number)).mkdir()
         ports = free_ports(6)

@@ -141,16 +141,20 @@ class SnapshotTaken(Event, frozen=True, gc=False):
 
 
 class SnapshotReleased(Event, frozen=True, gc=False):
-    """The snapshot of this index was deleted, since no peer has fetched it for a long time.
+    """The snapshot of this index was deleted, so the engine must no longer offer it.
 
-    Only engines with certified snapshots (PBFT) receive this event. Others offer a later snapshot without it.
+    Raft, Multi-Paxos and PBFT take this event. Ostraka's own driver gives it only to engines with certified snapshots
+    (PBFT). For the others, it takes a later snapshot unasked when a peer misses the deleted one.
     """
 
     index: Index
 
 
 class SnapshotFetched(Event, frozen=True, gc=False):
-    """The answer to `FetchSnapshot`. `ok`: the snapshot is complete and verified; otherwise it could not be fetched."""
+    """The answer to `FetchSnapshot`. `ok`: the snapshot is complete and verified; otherwise it could not be fetched.
+
+    `meta` is the requested one. A newer snapshot is no substitute: Raft and Multi-Paxos raise ValueError for it.
+    """
 
     meta: SnapshotMeta
     ok: bool

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ostraka.consensus.multipaxos.messages import Ballot, Learn, Learned, Prepare, Promise, SnapshotOffer, Voted
 from ostraka.model.effects import FetchSnapshot, InstallSnapshot, TakeSnapshot
 from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled
@@ -48,3 +50,10 @@ def test_values_that_a_snapshot_has_replaced_are_not_taught_after_a_crash() -> N
         lone.receive(3, Learn(Ballot(2, 2), 2))
         assert not lone.sends(Learned) and lone.all(TakeSnapshot)
         assert lone.replica.log.get(4) == votes[-1].pvalue
+
+
+def test_a_newer_snapshot_than_the_requested_one_is_an_error_of_the_driver() -> None:
+    lone = Lone()
+    lone.receive(2, SnapshotOffer(Ballot(1, 2), SnapshotMeta(1, 40, 40, THREE), ((0, THREE),)))
+    with pytest.raises(ValueError, match="answer `SnapshotFetched` with the requested meta and ok=False"):
+        lone.do(SnapshotFetched(SnapshotMeta(1, 41, 41, THREE), True))

@@ -183,3 +183,8 @@ def test_a_follower_that_connects_after_the_election_gets_no_needless_snapshot(e
     lone.wake()
     assert not lone.all(TakeSnapshot)
     assert [send.message.prev for send in lone.sends(Append) if 3 in send.to] == [(1, 3)]
+
+
+def test_a_newer_snapshot_than_the_requested_one_is_an_error_of_the_driver() -> None:
+    with pytest.raises(ValueError, match="answer `SnapshotFetched` with the requested meta and ok=False"):
+        offered(Lone()).do(SnapshotFetched(SnapshotMeta(2, 11, 1000, THREE), True))

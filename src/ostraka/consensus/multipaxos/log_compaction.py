@@ -17,8 +17,9 @@ from ostraka.consensus.multipaxos.messages import Accepted, Installed, Schedule,
 from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader, Stopped
 from ostraka.consensus.shared import log_recovery
+from ostraka.consensus.shared.snapshots import answers_fetch
 from ostraka.model.effects import Compact, FetchSnapshot, InstallSnapshot, TakeSnapshot
-from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotTaken
+from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotReleased, SnapshotTaken
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Members, SnapshotMeta
 
@@ -65,6 +66,12 @@ def on_taken(replica: Replica, event: SnapshotTaken) -> None:
         offer(replica, peer)
 
 
+def on_released(replica: Replica, event: SnapshotReleased) -> None:
+    """Forget a snapshot that the driver has deleted. The next member that needs one gets a new one."""
+    if replica.states.snapshot is not None and replica.states.snapshot.index == event.index:
+        replica.states.snapshot = None
+
+
 def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
     """Fetch the snapshot if it ends after this replica's chosen prefix."""
     meta = message.meta
@@ -77,9 +84,12 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
 
 def on_fetched(replica: Replica, event: SnapshotFetched) -> None:
     """Install the fetched snapshot once its configurations are durable, unless the chosen prefix has passed it."""
-    if replica.states.fetching is None or event.meta != replica.states.fetching[0] or isinstance(replica.role, Stopped):
+    if replica.states.fetching is None or isinstance(replica.role, Stopped):
         return
-    (meta, schedule), replica.states.fetching = replica.states.fetching, None
+    meta, schedule = replica.states.fetching
+    if not answers_fetch(event, meta):
+        return
+    replica.states.fetching = None
     if event.ok and meta.index > replica.chosen:
         replica.schedule = merged(replica.schedule, schedule)
         replica.save_hard_state()

@@ -197,6 +197,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.StoodStill: election.on_stood_still,
     events.Applied: log_compaction.on_applied,
     events.SnapshotTaken: log_compaction.on_taken,
+    events.SnapshotReleased: log_compaction.on_released,
     events.SnapshotFetched: log_compaction.on_fetched,
     events.SnapshotInstalled: log_compaction.on_installed,
     events.LinkUp: replication.on_link,

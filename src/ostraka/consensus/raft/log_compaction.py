@@ -16,9 +16,10 @@ from ostraka.consensus.raft.messages import Appended, Installed, SnapshotOffer
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader, Stopped
 from ostraka.consensus.shared import log_recovery
+from ostraka.consensus.shared.snapshots import answers_fetch
 from ostraka.model.effects import Compact, FetchSnapshot, InstallSnapshot, TakeSnapshot
 from ostraka.model.engine import Settings
-from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotTaken
+from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotReleased, SnapshotTaken
 from ostraka.model.ids import Index, NodeId
 
 
@@ -74,6 +75,12 @@ def on_taken(replica: Replica, event: SnapshotTaken) -> None:
                 offer(replica, peer)
 
 
+def on_released(replica: Replica, event: SnapshotReleased) -> None:
+    """Forget a snapshot that the driver has deleted. The next member that needs one gets a new one."""
+    if replica.snapshot is not None and replica.snapshot.index == event.index:
+        replica.snapshot = None
+
+
 def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
     """Fetch the snapshot if it is ahead of this replica's commit index. (Figure 13)"""
     meta = message.meta
@@ -99,7 +106,7 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
 
 def on_fetched(replica: Replica, event: SnapshotFetched) -> None:
     """Install the fetched snapshot, unless the commit index has passed it. Meanwhile no entry is applied."""
-    if event.meta != replica.fetching or isinstance(replica.role, Stopped):
+    if replica.fetching is None or not answers_fetch(event, replica.fetching) or isinstance(replica.role, Stopped):
         return
     replica.fetching = None
     if event.ok and event.meta.index > replica.commit:

@@ -145,6 +145,17 @@ def test_functions_named_in_the_architecture_and_the_lessons_exist() -> None:
     assert not missing
 
 
+def test_the_map_has_each_folder_with_about_its_size() -> None:
+    rows = re.findall(
+        r"^\| \[(\w+)\]\S+ \| ([\d.]+) \|", section(ROOT / "docs/internals/architecture.md", "a-map"), re.M
+    )
+    folders = {file.parent.name for file in ROOT.glob("src/ostraka/*/__init__.py")} - {"pages"}  # It has only HTML.
+    assert {name for name, _ in rows} == folders
+    for name, thousands in rows:
+        lines = sum(file.read_text().count("\n") for file in (ROOT / "src/ostraka" / name).rglob("*.py"))
+        assert 0.6 < lines / 1000 / float(thousands) < 1.6, f"{name} has {lines} lines"
+
+
 def test_every_page_is_in_the_menu_of_the_site() -> None:
     docs = ROOT / "docs"
     pages = {page.relative_to(docs).with_suffix("").as_posix() for page in docs.glob("*/**/*.md")}
@@ -165,7 +176,7 @@ def test_every_decision_is_listed() -> None:
 
 
 def test_the_speed_in_the_readme_equals_that_in_the_manual() -> None:
-    """Each row links to a section of the manual. Its decimal numbers must be in the tables of that section."""
+    """Each row links to a section of the manual. The tables there have its numbers, before rounding to two digits."""
     speed = section(ROOT / "README.md", "speed")
     _, _, *rows = TABLE_ROW.findall(speed)
     assert rows
@@ -173,7 +184,7 @@ def test_the_speed_in_the_readme_equals_that_in_the_manual() -> None:
         [(page, anchor)] = SECTION_LINK.findall(row)
         tables = "".join(TABLE_ROW.findall(section(ROOT / page, anchor)))
         shown = set(DECIMAL.findall(row))
-        assert shown and shown <= set(DECIMAL.findall(tables)), row
+        assert shown and shown <= {f"{float(each):#.2g}" for each in DECIMAL.findall(tables)}, row
 
 
 def section(page: Path, anchor: str) -> str:

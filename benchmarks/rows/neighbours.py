@@ -1,4 +1,4 @@
-"""Measures a careful program beside a careless one that asks for four times the capacity, in Ostraka and in etcd.
+"""Measures a careful program beside a careless one that sends four times its usual rate, in Ostraka and in etcd.
 
 Each line has a new cluster of three nodes, with 10,000 keys of 100 bytes. The careless program has its own address:
 
@@ -6,9 +6,9 @@ Each line has a new cluster of three nodes, with 10,000 keys of 100 bytes. The c
   counts    puts a key and counts all keys, in one Txn;
   batches   puts 100 keys in one Txn.
 
-The capacity is the best rate of closed loops with 6 and with 48 callers, so each system gets its own load. Then the
-program sends four times that rate, with a timeout of 2 s. The first 3 s don't count, since queues still fill. If the
-load program can't keep up, `sent` is below 4.
+The usual rate is the best rate of closed loops with 6 and with 48 callers, so each system gets its own load. Then
+the program sends four times that rate, with a timeout of 2 s. The first 3 s don't count, since queues still fill. If
+the load program can't keep up, `sent` is below 4.
 
 At each node, the careful program holds a lock with a TTL of 5 s, and makes ten puts and ten gets a second, with a
 timeout of 5 s and no retries. In the sharded keyspace, its keys have their own group.
@@ -46,22 +46,22 @@ def measure(cluster: Cluster, driver: Driver, load: str) -> str:
 
     driver.fill(cluster.nodes)
     usual = run("careful", HEAD_START, driver.seconds / 3)
-    capacity = 0.0
+    usual_rate = 0.0
     for callers in (6, 48):
-        capacity = max(capacity, run("careless", 1, driver.seconds / 3, f"-callers={callers}")["completed"])
+        usual_rate = max(usual_rate, run("careless", 1, driver.seconds / 3, f"-callers={callers}")["completed"])
         await_idle(cluster.nodes, IDLE_CHECK_SECONDS)  # The nodes may still work on its last calls.
-    if not capacity:
+    if not usual_rate:
         raise LoadFailed(f"no call of the load {load} has succeeded, even without an overload")
     with ThreadPoolExecutor() as threads:
         careful = threads.submit(run, "careful", HEAD_START + driver.warmup, driver.seconds)
         time.sleep(HEAD_START)
-        careless = run("careless", driver.warmup, driver.seconds, f"-rate={OVERLOAD * capacity}")
+        careless = run("careless", driver.warmup, driver.seconds, f"-rate={OVERLOAD * usual_rate}")
     for text, count in Counter(careless["errors"]).most_common(3):
         progress(f"{count} careless calls: {text}")
     beside, completed = careful.result(), careless["completed"]
     medians = " | ".join(f"{usual[each] / 1000:.1f} → {beside[each] / 1000:.1f}" for each in ("put_us", "get_us"))
     return (
-        f"{capacity:.0f} | {careless['sent'] / capacity:.1f} | {completed:.0f} | {medians} | "
+        f"{usual_rate:.0f} | {careless['sent'] / usual_rate:.1f} | {completed:.0f} | {medians} | "
         f"{beside['errors']} of {beside['calls']} | {beside['lost_locks']}"
     )
 
@@ -73,7 +73,7 @@ def main() -> int:
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
     options = parser.parse_args()
     driver = Driver(build(), options.seconds, warmup=3, value=100)
-    print("| load | system | capacity/s | sent | completed/s | put, ms | get, ms | errors | lost locks |")
+    print("| load | system | usual rate/s | sent | completed/s | put, ms | get, ms | errors | lost locks |")
     print("|---|---|---:|---:|---:|---:|---:|---:|---:|")
     for load in options.only:
         for system in options.systems:

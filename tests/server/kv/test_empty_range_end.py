@@ -1,4 +1,4 @@
-"""A `range_end` that is sent, but empty, means a single key. etcd 3.7.5 agrees; 3.7.4 takes all keys from there on."""
+"""A `range_end` that is sent, but empty, means a single key, as in etcd 3.7.5."""
 
 from types import SimpleNamespace
 

@@ -19,7 +19,7 @@ from tests.seeds import IS_SOAK, until_seen
 from tests.virtual.cluster import until
 from tests.virtual.system.world import World
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.medium
 
 GUIDE = (ROOT / "docs/use/consensus-library.md").read_text().partition("## A larger driver")[2]
 TAIL = 10
@@ -287,9 +287,10 @@ def run_with_faults(members, dice, seen):
 @pytest.mark.slow
 def test_no_fault_loses_a_command_or_makes_a_read_stale(engine, tmp_path, monkeypatch):
     seen = Counter()
-    for seed in until_seen(range(60 if IS_SOAK else 3), seen, ["kill", "kill all", "cut", "replace", "an old member installs a snapshot"]):
+    wanted = ["kill", "kill all", "cut", "replace", "an old member installs a snapshot"]
+    for seed in until_seen(range(60 if IS_SOAK else 3), seen, wanted):
         (tmp_path / str(seed)).mkdir()
         monkeypatch.chdir(tmp_path / str(seed))
         with World(seed) as world:
             run_with_faults(Members(world, engine), random.Random(seed), seen)
-    assert all(seen.values()) and len(seen) == 5
+    assert all(seen[each] for each in wanted)

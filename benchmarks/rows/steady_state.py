@@ -33,10 +33,15 @@ from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import MemberProcess
 
 CALLERS = 32
+MIN_CALLERS = 8  # With batches.
 SAMPLE_INTERVAL = 0.1  # Seconds between two small calls.
 SAMPLES_PER_SIZE = 10  # The directories are measured less often.
 CALL_TIMEOUT = 60.0  # Seconds.
 ROOM_PER_BYTE = 1.5  # Free space for each byte of a member's objects and history.
+
+
+def key_of(number: int) -> str:
+    return f"key/{number * 7 % 256:02x}/{number:09}"
 
 
 def disk_bytes(node: MemberProcess) -> int:
@@ -54,8 +59,9 @@ def own_memory(node: MemberProcess) -> int:
 class Rounds:
     """Runs the load and the rounds, and prints a line for each."""
 
-    def __init__(self, cluster: Cluster, client: AsyncClient, objects: int, size: int) -> None:
+    def __init__(self, cluster: Cluster, client: AsyncClient, objects: int, size: int, batch: int) -> None:
         self.nodes, self.client, self.size = cluster.nodes, client, size
+        self.batch = batch
         self.revisions = [0] * objects  # The revision of each object.
         self.dice = random.Random(1)
         self.slowest = 0.0
@@ -73,7 +79,8 @@ class Rounds:
                     with self._counting_failure():
                         await self.client.compact(max(self.revisions))
                 # Each object belongs to one caller, so no comparison fails.
-                shares = [[each for each in numbers if each % CALLERS == place] for place in range(CALLERS)]
+                callers = max(CALLERS // self.batch, MIN_CALLERS)
+                shares = [[each for each in numbers if each % callers == place] for place in range(callers)]
                 await asyncio.gather(*map(self._write, shares))
             ended.set()
         await asyncio.to_thread(await_idle, self.nodes, POSTPONED_WITHIN)
@@ -87,21 +94,27 @@ class Rounds:
         return [(node_cpu_us(node) / 1e6, io_megabytes(node.pid, "write_bytes") / 1e3) for node in self.nodes]
 
     async def _write(self, numbers: list[int]) -> None:
-        for number in numbers:
-            key = f"key/{number * 7 % 256:02x}/{number:09}"
-            start = self.dice.randrange(len(NOISE) - self.size)
+        for first in range(0, len(numbers), self.batch):
             with self._counting_failure():
-                await self._update(key, number, NOISE[start : start + self.size])
+                if self.batch == 1:
+                    await self._update(numbers[first])
+                else:
+                    puts = map(self._put, set(numbers[first : first + self.batch]))
+                    self.revisions[numbers[first]] = (await self.client.txn().then(*puts).commit()).revision
 
-    async def _update(self, key: str, number: int, value: bytes) -> None:
+    def _put(self, number: int) -> Put:
+        start = self.dice.randrange(len(NOISE) - self.size)
+        return Put(key_of(number), NOISE[start : start + self.size])
+
+    async def _update(self, number: int) -> None:
         while True:
-            unchanged = ModRevision(key) == self.revisions[number]
-            done = await self.client.txn().when(unchanged).then(Put(key, value)).commit()
+            unchanged = ModRevision(key_of(number)) == self.revisions[number]
+            done = await self.client.txn().when(unchanged).then(self._put(number)).commit()
             if done.succeeded:
                 self.revisions[number] = done.revision
                 return
-            assert self.failures, f"{key} has another revision than that of its last update"
-            self.revisions[number] = (await self.client.range(key)).kvs[0].mod_revision
+            assert self.failures, f"{key_of(number)} has another revision than that of its last update"
+            self.revisions[number] = (await self.client.range(key_of(number))).kvs[0].mod_revision
 
     @contextmanager
     def _counting_failure(self) -> Iterator[None]:
@@ -128,6 +141,7 @@ def main() -> str | None:
     parser.add_argument("--value", type=positive_int, default=15_000, help="bytes in an object")
     parser.add_argument("--history", type=fraction, nargs="+", default=[0.5, 0.05], help="its shares of the data")
     parser.add_argument("--rounds", type=positive_int, default=3, help="lines after the first round, for each share")
+    parser.add_argument("--batch", type=positive_int, default=1, help="puts in a transaction; only 1 is compared first")
     parser.add_argument("--members", type=positive_int, default=3)
     parser.add_argument("--sharded", action="store_true", help="use a sharded keyspace with three groups")
     parser.add_argument("--only", choices=("ostraka", "etcd"))
@@ -140,7 +154,8 @@ def main() -> str | None:
 
     async def run(cluster: Cluster, share: float) -> Rounds:
         async with AsyncClient(cluster.endpoints, keyspace="sharded" * options.sharded, timeout=CALL_TIMEOUT) as client:
-            rounds, everything = Rounds(cluster, client, options.objects, options.value), range(options.objects)
+            rounds = Rounds(cluster, client, options.objects, options.value, options.batch)
+            everything = range(options.objects)
             updates = round(options.objects * share / (1 - share))
             await rounds.measure("the load", [list(everything)])
             await rounds.measure("round 1", [rounds.dice.choices(everything, k=updates)])

@@ -79,7 +79,7 @@ copies_replicas = pytest.mark.skipif(ostraka.is_compiled(), reason="compiled rep
 replaces_compiled_code = pytest.mark.skipif(ostraka.is_compiled(), reason="replaces a part of what is compiled")
 
 
-def is_built_in(target: Any, name: str, even_constants: bool) -> bool:
+def is_built_in(target: Any, name: str, even_constants: bool = False) -> bool:
     """Return True if compiled code may use this attribute directly, so that a test can't replace it."""
     owner = target if isinstance(target, ModuleType | type) else type(target)
     home = owner if isinstance(owner, ModuleType) else sys.modules[owner.__module__]

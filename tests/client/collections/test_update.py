@@ -298,3 +298,17 @@ def test_concurrent_updates_lose_no_change_and_bring_back_no_row(cluster, keyspa
     left = [Shared(key, rounds, rounds, rounds) for key in keys if key not in doomed]
     assert list(rows.scan()) == rows.find(a=rounds) == rows.find(b=rounds, c=rounds) == left
     assert len(client.get_prefix("shared/@index/").kvs) == 2 * len(left)
+
+
+def test_a_row_moves_to_another_key_as_the_error_advises(client):
+    tickets = tickets_of(client)
+    tickets.put(Ticket(1, mail="a@example.com"))
+    with pytest.raises(ValueError, match="delete and insert the row in one transaction"):
+        tickets.update(1, id=2)
+
+    @client.transactional
+    def move(t):
+        tickets.within(t).insert(replace(tickets.within(t).delete(1), id=2))
+
+    move()
+    assert list(tickets.scan()) == tickets.find(mail="a@example.com") == [Ticket(2, mail="a@example.com")]

@@ -288,7 +288,7 @@ def run_with_faults(members, dice, seen):
 def test_no_fault_loses_a_command_or_makes_a_read_stale(engine, tmp_path, monkeypatch):
     seen = Counter()
     wanted = ["kill", "kill all", "cut", "replace", "an old member installs a snapshot"]
-    for seed in until_seen(range(60 if IS_SOAK else 3), seen, wanted):
+    for seed in until_seen(range(60 if IS_SOAK else 6), seen, wanted):
         (tmp_path / str(seed)).mkdir()
         monkeypatch.chdir(tmp_path / str(seed))
         with World(seed) as world:

@@ -128,3 +128,12 @@ def test_the_variables_of_a_virtual_process_reach_no_later_real_one(tmp_path):
         cluster.found(1)
         cluster.run("status")
     assert cluster.endpoints[0] not in subprocess.check_output(["env"], text=True)
+
+
+def test_the_files_of_a_killed_process_are_closed_with_its_world(tmp_path):
+    opened = []
+    with virtual_cluster(tmp_path) as cluster:
+        [node] = cluster.found(1)
+        node.call(lambda: opened.append((tmp_path / "file").open("w")))
+        node.kill()
+    assert opened[0].closed

@@ -68,6 +68,8 @@ def open_file(world, file, mode="r", *arguments, **named):
         raise failure(errno.ENOENT)
     opened = open_file.real(file, mode, *arguments, **named)
     world.descriptors.discard(opened.fileno())  # The object closes it.
+    if world.process is not world.main.process:
+        world.files.add(opened)
     return opened
 
 

@@ -10,6 +10,7 @@ import sys
 import tempfile
 import threading
 import warnings
+import weakref
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from unittest.mock import patch
@@ -42,6 +43,7 @@ class World(Scheduler):
         self.numbers = itertools.count(1 << 24)  # For descriptors and threads. No real one has such a number.
         self.ports = itertools.cycle(range(32768, 61000))
         self.descriptors = set()  # The real ones that virtual processes have open.
+        self.files = weakref.WeakSet()  # The same for file objects.
         self.file_locks = {}  # The process that has last locked each real descriptor.
         own = self.new_process(self.machine(OWN_ADDRESS))
         super().__init__(Thread(own, greenlet.getcurrent(), threading.get_ident()))
@@ -82,6 +84,9 @@ class World(Scheduler):
             self._events.clear()
             self.inspected.clear()
             gc.collect(1)
+            for file in list(self.files):  # If the test still refers to one, it would warn in a later test.
+                with suppress(OSError, ValueError):
+                    file.close()
             for descriptor in list(self.descriptors):
                 os.close(descriptor)
 

@@ -76,7 +76,8 @@ async def test_two_data_nodes_swap_their_addresses(tmp_path):
 @pytest.mark.slow
 @pytest.mark.real("the worker processes of a server")
 async def test_further_processes_follow_their_server(tmp_path):
-    async with Machines(tmp_path, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:
+    patient = "--heartbeat-interval=300", "--election-timeout=3000"  # A worker that seems silent gets no group.
+    async with Machines(tmp_path, *patient, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:
         [member] = await machines.found(1)
         await until(lambda: member.server.host.connected)
         await member.command("keyspace", "create", "orders", "--sharded", "--groups=2", "--replicas=1", "--split=b")

@@ -145,7 +145,8 @@ def test_a_rotation_has_an_overlap_and_ends_the_old_key_with_its_tokens(nodes, c
     nodes.start(D1)
     init("--add-user shop --prefix /shop/")
     assert main(["init", "--finish-rotation=shop"]) == main(["init", "--rotate-key=shpo"]) == 2
-    shutil.copytree("cluster", "old")
+    for name in ("admin", "shop"):  # The running nodes change the files in their folders.
+        shutil.copytree(f"cluster/{name}", f"old/{name}")
     init("--rotate-key shop")
     init("--renew")
     assert all(is_served(node, user) for node in (N1, D1) for user in ("shop", "old/shop"))

@@ -219,7 +219,10 @@ def test_replicated_objects_are_kept(tmp_path):
         async with ostraka.Node(tally, data_dir=directory) as node:
             value = await tally.add(1)
             if copy is not None:
-                node._server.host.store._flusher.submit(lambda: None).result()  # A running flush replaces files.
+                host = node._server.host
+                host.store._flusher.submit(lambda: None).result()  # A running flush replaces files.
+                host.store._rewriting.history._worker.submit(lambda: None).result()  # It then replaces OPTIONS.
+                host.disk.run(lambda: None)  # This thread may be renaming the hard state.
                 shutil.copytree(directory, copy, ignore=shutil.ignore_patterns("*.sock"))
         return value
 

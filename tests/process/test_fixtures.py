@@ -20,6 +20,7 @@ from ostraka.harness.recording import Recording
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools import trace
 from ostraka.testing.cluster import ClusterUnderTest
+from tests.process.children import has_ended
 from tests.process.conftest import STEADY
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
@@ -56,13 +57,6 @@ def steady_leaders():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("ostraka.testing.cluster.TIMING", STEADY)
         yield
-
-
-def is_running(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
 
 
 def test_a_recording_has_messages_logs_calls_and_faults(
@@ -203,7 +197,7 @@ def test_no_process_outlives_the_tests(tmp_path: Path) -> None:
         assert running.stdout is not None
         line = next(line for line in running.stdout if "pids" in line)
         failed, hanging = map(int, line.split()[-2:])
-        assert not is_running(failed) and is_running(hanging)
+        assert has_ended(failed) and not has_ended(hanging)
         running.kill()
-    while is_running(hanging):
+    while not has_ended(hanging):
         time.sleep(0.05)

@@ -40,6 +40,7 @@ class History:
         self.store = RocksStore(self.path, loop.put, memtable=MEMTABLE)
         LOOPS[self.store] = loop
         self.store.use_newest_format()
+        self.store._flusher.submit(lambda: None).result()  # The change of the format begins a flush.
 
     def update(self, objects, deleted=(), size=lambda number: ROW_BYTES, prefix=P):
         """Write a row for each of these objects, and meanwhile delete these rows."""
@@ -100,8 +101,9 @@ def written_for_rounds(history, rounds, updates):
     for _ in range(rounds):
         history.round(updates)
         assert history.file_bytes() < 2 * (SIZE + updates * ROW_BYTES)
+    written = history.written_bytes() - before  # Before the scan, which may begin a compaction if it is slow.
     history.check_rows()
-    return (history.written_bytes() - before) / (rounds * updates * ROW_BYTES)
+    return written / (rounds * updates * ROW_BYTES)
 
 
 @pytest.mark.parametrize(("updates", "rounds", "most"), [(OBJECTS, 3, 2.5), (OBJECTS // 20, 30, 4)])

@@ -68,6 +68,8 @@ def opened(disk, monkeypatch):
 def write(file, *lines):
     file.append([each + b"\n" for each in lines])
     until(lambda: not file.is_busy)
+    with file._changed:  # The thread holds this lock until it has also counted the dropped lines.
+        pass
 
 
 def test_a_new_file_is_its_owners_alone_and_an_old_one_becomes_so(opened, path):

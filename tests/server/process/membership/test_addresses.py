@@ -12,6 +12,7 @@ from ostraka.database import commands as c
 from ostraka.database.commands import ListPlacements
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
+from ostraka.node.placement.overview import UNKNOWN_ROOM
 from tests.server.machines import Machines, keyspace_on, kill, new_url, start, until
 
 pytestmark = pytest.mark.medium
@@ -73,13 +74,20 @@ async def test_two_data_nodes_swap_their_addresses(tmp_path):
         assert await one.has() and await other.has()
 
 
+def healthy_nodes(member):
+    """The nodes that have reported, and that the planner prefers for new groups."""
+    overview = member.server.member.keyspaces.placer.overview()
+    alive = overview.alive(overview.nodes)
+    return [each for each in alive if overview.nodes[each].room < UNKNOWN_ROOM and each not in overview.sick]
+
+
 @pytest.mark.slow
 @pytest.mark.real("the worker processes of a server")
 async def test_further_processes_follow_their_server(tmp_path):
     patient = "--heartbeat-interval=300", "--election-timeout=3000"  # A worker that seems silent gets no group.
     async with Machines(tmp_path, *patient, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:
         [member] = await machines.found(1)
-        await until(lambda: member.server.host.connected)
+        await until(lambda: member.server.host.connected and len(healthy_nodes(member)) == 2)
         await member.command("keyspace", "create", "orders", "--sharded", "--groups=2", "--replicas=1", "--split=b")
         assert len({each.nodes for each in member.server.group.query(ListPlacements()).groups.values()}) == 2
         await member.put(keyspace="orders")  # This key needs both groups, since the first one is the ledger.

@@ -187,7 +187,7 @@ class ClusterDriver(Driver):
                     answer("rejected: ids are numbers from 1 to 999")
             case [b"dump"]:
                 answer(json.dumps(self.state.items))  # It needs no majority, so it may be outdated.
-            case [b"snapshot", index, offset] if index.isdigit() and offset.isdigit():
+            case [b"snapshot", index, offset] if all(each.isdigit() and len(each) <= 20 for each in (index, offset)):
                 answer(self.snapshots.chunk(int(index), int(offset)))
             case _:
                 super().propose(command, answer)

@@ -85,8 +85,8 @@ def test_etcdctl_moves_the_leader(three: Cluster) -> None:
 
 
 def applied(endpoint: str) -> int:
-    """The revision that this member has applied."""
-    found = run(str(ETCDCTL), f"--endpoints={endpoint}", "get", "none", "--consistency=s", "-w", "json")
+    """This member's revision. The read is linearizable, so it also waits for compactions, which raise no revision."""
+    found = run(str(ETCDCTL), f"--endpoints={endpoint}", "get", "none", "--command-timeout=20s", "-w", "json")
     return int(json.loads(found)["header"]["revision"])
 
 

@@ -29,7 +29,6 @@ def history(node: MemberProcess, revision: int) -> list[Event]:
     """All events up to this revision, from this node."""
     watcher = Watcher([node], EVERYTHING)
     until(lambda: watcher.reached >= revision, f"{node.name} has told all")
-    watcher.ask_for_progress()
     watcher.stop()
     return [event for watch in watcher.records for each in watch.responses for event in each.events]
 
@@ -58,7 +57,6 @@ def test_watches_miss_no_event_although_nodes_are_killed(start: Start) -> None:
 
     until(all_told, "all watchers have been told all", cluster)
     for watcher in watchers:
-        watcher.ask_for_progress()
         watcher.stop()
     truth = history(cluster.nodes[0], revision)
     assert all(history(node, revision) == truth for node in cluster.nodes[1:])

@@ -66,6 +66,7 @@ class Watcher:
 
     def stop(self) -> None:
         self._over.set()
+        self.ask_for_progress()  # The thread ends with the next response, so this must come after `_over` is set.
         self._asked.put(None)
         self._thread.join(30)
         assert not self._thread.is_alive()

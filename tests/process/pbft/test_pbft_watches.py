@@ -77,13 +77,11 @@ def test_watches_miss_no_event_while_a_member_lies_or_dies(start) -> None:
         revision = json.loads(etcdctl(endpoint, "get", "w/", "--write-out=json"))["header"]["revision"]
         until(partial(all_told, watchers, revision), "all watches were told all", cluster)
         for watcher in watchers:
-            watcher.ask_for_progress()
             watcher.stop()
     puts = [b64decode(event["kv"]["value"]).decode() for event in events if not event.get("type")]
     assert puts == values and len(events) == len(values) + 3
     honest = Watcher([cluster.nodes[0]], EVERYTHING)
     until(partial(all_told, [honest], revision), "a member that doesn't lie has told all", cluster)
-    honest.ask_for_progress()
     honest.stop()
     truth = [event for watch in honest.records for each in watch.responses for event in each.events]
     assert len(truth) == len(values) + 3

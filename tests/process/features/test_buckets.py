@@ -244,8 +244,10 @@ def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
             for key in keys:
                 client.bucket("cart").set(key).add("before")
         few, many = cluster.nodes[:2], cluster.nodes[2:]
-        cluster.cut([*product(few, many), *product(many, few)])
         with Client([few[0].endpoint]) as left, Client([many[0].endpoint]) as right:
+            for client in (left, right):  # After the cut, a member may have no leader to ask for the new bucket.
+                assert client.bucket("hits").counter(keys[0]).value() == 0
+            cluster.cut([*product(few, many), *product(many, few)])
             for client, name in ((left, "left"), (right, "right")):
                 for key in keys:
                     client.bucket("cart").set(key).add(name)

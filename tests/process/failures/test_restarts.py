@@ -12,9 +12,9 @@ import pytest
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.harness.cluster import SERVE, MemberProcess, choose_addresses
+from ostraka.harness.cluster import SERVE, Cluster, MemberProcess, choose_addresses
 from ostraka.node.divergence.rollback import OLDER_COPY
-from tests.process.conftest import FAST
+from tests.process.conftest import COMMAND, FAST, STEADY
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
@@ -39,8 +39,8 @@ def test_a_member_with_an_older_copy_of_its_disk_logs_it_and_serves_again(start,
         shutil.copytree(tmp_path / "copy", node.data)
 
 
-def test_a_rolling_restart_under_load_causes_no_unknown_outcome(start):
-    cluster = start(3, "raft")
+def test_a_rolling_restart_under_load_causes_no_unknown_outcome(tmp_path):
+    cluster = Cluster(tmp_path / "cluster", 3, command=COMMAND, flags=STEADY)
     running = [True]
 
     def write(key):
@@ -51,7 +51,8 @@ def test_a_rolling_restart_under_load_causes_no_unknown_outcome(start):
                 count += 1
             return count == client.get(key).version
 
-    with ThreadPoolExecutor(3) as threads:
+    with cluster, ThreadPoolExecutor(3) as threads:
+        cluster.start()
         writers = [threads.submit(write, key) for key in (b"a", b"b", b"c")]
         try:
             for node in cluster.nodes:

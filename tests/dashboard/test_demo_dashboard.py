@@ -99,6 +99,8 @@ def test_its_buttons_inject_faults(dashboard: tuple[str, Faults], browser: Brows
     click("Restart n1")
     until(lambda: first.pid is not None, "n1 runs again")
     click("Disconnect n2")
+    # The kill may also have left n2 without a leader, and leaving the page too early would cancel its request.
+    until(lambda: "n2" in faults.cut, "n2 is disconnected")
     until(lambda: not second.healthy(), "n2 has no leader")
     browser.open(url, ["Network partition: n1, n3 | n2", "cut off", "has lost its link to n2"])
     click("Reconnect n2")

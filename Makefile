@@ -118,23 +118,26 @@ unexport PYTHONDONTWRITEBYTECODE
 # Many of the dearer tests wait for elections and timeouts, so two cores have time for four at once.
 PYTEST := $(BIN)/pytest --dist worksteal
 
-test-medium: install  ## run the tests of up to about two CPU seconds
-	$(PYTEST) -n 4 -m 'medium and not slow'
+# The compiled build needs less CPU time. So it runs the tests of a tier (argument 1) in some folders (argument 2). The source
+# runs each test of the tier that has not passed there: those that patch compiled code or its constants, and the real ones,
+# whose programs may do so in other processes.
+define compiled_first
+: > build/$@.passed
+$(COMPILED)/bin/pytest --dist worksteal -n 2 -m '$(1) and not real' --list-passed=build/$@.passed $(2); code=$$?; \
+	$(PYTEST) -n 4 -m '$(1)' --except-listed=build/$@.passed && exit $$code
+endef
+
+test-medium: install compiled  ## run the tests of up to about two CPU seconds, the server's on the compiled build
+	$(call compiled_first,medium and not slow,tests/server)
 
 test-cluster: test-medium  # Its former name.
 
-# The compiled build needs less CPU time. The source runs each test that has not passed there: those that patch compiled
-# code or its constants, and the real ones, whose programs may do so in other processes.
-PASSED := build/passed-when-compiled.txt
-
 test-slow: install compiled  ## run the dearest tests, on the compiled build where they can
-	: > $(PASSED)
-	$(COMPILED)/bin/pytest --dist worksteal -n 2 -m 'slow and not real' --list-passed=$(PASSED) tests; code=$$?; \
-		$(PYTEST) -n 4 -m slow --except-listed=$(PASSED) && exit $$code
+	$(call compiled_first,slow,tests)
 
 # The compiled build checks types at run time. These tests bring it each kind of request.
-# `test-slow` has already run the slow ones in virtual time.
-COMPILED_TESTS := -m 'real or not slow' tests/test_compiled.py tests/server tests/process/clients/test_any_request.py \
+# `test-medium` and `test-slow` have already run their tests of the server in virtual time.
+COMPILED_TESTS := -m 'real or not (medium or slow)' tests/test_compiled.py tests/server tests/process/clients/test_any_request.py \
 	tests/process/security/test_users.py tests/process/failures/test_watches.py \
 	tests/process/features/test_keyspaces.py tests/process/features/test_buckets.py
 

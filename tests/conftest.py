@@ -5,7 +5,7 @@ another.
 
 The compiled build (docs/decisions/0013) skips only tests that replace parts of compiled code, with `monkeypatch` or
 under the mark `replaces_compiled_code`. Compiled functions call each other directly, and accept only objects of their
-declared classes. With `--list-passed` and `--except-listed`, `make test-slow` runs all others on the source.
+declared classes. With `--list-passed` and `--except-listed`, the Makefile runs all others on the source.
 """
 
 from __future__ import annotations

@@ -110,12 +110,11 @@ def _settings() -> Iterator[str]:
 
     yield "## Unsupported flags of etcd"
     yield "These prevent the start, unless they have etcd's default value."
-    missing = [(f"`--{name}`", feature) for name, (_, feature) in flags.UNSUPPORTED.items()]
-    missing += [(f"`--feature-gates={name}=true`", feature) for name, feature in flags.UNSUPPORTED_GATES.items()]
-    yield _table(("flag", "asks for"), missing)
+    harms = [(f"`--{name}`", harm) for name, (_, harm) in flags.UNSUPPORTED.items()]
+    yield _table(("flag", "if it were ignored"), harms)
 
     yield "## Ignored flags of etcd"
-    yield "These only tune etcd. They cause a warning, unless they have etcd's default value."
+    yield "These cause a warning, unless they have etcd's default value, or ask for what a node does anyway."
     notes = {name: f" ({note})" for name, note in flags.IGNORED_NOTES.items()}
     yield ", ".join(f"`--{name}`{notes.get(name, '')}" for name in sorted(flags.IGNORED))
 

@@ -316,7 +316,7 @@ class Node:
         model = self.data_dir / LOCK if os.path.exists(self.data_dir / LOCK) else self.data_dir
         self._new_files = NewFiles(asyncio.get_running_loop(), self._config.directories, model)
         try:
-            logs.configure_embedded(self._logging, **self._log_options)
+            logs.configure_embedded(self._logging, self._config.log_rotation, **self._log_options)
             if self._is_shared:
                 code = self._code or code_of(self._definitions)
                 self._worker = Worker(

@@ -8,11 +8,14 @@ import os
 import re
 import threading
 from collections.abc import Iterator
+from contextlib import nullcontext
 
 import pytest
 
 from ostraka.errors import ConfigurationError
 from ostraka.server.process import log_queue, logs
+from ostraka.server.process.config import LogRotation
+from ostraka.server.process.log_rotation import RotatingFile
 from tests.virtual.cluster import until
 
 log = logging.getLogger("ostraka.server")
@@ -37,7 +40,7 @@ def test_the_ready_line_is_shown_at_every_log_level():
 
 
 def test_lines_of_json_have_the_keys_of_etcds_log(tmp_path, capsys):
-    logs.start("info", "json", ["stderr", str(tmp_path / "log"), "stdout", "default"])
+    logs.start("info", "json", ["stderr", str(tmp_path / "log"), "stdout", "default", "systemd/journal"])
     log.warning("%s is full", "the disk\n\udcff")
     try:
         raise KeyError("lost")
@@ -67,13 +70,47 @@ def test_a_file_is_continued_by_the_next_start(tmp_path):
     assert re.fullmatch(r".* INFO ostraka\.server: one\n.* INFO ostraka\.server: two\n", (tmp_path / "log").read_text())
 
 
-@pytest.mark.parametrize(
-    ("output", "words"),
-    [("missing/log", "missing/log can't be written: No such file or directory; give"), ("systemd/journal", "stderr")],
-)
-def test_an_output_that_cannot_be_written_is_an_error(output, words):
-    with pytest.raises(ConfigurationError, match=words):
-        logs.start("info", "console", [output])
+def test_an_output_that_cannot_be_written_is_an_error():
+    with pytest.raises(ConfigurationError, match="missing/log can't be written: No such file or directory; give"):
+        logs.start("info", "console", ["missing/log"])
+
+
+def contents(directory):
+    """The texts of the log's files, the oldest first."""
+    return [path.read_text() for path in sorted(directory.glob("log*"), reverse=True)]
+
+
+@pytest.mark.parametrize("queue", [nullcontext, log_queue.queued_log])
+@pytest.mark.parametrize(("backups", "kept"), [(2, ["45", "67", "8"]), (0, ["01", "23", "45", "67", "8"])])
+def test_rotation_limits_the_size_and_number_of_files(tmp_path, monkeypatch, queue, backups, kept):
+    monkeypatch.setattr(log_queue, "MAX_WAIT", 600)
+    (tmp_path / "log").touch(0o600)
+    logs.start("info", "console", [str(tmp_path / "log")], LogRotation(100, backups))
+    with queue():
+        for number in range(9):
+            log.info("%d", number)
+    assert ["".join(line[-1] for line in text.splitlines()) for text in contents(tmp_path)] == kept
+    assert (tmp_path / "log").stat().st_mode & 0o777 == 0o600
+
+
+def test_writers_of_one_file_follow_each_others_rotations(tmp_path):
+    link = tmp_path / "link"
+    link.symlink_to("log")
+    with RotatingFile(str(link), LogRotation(3)) as first, RotatingFile(str(link), LogRotation(3)) as second:
+        first.write(b"too long")
+        for number, writer in enumerate([first, second] * 4):
+            writer.write(b"%d" % number)
+    assert contents(tmp_path) == ["too long", "012", "345", "67"] and link.is_symlink()
+
+
+def test_a_failed_rotation_loses_no_message_and_is_reported_once(tmp_path, capsys):
+    (tmp_path / "log.1").mkdir()
+    with RotatingFile(str(tmp_path / "log"), LogRotation(1, 1)) as file:
+        for message in (b"a", b"b", b"c"):
+            file.write(message)
+        (tmp_path / "log.1").rmdir()
+        file.write(b"d")
+    assert contents(tmp_path) == ["abc", "d"] and capsys.readouterr().err.count("can't be rotated") == 1
 
 
 def test_a_queued_log_counts_the_messages_that_a_hung_output_has_no_room_for(tmp_path, monkeypatch):

@@ -17,8 +17,9 @@ import msgspec
 from ostraka import __version__
 from ostraka.cli.serve.auth_token import read_auth_token
 from ostraka.cli.serve.exported import with_exported_directory
-from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, UNSUPPORTED_GATES, usage
-from ostraka.cli.serve.settings import DEFAULT_PREFIX, TRUE, Setting, duration, normal, number, read_settings
+from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, usage
+from ostraka.cli.serve.log_rotation import read_log_rotation
+from ostraka.cli.serve.settings import DEFAULT_PREFIX, FALSE, TRUE, Setting, duration, normal, number, read_settings
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
@@ -48,6 +49,8 @@ HOUR = 3600 * SECOND
 PERCENT = 10_000  # One percent in millionths, the unit of `Settings.clock_drift`.
 LARGE_REQUEST_BYTES = 10 << 20  # Above it, etcd warns, too.
 LOG_LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "error": "error", "panic": "error", "fatal": "error"}
+# Values of --audit-log that were probably not meant as the name of a file.
+UNLIKELY_FILE_NAMES = (*logs.STREAMS, *TRUE, *FALSE, "on", "off", "yes", "no", "none", "null")
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -62,7 +65,7 @@ def run(arguments: Sequence[str]) -> int:
             print(usage() if question == "help" else _versions())
             return 0
         config = _find_data(build(settings, warnings), settings, os.environ, warnings)
-        logs.start(config.log_level, config.log_format, config.log_outputs)
+        logs.start(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
     except ConfigurationError as error:
         print(f"ostraka serve: {error}", file=sys.stderr)
         return 2
@@ -163,6 +166,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         zone=text.get("zone", ""),
         processes=_number(settings, "processes", 1, minimum=1),
         process_peer_port=_number(settings, "process-peer-port", 0),
+        log_rotation=read_log_rotation(settings, warnings),
     )
     if config.join and (
         config.backups.directory or config.corruption_checks.interval or config.corruption_checks.after_compaction
@@ -173,6 +177,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     check(config)
     config = msgspec.structs.replace(config, slow_call_time=_slow_call_time(settings, config.slow_call_time, warnings))
     _add_warnings(config, text, warnings)
+    _add_log_warnings(config, settings, warnings)
     return config
 
 
@@ -281,26 +286,29 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
         warnings.append("--backup-keep alone counts hourly backups: to save each minute, add --backup-interval 1m")
 
 
+def _add_log_warnings(config: ServerConfig, settings: Mapping[str, Setting], warnings: list[str]) -> None:
+    if config.log_rotation is not None and all(output in logs.STREAMS for output in config.log_outputs):
+        warnings.append("--enable-log-rotation has no effect, because --log-outputs names no file")
+    text, source = settings.get("audit-log", Setting("", ""))
+    if text.lower() in UNLIKELY_FILE_NAMES:
+        warnings.append(
+            f'{source} names the file {Path(text).absolute()}: give "-" for the standard output, remove the setting '
+            f"for no audit log, or give ./{text} to keep this file"
+        )
+
+
 def _check_support(settings: Mapping[str, Setting], warnings: list[str]) -> None:
     """Raise ConfigurationError for unsupported flags, and add a warning for ignored ones."""
-    for gate in sorted(_gates(settings)):
-        source = settings["feature-gates"].source
-        if gate in UNSUPPORTED_GATES:
-            raise ConfigurationError(
-                f"{source} asks for {UNSUPPORTED_GATES[gate]}, which is not implemented, so the server does not start; "
-                f"remove {gate} to run without it"
-            )
-        if gate not in GATES:
-            warnings.append(f"{gate} in {source} has no effect in this server and is ignored")
+    for gate in sorted(_gates(settings) - GATES.keys()):
+        warnings.append(f"{gate} in {settings['feature-gates'].source} has no effect in this server and is ignored")
     for name in sorted(settings):
         text, source = settings[name]
-        default, feature = UNSUPPORTED.get(name) or (IGNORED.get(name), "")
+        default, harm = UNSUPPORTED.get(name) or (IGNORED.get(name), "")
         if default is None or text == "" or normal(name, text) in [normal(name, each) for each in default.split("|")]:
             continue
-        if feature:
+        if harm:
             raise ConfigurationError(
-                f"{source} asks for {feature}, which is not implemented, so the server does not start; "
-                "remove the setting to run without it"
+                f"{source} is not implemented, so the server does not start. If it were ignored, {harm}"
             )
         note = f" ({IGNORED_NOTES[name]})" if name in IGNORED_NOTES else ""
         warnings.append(f"{source} has no effect in this server and is ignored{note}")

@@ -1,8 +1,8 @@
 """The flags of `ostraka serve`: those of etcd, and Ostraka's own.
 
-There are three groups. `SUPPORTED` flags work. `UNSUPPORTED` flags need a missing feature. They are errors,
-because the server would not do what its user expects. `IGNORED` flags only tune etcd's internals. They are
-accepted with a warning, so that start scripts for etcd work. etcd's default values are accepted for all flags.
+There are three groups. `SUPPORTED` flags work. `UNSUPPORTED` flags are errors, because ignoring them would lose data
+or weaken security. All other flags of etcd are `IGNORED` with a warning, so that start scripts for etcd work. etcd's
+default values are accepted for all flags.
 """
 
 from __future__ import annotations
@@ -152,6 +152,8 @@ _STORAGE = (
     ),
 )
 
+DEFAULT_LOG_ROTATION = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
+
 _MONITORING = (
     Flag("log-level", T, "info", "Minimum level of log messages: debug, info, warn or error."),
     Flag("log-format", T, "console", "Format of the log: console (plain text) or json, with etcd's keys."),
@@ -160,6 +162,14 @@ _MONITORING = (
         T,
         "default",
         "Outputs of the log, comma-separated: stderr, stdout, paths of files, or default, which is stderr.",
+    ),
+    Flag("enable-log-rotation", B, "false", "Rotate the files of --log-outputs by size."),
+    Flag(
+        "log-rotation-config-json",
+        T,
+        DEFAULT_LOG_ROTATION,
+        "Limits for --enable-log-rotation. maxsize: the size of a file, in MiB. maxbackups: the number of rotated\n"
+        "      files to keep; 0: all. The other keys are ignored.",
     ),
     Flag(
         "audit-log",
@@ -420,44 +430,35 @@ SECTIONS: dict[str, tuple[Flag, ...]] = {
 """The supported flags under their headings in the help, the most used ones first."""
 SUPPORTED: tuple[Flag, ...] = tuple(flag for flags in SECTIONS.values() for flag in flags)
 
-# For each flag: etcd's default value, which is accepted, and the missing feature that other values ask for.
+_DISCOVERY = "each member would start a separate cluster: list the members in --initial-cluster instead"
+
+# For each flag: etcd's default value, which is accepted, and the harm of ignoring another value, with the next step.
 UNSUPPORTED: dict[str, tuple[str, str]] = {
-    "ca-file": ("", "etcd 2's form of --trusted-ca-file"),
-    "peer-ca-file": ("", "etcd 2's form of --peer-trusted-ca-file"),
+    "ca-file": ("", "clients would need no certificate: give --trusted-ca-file instead"),
+    "peer-ca-file": ("", "members would need no certificate: give --peer-trusted-ca-file instead"),
     "force-new-cluster": (
         "false",
-        "a new cluster from this member alone (safer: `ostraka recover`, with the data of all survivors)",
+        "this member would stay in its former cluster: run `ostraka recover` instead, with the data of all survivors",
     ),
-    "proxy": ("off", "the proxy mode"),
-    "discovery": ("", "bootstrap by discovery"),
-    "discovery-srv": ("", "bootstrap by discovery"),
-    "discovery-endpoints": ("", "bootstrap by discovery"),
-    "discovery-token": ("", "bootstrap by discovery"),
-    "socket-reuse-port": ("false", "SO_REUSEPORT"),
-    "enable-distributed-tracing": ("false", "distributed tracing"),
-    "experimental-enable-distributed-tracing": ("false", "distributed tracing"),
-    "enable-log-rotation": ("false", "rotation of log files"),
-    "enable-v2": ("false", "etcd's API v2"),
-    "experimental-enable-v2v3": ("", "etcd's API v2"),
-    "debug": ("false", "etcd 3.4's form of --log-level debug"),
-    "log-output": ("default", "etcd 3.4's form of --log-outputs"),
+    "proxy": ("off", "clients would write to a separate database: run a data node with --join instead"),
+    "discovery": ("", _DISCOVERY),
+    "discovery-srv": ("", _DISCOVERY),
+    "discovery-endpoints": ("", _DISCOVERY),
+    "discovery-token": ("", _DISCOVERY),
 }
 GATES = {
     "InitialCorruptCheck": "experimental-initial-corrupt-check",
     "CompactHashCheck": "experimental-compact-hash-check-enabled",
 }
-"""Supported names in --feature-gates, each with the older flag for the same feature."""
-UNSUPPORTED_GATES: dict[str, str] = {
-    "SetMemberLocalAddr": "the choice of the local address for connections to members",
-}
-"""Names in --feature-gates, each with the missing feature. Names other than these and `GATES` are ignored."""
+"""Supported names in --feature-gates, each with the older flag for the same feature. Others are ignored."""
 
-# Flags that only tune etcd's internals or a missing feature, each with etcd's default value. `a|b`: the defaults of
-# different versions.
+# Each flag with the values that cause no warning, as `a|b`: the defaults of etcd's versions, or what this server does.
 IGNORED: dict[str, str] = dict(
     flag.split("=", maxsplit=1)
     for flag in _words(
-        "initial-election-tick-advance=true pre-vote=true socket-reuse-address=false "
+        "initial-election-tick-advance=true pre-vote=true socket-reuse-address=false|true socket-reuse-port=false "
+        "enable-v2=false experimental-enable-v2v3= debug=false log-output=default disable-log-sampling=false|true "
+        "enable-distributed-tracing=false experimental-enable-distributed-tracing=false "
         "enable-pprof=false unsafe-no-fsync=false experimental-enable-lease-checkpoint=false "
         "experimental-enable-lease-checkpoint-persist=false "
         "experimental-txn-mode-write-with-shared-buffer=true "
@@ -484,9 +485,6 @@ IGNORED: dict[str, str] = dict(
         "downgrade-check-time=5s snapshot-catchup-entries=5000 warning-apply-duration=100ms"
     )
 )
-IGNORED["log-rotation-config-json"] = (
-    '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
-)
 
 # For some ignored flags, the behaviour of this server, as an addition to the warning.
 IGNORED_NOTES: dict[str, str] = {
@@ -495,13 +493,18 @@ IGNORED_NOTES: dict[str, str] = {
     "experimental-enable-lease-checkpoint": "leases always keep their remaining time",
     "experimental-enable-lease-checkpoint-persist": "leases always keep their remaining time",
     "socket-reuse-address": "SO_REUSEADDR is always set",
+    "socket-reuse-port": "a second server can't share the ports",
+    "enable-v2": "only etcd's API v3 is served",
+    "experimental-enable-v2v3": "only etcd's API v3 is served",
+    "debug": "give --log-level debug instead",
+    "log-output": "give --log-outputs instead",
     "pre-vote": "pre-vote is always on",
 }
 
 
 def _kind(default: str) -> Kind:
     """The type of a flag's value, derived from its default."""
-    if default in ("true", "false"):
+    if default in ("true", "false", "false|true"):
         return B
     return D if re.fullmatch(r"\d+(ms|s|m|h)", default) else T
 
@@ -529,7 +532,7 @@ def usage() -> str:
         "",
         "Each flag can also be set by an environment variable or in the file of --config-file. Priority, highest",
         "first: flag, OSTRAKA_<FLAG>, ETCD_<FLAG>, file. Example: OSTRAKA_DATA_DIR sets --data-dir.",
-        "Flags that ask for a missing feature are errors. Flags that only tune etcd have no effect, and",
-        "cause a warning. etcd's default values are accepted for all flags.",
+        "Other flags of etcd are ignored with a warning. They are errors only if that would lose data or weaken",
+        "security. etcd's default values are accepted for all flags.",
     ]
     return "\n".join(lines)

@@ -111,7 +111,8 @@ def _from_environment(
             name = variable.removeprefix(prefix).lower().replace("_", "-")
             if name in KINDS:
                 text = environment[variable]
-                if name not in IGNORED and (error := quotes_error(variable, text)):
+                may_be_unused = name in IGNORED or name == "log-rotation-config-json"
+                if not may_be_unused and (error := quotes_error(variable, text)):
                     raise ConfigurationError(error)
                 if text and name == "data-dir" and name in settings and settings[name].text != text:
                     other, source = settings[name]  # Otherwise, data would silently go to another volume.

@@ -29,7 +29,7 @@ def main() -> int:
         config, joined, make_dashboard = pickle.load(description)
     threading.Thread(target=_end_with_first_process, args=[lifeline], daemon=True).start()
     os.environ.pop("NOTIFY_SOCKET", None)  # Only the first process reports to systemd.
-    logs.start(config.log_level, config.log_format, config.log_outputs)
+    logs.start(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
 
     async def join() -> JoinInfo:
         assert isinstance(joined, JoinInfo), "the first process has seen that the directory is new"

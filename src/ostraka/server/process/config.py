@@ -41,6 +41,13 @@ MAX_REQUEST_BYTES = 64 << 20  # The upper limit of --max-request-bytes.
 assert 2 * MAX_REQUEST_BYTES < MAX_FRAME, "two requests may be uncommitted, and travel in one frame"
 
 
+class LogRotation(msgspec.Struct, frozen=True):
+    """The limits of each file of the server's log."""
+
+    max_bytes: int = 100 << 20
+    max_backups: int = 0  # The number of rotated files to keep; 0: all.
+
+
 class Retention(msgspec.Struct, frozen=True):
     """The history that automatic compaction keeps. With neither `age` nor `revisions`, it keeps all."""
 
@@ -163,6 +170,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     log_outputs: tuple[str, ...] = ("default",)
     audit_log: Path | None = None  # See `server.audit`. `-`: the standard output.
     repair_after: Duration = REPAIR_AFTER
+    log_rotation: LogRotation | None = None
 
     def member_ids(self) -> dict[str, NodeId]:
         """The id of each initial member by its name."""

@@ -16,8 +16,11 @@ import os
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from queue import SimpleQueue
-from typing import Final
+from typing import Final, TextIO
+
+from ostraka.server.process.log_rotation import RotatingFile
 
 MAX_QUEUED_MESSAGES: Final = 10_000  # Further ones are dropped.
 MAX_WAIT: Final = 2.0  # Seconds for which the stop waits for an output.
@@ -31,7 +34,7 @@ def queued_log() -> Iterator[None]:
     with ExitStack() as stack:
         for handler in logging.root.handlers:
             if isinstance(handler, logging.StreamHandler):
-                queued = stack.enter_context(closing(_QueuedStream(handler.stream.fileno(), handler.stream.encoding)))
+                queued = stack.enter_context(closing(_QueuedStream(handler.stream)))
                 stack.callback(handler.setStream, handler.setStream(queued))
         yield
 
@@ -39,9 +42,10 @@ def queued_log() -> Iterator[None]:
 class _QueuedStream:
     """The stream of a handler. It never waits for its output."""
 
-    def __init__(self, descriptor: int, encoding: str) -> None:
-        self._descriptor: Final = descriptor
-        self._encoding: Final = encoding
+    def __init__(self, output: TextIO) -> None:
+        file = getattr(output, "buffer", None)
+        self._write: Final = file.write if isinstance(file, RotatingFile) else partial(os.write, output.fileno())
+        self._encoding: Final = output.encoding
         self._queue: Final[SimpleQueue[bytes | None]] = SimpleQueue()  # None: the end.
         self._dropped = 0  # Messages since the start.
         # A daemon, so that a hung output does not keep the process alive.
@@ -68,7 +72,7 @@ class _QueuedStream:
         while (message := self._queue.get()) is not None:
             with suppress(OSError):  # As in `logging`, a broken output loses the message.
                 while message:
-                    message = message[os.write(self._descriptor, message) :]
+                    message = message[self._write(message) :]
             if self._queue.empty() and (count := self._dropped - reported):
                 reported += count
                 log.warning("%d messages were dropped, since an output of this log hung", count)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import json
 import logging
+import os
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -11,11 +13,15 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from ostraka.errors import ConfigurationError
+from ostraka.server.process.config import LogRotation
+from ostraka.server.process.log_rotation import RotatingFile
 from ostraka.text import printable
 
 CONSOLE_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 FORMATS: Final = ("console", "json")
 OPTIONS: Final = ("log_level", "log_format", "log_outputs")
+# The outputs that are not files, each with its stream. systemd writes a service's stderr to the journal.
+STREAMS: Final = {"stdout": "stdout", "stderr": "stderr", "default": "stderr", "systemd/journal": "stderr"}
 ZAP_LEVELS: Final = {"WARNING": "warn", "CRITICAL": "fatal"}  # The names of levels that differ in etcd's log.
 
 ready_log = logging.getLogger("ostraka.ready")  # Its line appears at every log level, since scripts wait for it.
@@ -46,16 +52,20 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(fields)
 
 
-def start(level: str, style: str, outputs: Sequence[str]) -> None:
-    """Write the log to these outputs: `stderr`, `stdout`, `default` (stderr) or paths. Raises ConfigurationError."""
-    logging.basicConfig(handlers=_handlers(style, outputs), level=level.upper(), force=True)
+def start(level: str, style: str, outputs: Sequence[str], rotation: LogRotation | None = None) -> None:
+    """Write the log to these outputs: `STREAMS` or paths. Raises ConfigurationError."""
+    logging.basicConfig(handlers=_handlers(style, outputs, rotation), level=level.upper(), force=True)
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # It logs whatever a client sends.
     logging.getLogger("hpack").setLevel(logging.INFO)  # Its debug messages contain the headers of all requests.
     ready_log.setLevel(logging.INFO)
 
 
 def configure_embedded(
-    stack: ExitStack, log_level: str = "", log_format: str = "", log_outputs: Sequence[str] = ()
+    stack: ExitStack,
+    rotation: LogRotation | None,
+    log_level: str = "",
+    log_format: str = "",
+    log_outputs: Sequence[str] = (),
 ) -> None:
     """Apply the given arguments of a `Node` to the logger `ostraka`, until the stack is closed.
 
@@ -68,30 +78,32 @@ def configure_embedded(
     elif log_level:
         logger.warning("log_level %r is ignored: give debug, info, warning or error", log_level)
     if log_format or log_outputs or (level and not logger.hasHandlers()):
-        for handler in _handlers(log_format, log_outputs or ["default"]):
+        for handler in _handlers(log_format, log_outputs or ["default"], rotation):
             stack.callback(handler.close)
             stack.callback(logger.removeHandler, handler)
             logger.addHandler(handler)
 
 
-def _handlers(style: str, outputs: Sequence[str]) -> list[logging.Handler]:
-    names = dict.fromkeys("stderr" if output == "default" else output for output in outputs)
-    handlers = [_handler(name) for name in names]
+def _handlers(style: str, outputs: Sequence[str], rotation: LogRotation | None) -> list[logging.Handler]:
+    names = dict.fromkeys(STREAMS.get(output, output) for output in outputs)
+    handlers = [_handler(name, rotation) for name in names]
     for handler in handlers:
         handler.setFormatter(JsonFormatter() if style == "json" else ConsoleFormatter(CONSOLE_FORMAT))
     return handlers
 
 
-def _handler(output: str) -> logging.Handler:
+def _handler(output: str, rotation: LogRotation | None) -> logging.Handler:
     match output:
         case "stderr":
             return logging.StreamHandler(sys.stderr)
         case "stdout":
             return logging.StreamHandler(sys.stdout)
-        case "systemd/journal":
-            raise ConfigurationError("--log-outputs: systemd/journal: give stderr, which systemd writes to the journal")
     try:
-        return logging.FileHandler(output, encoding="utf-8", errors="backslashreplace")
+        handler = logging.FileHandler(output, encoding="utf-8", errors="backslashreplace")
+        if rotation is not None and os.path.isfile(output):  # A pipe or a device must keep its name.
+            handler.stream.close()
+            handler.stream = io.TextIOWrapper(RotatingFile(output, rotation), handler.encoding, handler.errors)
+        return handler
     except OSError as error:
         raise ConfigurationError(
             f"--log-outputs: {output} can't be written: {error.strerror}; give stderr, stdout or the path of a file"

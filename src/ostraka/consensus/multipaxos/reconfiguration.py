@@ -15,10 +15,12 @@ from ostraka.consensus.multipaxos.roles import Leader
 from ostraka.consensus.shared import leadership_transfer
 from ostraka.consensus.shared.membership_change import (
     MAX_CATCH_UP_ROUNDS,
-    SILENCE_TIMEOUTS,
+    accept_change,
     finish_change,
+    gives_way,
     lags,
     normalized,
+    silence_limit,
     well_formed,
 )
 from ostraka.consensus.shared.state import MembershipChange
@@ -32,7 +34,8 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
         return Why.NO_CONFIGURATION
     if replica.transfer is not None:
         return Why.TRANSFERRING
-    if role.change is not None or not proposals.is_settled(replica, role):  # A recovered value may be a configuration.
+    is_busy = role.change is not None and not gives_way(role.change, change, replica.schedule[-1][1])
+    if is_busy or not proposals.is_settled(replica, role):  # A recovered value may be a configuration.
         return Why.CHANGING
     if base is not None and normalized(base) != membership.settled(replica.schedule[-1][1]):
         return Why.CHANGED
@@ -43,8 +46,7 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
         for each in learners
     ):
         return Why.BEHIND
-    change.target = normalized(change.target)
-    role.change = change
+    accept_change(replica, role, change)
     return None
 
 
@@ -89,13 +91,15 @@ def advance(replica: Replica, role: Leader, change: MembershipChange, now: Membe
     joining = sorted(set(change.target.voters) - set(now.voters))
     outsiders = tuple(node for node in joining if node not in now.learners)
     others = [role.progress[node] for node in joining if node in role.progress]
-    silent = replica.now - SILENCE_TIMEOUTS * replica.settings.election_timeout
+    silent = replica.now - silence_limit(change, replica.settings.election_timeout)
     if outsiders:
         change.added = outsiders
+        change.has_proposed = True
         append_configuration(replica, role, Members(now.voters, tuple(sorted({*now.learners, *outsiders}))))
     elif change.caught_up(
         [each.chosen for each in others], replica.chosen, replica.now, replica.settings.election_timeout
     ):
+        change.has_proposed = True
         outgoing = sorted(set(now.voters) - set(change.target.everyone()))
         append_configuration(replica, role, Members(change.target.voters, change.target.learners, tuple(outgoing)))
     elif change.rounds > MAX_CATCH_UP_ROUNDS or any(progress.last_contact <= silent for progress in others):

@@ -23,10 +23,12 @@ from ostraka.consensus.raft.roles import Leader
 from ostraka.consensus.shared import leadership_transfer
 from ostraka.consensus.shared.membership_change import (
     MAX_CATCH_UP_ROUNDS,
-    SILENCE_TIMEOUTS,
+    accept_change,
     finish_change,
+    gives_way,
     lags,
     normalized,
+    silence_limit,
     well_formed,
 )
 from ostraka.consensus.shared.state import MembershipChange
@@ -87,7 +89,8 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
         return Why.NO_CONFIGURATION
     if replica.transfer is not None:
         return Why.TRANSFERRING
-    if role.change is not None or replica.members.outgoing:
+    is_busy = role.change is not None and not gives_way(role.change, change, replica.members)
+    if is_busy or replica.members.outgoing:
         return Why.CHANGING
     if base is not None and normalized(base) != normalized(replica.members):
         return Why.CHANGED
@@ -96,8 +99,7 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
     learners = [role.progress[node] for node in promoted]
     if any(lags(learner.match, last, replica.now - learner.last_contact, timeout) for learner in learners):
         return Why.BEHIND
-    change.target = normalized(change.target)
-    role.change = change
+    accept_change(replica, role, change)
     return None
 
 
@@ -129,13 +131,15 @@ def advance(replica: Replica, role: Leader, change: MembershipChange, now: Membe
     joining = sorted(set(change.target.voters) - set(now.voters))
     added = tuple(node for node in joining if node not in now.learners)
     others = [role.progress[node] for node in joining if node in role.progress]
-    silent = replica.now - SILENCE_TIMEOUTS * replica.settings.election_timeout
+    silent = replica.now - silence_limit(change, replica.settings.election_timeout)
     if added:
         change.added = added
+        change.has_proposed = True
         append_configuration(replica, role, Members(now.voters, tuple(sorted({*now.learners, *added}))))
     elif change.caught_up(
         [each.match for each in others], replica.log.last.index, replica.now, replica.settings.election_timeout
     ):
+        change.has_proposed = True
         append_configuration(replica, role, next_step(now, change.target))
     elif change.rounds > MAX_CATCH_UP_ROUNDS or any(progress.last_contact <= silent for progress in others):
         finish_change(replica, role, change, Why.BEHIND)

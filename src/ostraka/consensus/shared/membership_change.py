@@ -1,7 +1,8 @@
 """Membership changes in Raft and Multi-Paxos: requests from clients to the leader, and rules for new voters.
 
 Follows:  Ongaro's thesis §4.2.1 (catching up new servers), whose argument holds for any log.
-Departs:  a learner that is promoted by command must be in sync already, as in etcd.
+Departs:  a learner that is promoted by command must be in sync already, as in etcd. While its promotion waits for the
+          last entries, other changes go first.
 Evidence: tests/consensus/raft/test_membership.py, tests/stories/multipaxos/test_members.py.
 """
 
@@ -29,13 +30,30 @@ IN_SYNC_RATIO: Final = 9, 10
 """A learner needs at least this fraction (9/10) of the log before a command can promote it. (etcd)"""
 
 SILENCE_TIMEOUTS: Final = 10
-"""Time without a message after which a new voter is rejected, in election timeouts."""
+"""Time without a message after which a new voter that was no learner is rejected, in election timeouts."""
 
 
 def lags(reached: Index, end: Index, silence: Duration, timeout: Duration) -> bool:
     """Return whether a learner is too far behind, or silent for too long, to be promoted by command."""
     numerator, denominator = IN_SYNC_RATIO
     return silence >= timeout or reached * denominator < end * numerator
+
+
+def silence_limit(change: MembershipChange, timeout: Duration) -> Duration:
+    """Return the silence of a new voter that ends a change. Only one that the change has added needs time to start."""
+    return SILENCE_TIMEOUTS * timeout if change.added else timeout
+
+
+def gives_way(pending: MembershipChange, change: MembershipChange, members: Members) -> bool:
+    """Return whether `pending` is a promotion that has had no effect yet, and `change` may replace it.
+
+    Its learner may have just failed. A change with new voters replaces none, or two could displace each other for ever.
+    """
+    return not pending.has_proposed and _adds_voters(pending, members) and not _adds_voters(change, members)
+
+
+def _adds_voters(change: MembershipChange, members: Members) -> bool:
+    return not set(change.target.voters) <= set(members.voters)
 
 
 def normalized(members: Members) -> Members:
@@ -85,6 +103,14 @@ def on_forward_change(replica: BaseReplica, sender: NodeId, request: ForwardChan
         why = replica.start_change(MembershipChange(request.members, forwarded=(sender, request)), request.base)
         if why is not None:
             replica.answer(sender, request, why)
+
+
+def accept_change(replica: BaseReplica, leader: Leadership, change: MembershipChange) -> None:
+    """Make this the leader's change. The client of a promotion that `gives_way` may try again."""
+    if leader.change is not None:
+        finish_change(replica, leader, leader.change, Why.CHANGING)
+    change.target = normalized(change.target)
+    leader.change = change
 
 
 def finish_change(replica: BaseReplica, leader: Leadership, change: MembershipChange, why: Why | None = None) -> None:

@@ -106,6 +106,7 @@ class MembershipChange:
     token: Token = 0  # The token of the client, if the client requested the change at this replica.
     forwarded: tuple[NodeId, ForwardChange] | None = None  # The member that forwarded the change, and its message.
     added: tuple[NodeId, ...] = ()  # Learners that this change has added.
+    has_proposed: bool = False  # True once the leader has proposed a configuration for it.
     rounds: int = 0  # Number of catch-up rounds that have begun. See `caught_up`.
     since: Instant = 0  # The start of the present round.
     goal: Index = 0  # The round ends when all new voters have the log up to this index.

@@ -206,11 +206,14 @@ class InspectedCluster:
 
     # New nodes.
 
-    def found(self, *numbers):
-        """Start the first members, and wait until they have agreed on the version."""
+    def add_initial_members(self, *numbers):
         machines = [self._add_machine(number) for number in numbers]
         for machine in machines:
             machine.flags.append(_initial_cluster(machines))
+
+    def found(self, *numbers):
+        """Start the first members, and wait until they have agreed on the version."""
+        self.add_initial_members(*numbers)
         nodes = self.start_all(numbers)
         self.until(lambda: all(each.is_ready for each in nodes))
         self.until(lambda: all(each.default.query(c.ReadStatus()).cluster_version == self.version for each in nodes))
@@ -229,14 +232,14 @@ class InspectedCluster:
         self._add_machine(number, "--join=" + ",".join(f"http://{each.endpoint}" for each in members), f"--zone={zone}")
         self._first_processes[number] = machine or number
 
-    def add_member(self, number):
-        """Add a learner as `ostraka member add` does, and start it. `change_members` can make it a voter."""
+    def add_member(self, number, is_learner=True):
+        """Add a member as `ostraka member add` does, and start it. `change_members` can make a learner a voter."""
         leader = self.until(lambda: self.leader(DEFAULT_GROUP))
         machine = self._add_machine(number, "--initial-cluster-state=existing")
         machine.flags.append(
             _initial_cluster([self.machines[each] for each in (*leader.default.meta.members.everyone(), number)])
         )
-        request = etcd.MemberAddRequest(peerURLs=[machine.peer_url], isLearner=True)
+        request = etcd.MemberAddRequest(peerURLs=[machine.peer_url], isLearner=is_learner)
         self.outside.client(self.machines[leader.number]).call("/etcdserverpb.Cluster/MemberAdd", request)
         return self.start(number)
 

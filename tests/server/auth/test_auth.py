@@ -14,7 +14,6 @@ from ostraka.model.ids import SECOND
 from ostraka.server.auth.jwt_tokens import JwtTokens
 from ostraka.server.auth.simple_tokens import RENEWALS_PER_TTL
 from ostraka.server.process.config import JwtSettings
-from ostraka.server.rpc.commands import MAX_VERSION_CHECKS
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.translation.users import PASSWORD_MISSING
 from ostraka.transport.http2.errors import Status
@@ -175,7 +174,7 @@ def test_without_users_each_method_names_the_reason(world):
     unavailable = error_messages.NO_USERS_YET
     for method, name in (("UserList", "AuthUserList"), ("AuthEnable", "AuthEnable")):
         outcomes = world.call(AUTH + method, getattr(etcd, f"{name}Request")())
-        for _ in range(MAX_VERSION_CHECKS + 2):
+        for _ in range(32):  # The call waits for three seconds.
             world.clock.pass_time(SECOND // 10)
             world.engine.decide()
         world.deliver()

@@ -182,7 +182,7 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
         with pytest.raises(errors.Refused, match="printable"):
             await client.call(joining.JOIN, etcd.JoinRequest(name="a\x1b", disk=1))
         monkeypatch.setattr(Feature.DATA_NODES, "version", c.COMMAND_VERSION + 1)
-        monkeypatch.setattr(commands, "MAX_VERSION_CHECKS", 0)
+        monkeypatch.setattr(commands, "VERSION_WAIT_MARGIN", 0)
         assert "start all members with the newest version" in await refusal(own)
         assert len(member.group.query(c.ListNodes())) == 1
 

@@ -5,7 +5,6 @@ import json
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database.commands import COMMAND_VERSION
 from ostraka.translation.users import COMMANDS
 from tests.server.scripted import World
 from tests.server.users import AUTH, READ, administer, enable, grant, log_in
@@ -162,7 +161,6 @@ def test_with_pbft_the_voters_that_have_consented_are_named(tmp_path):
         for member in members:
             member.flags.append("--initial-cluster=" + ",".join(f"{each}={each.peer_url}" for each in members))
         cluster.start()
-        await_events(cluster, [f"the cluster uses version {COMMAND_VERSION} of the commands"])
         key = cluster.run("keys", "new", keys, "n5").split()[1]
         for voter in members[2:]:
             cluster.run("role", "add", "app", keys_flag, f"--user-key={keys}/{voter}.key", code=None)

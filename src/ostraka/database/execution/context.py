@@ -161,7 +161,8 @@ class Context:
         if version > self.version:
             raise NewerFormat(
                 f"the cluster has gone on to version {version} of its commands, and this version of Ostraka knows "
-                f"{self.version}: start the newer version; nothing was changed"
+                f"{self.version}: start the newer version; install the release that `ostraka status` shows for the "
+                "other members, and keep the data directory; nothing was changed"
             )
         if 1 < version < COMMAND_VERSION and version not in RELEASED_VERSIONS:
             raise unreleased_format(f"the cluster has version {version} of its commands")

@@ -386,6 +386,8 @@ class ServerNode:
             yield Pause(VOTE_CHECK_INTERVAL)
         if view is None:
             return
+        if self.lifecycle is not None:
+            yield from self.lifecycle.await_version(self.member.request_timeout)
         if self.config.corruption_checks.at_start:
             yield from self.corruption_check.check_first()
         if self._restore is not None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from ostraka.api.packing import Packer
 from ostraka.database.commands import Command, Failure, ReadStatus
 from ostraka.database.features import Feature
-from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Result, Steps
@@ -16,8 +16,8 @@ from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
 VERSION_CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
-MAX_VERSION_CHECKS: Final = 60
-"""Maximum number of checks of the cluster version before a call is refused. They take three seconds."""
+VERSION_WAIT_MARGIN: Final[Duration] = 2 * SECOND
+"""A call waits for the command version for one election timeout and this time."""
 
 SESSIONS_NOT_SUPPORTED: Final[Refusal] = (
     Status.UNIMPLEMENTED,
@@ -73,10 +73,13 @@ def read_index_for_root(rpc: Rpc) -> Steps[None]:
 
 
 def wait_for_version(rpc: Rpc, is_too_early: Callable[[], bool]) -> Steps[None]:
-    """Give the members of a new cluster some time to agree on a sufficient command version."""
-    for _ in range(MAX_VERSION_CHECKS):
-        if rpc.call.over or not is_too_early():
-            return
+    """Give the members time to agree on a sufficient command version, but refuse before the call's deadline.
+
+    A member may take half an election timeout to announce its version, and the leader as long to see that.
+    """
+    clock = rpc.member.host.clock
+    deadline = clock.now() + rpc.member.group.engine.settings.election_timeout + VERSION_WAIT_MARGIN
+    while clock.now() + VERSION_CHECK_INTERVAL <= min(deadline, rpc.send_before()) and is_too_early():
         yield Pause(VERSION_CHECK_INTERVAL)
 
 

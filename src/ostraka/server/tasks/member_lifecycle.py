@@ -1,14 +1,17 @@
 """The life cycle of members: registration, promotion and removal, and the addresses of all members.
 
-The first members record the addresses of all of them, and each member registers itself. The leader promotes a future
-voter once it has caught up. A removed member stops. This module uses neither asyncio nor threads, since the simulator
-runs it, too.
+The first members record the addresses of all of them, and each member registers itself. The leader raises the command
+version, and promotes a future voter once it has caught up. A removed member stops. This module uses neither asyncio nor
+threads, since the simulator runs it, too.
+
+Evidence: tests/clusters/test_bootstrap.py. Design: docs/decisions/0012-versions-side-by-side.md.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -43,9 +46,9 @@ from ostraka.database.commands import (
 )
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.features import Feature
-from ostraka.errors import OstrakaError, StorageError
+from ostraka.errors import NotCaughtUp, OstrakaError, StorageError
 from ostraka.model.engine import Settings
-from ostraka.model.ids import Duration, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Members
 from ostraka.node.catalog.directory import CatalogDirectory
@@ -54,13 +57,18 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
-from ostraka.node.tasks.steps import Wait, Waits, proposal
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import with_tls
 
 log = logging.getLogger("ostraka.server")
 
 HOLDS_VERSION: Final = "version held"  # The key of this problem in `Host.problems`.
+
+START_GRACE_PERIOD: Final[Duration] = 5 * SECOND
+"""The time for which the command version waits for a member that has never started. It may run an older release."""
+
+AGREEMENT_CHECK_INTERVAL: Final[Duration] = 10 * MILLISECOND
 
 
 class MembershipView(msgspec.Struct, frozen=True):
@@ -236,11 +244,14 @@ class MemberLifecycle:
         self._birth: Final = birth
         self._info: Final = info
         self._is_registered = False  # True once the registration was accepted or refused.
+        self._is_first_start: Final = not has_registered_disk(host, group)
+        self._grace_ends_at: Instant = 0  # The grace period begins with the registration, which proves a quorum.
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
         self._task: Final = Task(host, self._check)
         self._has_warned = False  # True after a failed change of the table's format.
         self.directory: Final = MemberDirectory(host, group, birth, settings)  # For `Host.start`.
         group.notice_observers.append(self._applied)
+        group.on_role_changed.append(self._role_changed)
 
     @property
     def _version(self) -> int:
@@ -267,6 +278,25 @@ class MemberLifecycle:
         """Announce this member's version at once, instead of at the next regular check."""
         self._task.wake()
 
+    def await_version(self, timeout: Duration) -> Waits[None]:
+        """At the first start, wait until the cluster has the command version of its started members.
+
+        `timeout` limits the wait after the grace period, since a leader of an earlier release waits for all members.
+        PBFT always does, so its wait ends with the grace period.
+        """
+        deadline = self._grace_ends_at + (0 if self.group.byzantine else timeout)
+        while self._is_first_start and self.host.clock.now() < deadline:
+            view = membership_view(self.host, self.group)
+            if view is None or self._common_version(view, view.started) <= self._cluster_version():
+                return
+            if self.group.does_leader_work:
+                self._task.wake()
+            yield Pause(AGREEMENT_CHECK_INTERVAL)
+
+    def _role_changed(self) -> None:
+        if self.group.leader and not self._is_registered:
+            self._task.wake()
+
     def _use_newest_format(self) -> None:
         """Change the table's format. If this fails, for example on a full disk, the next check tries again."""
         try:
@@ -291,7 +321,7 @@ class MemberLifecycle:
         elif not self._is_registered and group.query(AwaitsRevision()):  # Clients are served only afterwards.
             yield from self._advance(RaiseRevision(next_revision(group.query(ReadStatus()).revision)))
         elif not self._is_registered:
-            self._registration_answered(decode_reply((yield proposal(group, self._registration()))))
+            yield from self._register(view)
         elif self._may_record_tls(view):
             yield proposal(group, UpdateMember(own, self._info.peer_urls))
         elif view.versions.get(own, 1) != self._version:
@@ -300,7 +330,7 @@ class MemberLifecycle:
             elif Feature.CONSENT.is_in(self._version):  # PBFT skips the versions between.
                 yield from self._advance(self._registration())
         elif group.does_leader_work:
-            if (version := self._common_version(view)) > max(1, group.query(ReadStatus()).cluster_version):
+            if (version := self._common_version(view, self._awaited_members(view))) > self._cluster_version():
                 yield proposal(group, ClusterVersion(version))
             elif not group.byzantine:  # With PBFT, operators promote members.
                 yield from self._promote(view)
@@ -312,10 +342,17 @@ class MemberLifecycle:
 
     def _report_held_version(self) -> None:
         if self._version < self._supported_version:
-            version = max(self.group.query(ReadStatus()).cluster_version, 1)
+            version = self._cluster_version()
             what = f"--hold-command-version keeps the cluster at command version {version}, so newer features are off"
             advice = "once you trust this release, restart the members one by one without the flag"
             self.host.report(HOLDS_VERSION, Problem(what, advice))
+
+    def _register(self, view: MembershipView) -> Waits[None]:
+        own = self.host.identity.member
+        if not self.group.byzantine and own not in view.started and view.versions.get(own, 1) != self._version:
+            # The version comes first. A member that failed between the two entries would otherwise count as version 1.
+            yield proposal(self.group, MemberVersion(own, self._version))
+        self._registration_answered(decode_reply((yield proposal(self.group, self._registration()))))
 
     def _registration(self) -> Publish:
         info = with_version(self._info, self._version) if self.group.byzantine else self._info
@@ -328,23 +365,40 @@ class MemberLifecycle:
 
     def _registration_answered(self, reply: Reply) -> None:
         self._is_registered = True
+        self._grace_ends_at = self.host.clock.now() + START_GRACE_PERIOD
         self.group.read_waiters.is_behind = False  # All entries from before this start precede the registration.
         if reply == error_messages.REMOVED:
             self.host.clock.call_soon(self.host.links.leave_when_unneeded)
         else:
             self.on_registered(reply if isinstance(reply, Failure) else None)
 
-    def _common_version(self, view: MembershipView) -> int:
-        """The highest command version that all nodes support."""
+    def _cluster_version(self) -> int:
+        status: DatabaseStatus = self.group.query(ReadStatus())
+        return max(status.cluster_version, 1)
+
+    def _awaited_members(self, view: MembershipView) -> Collection[NodeId]:
+        """The members that must announce a command version before the cluster uses it.
+
+        A member that has never started can't diverge: if it is too old, it stops at the entry with the new version.
+        PBFT's replicas refuse that entry unless all voters have announced the version.
+        """
+        if self.group.byzantine or self.host.clock.now() < self._grace_ends_at:
+            return view.configuration.everyone()
+        return view.started | self.host.connected
+
+    def _common_version(self, view: MembershipView, counted: Collection[NodeId]) -> int:
+        """The highest command version that all data nodes and the `counted` members support."""
         versions = [each.version for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
         members = view.configuration.voters if self.group.byzantine else view.configuration.everyone()
-        return min(versions + [view.versions.get(node, 1) for node in members])
+        return min(versions + [view.versions.get(node, 1) for node in members if node in counted], default=1)
 
     def _promote(self, view: MembershipView) -> Waits[None]:
+        """Promote the first future voter that has caught up. The engine refuses the others."""
         for node in view.configuration.learners:
             if view.is_future_voter(node) and node in view.started and may_promote(view, node):
-                yield Wait(partial(self.group.change_members, view.with_voter(node), base=view.configuration))
-                return
+                with suppress(NotCaughtUp):
+                    yield Wait(partial(self.group.change_members, view.with_voter(node), base=view.configuration))
+                    return
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.members_changed:

@@ -124,7 +124,7 @@ class MemberChange:
         self.node: Final = node
         self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
         self.obstacle: Callable[[], str] = lambda: ""  # Returns the reason why the change must wait, or "".
-        self.announce: Callable[[NodeId], Waits[None]] | None = None  # Runs once for a voter, after all checks.
+        self.announce: Callable[[NodeId], Waits[None]] | None = None  # Runs once, if the member may have clients.
         self.on_accepted: Callable[[], None] = lambda: None  # Called once, just before the first proposal.
         self._attempted = False
         self._is_anonymous = False  # True if users were disabled when the caller was checked.
@@ -186,7 +186,7 @@ class MemberChange:
                     if not self._attempted and self.host.clock.now() >= began + HANDOVER_TIMEOUT:
                         return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
                     yield Pause(retry)
-                elif (announce := self.announce) is not None and self.node in view.configuration.voters:
+                elif (announce := self.announce) is not None and not view.awaits_vote(self.node):
                     self.announce = None  # It takes time, so the checks are repeated.
                     yield from announce(self.node)
                 elif refused := (yield from self._attempt(view, retry)):

@@ -246,6 +246,24 @@ def test_a_learner_that_is_not_in_sync_is_not_promoted_by_command() -> None:
     assert members_appended(lone) == [Members((1, 2, 3, 4))]
 
 
+def test_a_promotion_gives_way_to_a_removal_only_before_it_is_proposed() -> None:
+    lone = Lone(members=Members((1, 2, 3), (4, 5))).lead()
+    for token in range(20, 40):
+        lone.do(Propose(((token, Request(b"x")),)))
+        committed(lone, 2, 4, 5)
+    lone.do(Propose(((6, Request(b"x")),)))
+    committed(lone, 2, 5)
+    lone.do(ChangeMembers(7, Members((1, 2, 3, 4), (5,))))
+    lone.do(ChangeMembers(8, Members((1, 2, 3, 5), (4,))))
+    assert lone.all(Rejected) == [Rejected((8,), Why.CHANGING, 1)]
+    lone.do(ChangeMembers(9, Members((1, 2, 3), (5,))))
+    assert lone.all(Rejected) == [Rejected((7,), Why.CHANGING, 1)]
+    committed(lone, 2, 5)
+    lone.do(ChangeMembers(10, Members((1, 2, 3, 5))))
+    lone.do(ChangeMembers(11, THREE))
+    assert lone.all(Rejected) == [Rejected((11,), Why.CHANGING, 1)]
+
+
 def test_a_leader_that_is_a_learner_can_be_promoted() -> None:
     """A voter that became a learner in an uncommitted entry may still be elected."""
     lone = Lone()

@@ -12,6 +12,7 @@ from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
+from ostraka.model.timeouts import extra_election_time
 from ostraka.node.catalog.directory import Directory
 from ostraka.node.divergence import forks
 from ostraka.node.divergence.probation import Probation
@@ -102,9 +103,13 @@ class Links:
     def _has_grace(self, removed: NodeId) -> bool:
         clock = self._host.clock
         if removed not in self._grace_ends:
-            self._grace_ends[removed] = clock.now() + REMOVAL_GRACE
+            self._grace_ends[removed] = clock.now() + REMOVAL_GRACE + self._extra_election_time()
             clock.call_at(self._grace_ends[removed], self.connect)
         return clock.now() < self._grace_ends[removed]
+
+    def _extra_election_time(self) -> Duration:
+        default = next(iter(self._groups.values()))
+        return extra_election_time(default.engine.settings)
 
     def link_up(self, peer: NodeId) -> None:
         self._host.connected.add(peer)
@@ -255,7 +260,7 @@ class Links:
         while self._keyspace_groups():
             if self._is_needed():
                 last_needed = clock.now()
-            elif clock.now() >= last_needed + LEAVE_DELAY:
+            elif clock.now() >= last_needed + LEAVE_DELAY + self._extra_election_time():
                 break
             yield Pause(LEAVE_CHECK_INTERVAL)
         (self.finish_calls or self.leave)()

@@ -163,7 +163,7 @@ def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch
         cluster.put(1, b"%d" % number, bytes(1000))
     cluster.wait(2)
     began = cluster.now
-    monkeypatch.setattr(reports, "STALLED_REPORTS", 4)
+    monkeypatch.setattr(reports, "STALLED_TIMEOUTS", 4)
     cluster.move(1, 2, 4)
     assert cluster.now - began > 5 * SECOND and not findings(cluster), "a slow copy has not stalled"
     log_id = cluster.nodes[4].host.groups[GROUP].log_id
@@ -390,7 +390,7 @@ def test_a_log_that_no_other_replicas_can_repair_stops_only_its_keyspace(by_hand
 def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
     cluster = Five().place(1)
     cluster.frames.lose = lambda sender, to, frame: to == 2 and is_of_group(frame)
-    monkeypatch.setattr(reports, "STALLED_REPORTS", 3)
+    monkeypatch.setattr(reports, "STALLED_TIMEOUTS", 3)
     cluster.do(c.SetNodeState(1, c.NodeState.DRAINING))
     cluster.until(lambda: cluster.holders() == {3})
     assert findings(cluster) == ["a move to n2 has made no progress, and is tried again later"]
@@ -403,7 +403,7 @@ def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
     cluster, monkeypatch, returning, target_drains
 ):
     """If the move were canceled in favor of 1 and 4, the group would elect a leader with 5, and then wait for 4."""
-    monkeypatch.setattr(reports, "STALLED_REPORTS", 3)
+    monkeypatch.setattr(reports, "STALLED_TIMEOUTS", 3)
     cluster.place(1, 4, 5)
     for number in (4, 5):
         cluster.kill(number)

@@ -482,6 +482,7 @@ IGNORED: dict[str, str] = dict(
         "experimental-downgrade-check-time=5s "
         "experimental-bootstrap-defrag-threshold-megabytes=0 experimental-snapshot-catchup-entries=5000 "
         "bootstrap-defrag-threshold-megabytes=0 compaction-batch-limit=1000 compaction-sleep-interval=10ms "
+        "experimental-snapshot-catch-up-entries=5000 "  # The spelling in etcd's configuration file.
         "downgrade-check-time=5s snapshot-catchup-entries=5000 warning-apply-duration=100ms"
     )
 )

@@ -112,7 +112,7 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
     except ValueError as error:
         raise ConfigurationError(f"--join: {error}") from None
     loop = asyncio.get_running_loop()
-    deadline, logged = loop.time() + bootstrap.JOIN_TIMEOUT, ""
+    deadline, logged = loop.time() + bootstrap.join_timeout(config), ""
     async with client:
         while True:
             try:
@@ -124,7 +124,7 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
                 if waiting := await waiting_findings(client):
                     # After the loss of all disks, the members may wait for hours. Their restore needs this node.
                     problem = printable(f"--join: {waiting[0].where[0]}: {waiting[0].what}")
-                    deadline = loop.time() + bootstrap.JOIN_TIMEOUT
+                    deadline = loop.time() + bootstrap.join_timeout(config)
                 elif loop.time() > deadline:
                     raise ConfigurationError(problem) from error
             if problem != logged:

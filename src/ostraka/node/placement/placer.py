@@ -45,17 +45,16 @@ _NO_ZONES: Final = KeyspaceSettings(0, 0)
 class Placer:
     """Follows the newest placements that this node knows. It is idle without placed keyspaces and data nodes."""
 
-    def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
-        """`interval`: the time between two rounds."""
-        self.reports: Final = Reports(host, catalog, interval)
+    def __init__(self, host: Host, catalog: Group, election_timeout: Duration) -> None:
+        self.reports: Final = Reports(host, catalog, election_timeout)
         self.placements = Placements()
         self.routes: dict[GroupId, tuple[NodeId, ...]] = {}  # The nodes to ask, the preferred leader first.
         self.has_data_nodes = False
         self.machines = 0  # The number of machines that take replicas.
         self._host: Final = host
         self._catalog: Final = catalog
-        self._interval: Final = interval
-        self._task: Final = Task(host, self._round, every=interval)
+        self._interval: Final = self.reports.interval  # The time between two rounds.
+        self._task: Final = Task(host, self._round, every=self._interval)
         self._is_needed = False
         self._idle_facts: object = None  # The facts for which the planner has last found nothing to do.
         self._proposed = 0  # The number of the planner's unanswered commands.

@@ -10,6 +10,7 @@ from ostraka.database.cluster.lineage import forked_nodes
 from ostraka.database.commands import ListBuckets, ListKeyspaces, ListNodes, ListPlacements, Node
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
 from ostraka.model.placement import REPAIR_AFTER, Placements, ReplicaState
+from ostraka.model.timeouts import DEFAULT_ELECTION_TIMEOUT
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.placement.overview import (
@@ -24,15 +25,15 @@ from ostraka.node.placement.overview import (
 )
 from ostraka.transport.peers import wire
 
-MISSED_REPORTS: Final = 5
-MISSED_WITHOUT_LINK: Final = 2
-"""The number of missed reports after which a node is silent: with a connection, and without one."""
+SILENT_TIMEOUTS: Final = 5
+UNLINKED_TIMEOUTS: Final = 2
+"""The number of election timeouts without a report after which a node is silent: with a link, and without one."""
 REPORTS_PER_MEASUREMENT: Final = 10
 """The number of reports with the same sizes of files, unless a group is flushed. A measurement may read rows."""
-STALLED_REPORTS = 60
-"""The number of reports without progress after which a move is given up."""
-AVOIDED_REPORTS = 300
-"""The number of reports for which that group then avoids the target, and balancing a node that was full."""
+STALLED_TIMEOUTS = 60
+"""The number of election timeouts without progress after which a move is given up."""
+AVOIDED_TIMEOUTS = 300
+"""The election timeouts for which that group then avoids the target, and balancing a node that was full."""
 
 _UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 
@@ -40,7 +41,7 @@ _UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 class Reports:
     """Sends this node's reports, and keeps those of the others."""
 
-    def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
+    def __init__(self, host: Host, catalog: Group, election_timeout: Duration) -> None:
         # The server and the buckets set these five.
         self.repair_after = REPAIR_AFTER
         self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
@@ -49,7 +50,9 @@ class Reports:
         self.bucket_size: Callable[[], int] = lambda: 0
         self._host: Final = host
         self._catalog: Final = catalog
-        self._interval: Final = interval
+        self._timeout: Final = election_timeout
+        # A long timeout only makes nodes more patient. Drains and restores wait a fixed time for the next move.
+        self.interval: Final = min(election_timeout, DEFAULT_ELECTION_TIMEOUT)
         self._last: Final[dict[NodeId, tuple[Instant, wire.Usage]]] = {}
         self._usage: Final[dict[GroupId, GroupUsage]] = {}
         self._applied: dict[GroupId, Index] = {}  # Of the groups that this node led at its last report.
@@ -77,7 +80,7 @@ class Reports:
             if (group.id, group.flushed) not in self._sizes:
                 self._sizes[group.id, group.flushed] = self.counted_size(group.live_size)
             size = self._sizes[group.id, group.flushed] + group.unflushed_bytes
-            led[group.id] = size, entries * SECOND // max(now - self._sent_at, self._interval)
+            led[group.id] = size, entries * SECOND // max(now - self._sent_at, self.interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
         progress = {
             each.id: each.applied + each.snapshots.pulled_pieces
@@ -111,7 +114,7 @@ class Reports:
         nodes = {each.id: self._view(each, disks[each.machine]) for each in present}
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
-        long_ago = self._host.clock.now() - MISSED_REPORTS * self._interval
+        long_ago = self._host.clock.now() - SILENT_TIMEOUTS * self._timeout
         for group, report in self._usage.items():
             if report.leader and report.leader not in nodes and self._last[report.leader][0] < long_ago:
                 usage[group] = GroupUsage(size=report.size)  # A removed member has led the group, and has stopped.
@@ -134,16 +137,16 @@ class Reports:
         self._progress = {state: self._progress.get(state, now) for state in states}
         self._stalled = {move: until for move, until in self._stalled.items() if now < until}
         for (group, node, _, _), since in self._progress.items():
-            if now - since >= STALLED_REPORTS * self._interval:
-                self._stalled[group, node] = now + AVOIDED_REPORTS * self._interval
+            if now - since >= STALLED_TIMEOUTS * self._timeout:
+                self._stalled[group, node] = now + AVOIDED_TIMEOUTS * self._timeout
         return frozenset(self._stalled)
 
     def _view(self, node: Node, sharing: dict[NodeId, int]) -> NodeView:
         now = self._host.clock.now()
         heard, usage = self._last.setdefault(node.id, (now, _UNKNOWN))
         is_linked = node.id in self._host.connected or node.id == self._host.identity.member
-        tolerated = MISSED_REPORTS if is_linked else 0 if usage is _UNKNOWN else MISSED_WITHOUT_LINK
-        if now - heard < tolerated * self._interval:
+        tolerated = SILENT_TIMEOUTS if is_linked else 0 if usage is _UNKNOWN else UNLINKED_TIMEOUTS
+        if now - heard < tolerated * self._timeout:
             contact = Contact.ALIVE
         else:
             contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT
@@ -151,7 +154,7 @@ class Reports:
         details = usage.damaged, usage.bucket_size, now < self._full_until.get(node.id, now), sharing
         view = NodeView(node, contact, now - heard, usage.size, usage.room, is_learner, *details, usage.progress)
         if sharing and view.free_share() < FULL_SHARE:
-            self._full_until[node.id] = heard + AVOIDED_REPORTS * self._interval
+            self._full_until[node.id] = heard + AVOIDED_TIMEOUTS * self._timeout
         return view
 
     def _received(self, node: NodeId, usage: wire.Usage) -> None:
@@ -161,5 +164,5 @@ class Reports:
                 self._usage[group] = GroupUsage(size=self._usage[group].size)
         self._usage.update({group: GroupUsage(node, *each) for group, each in usage.led.items()})
         if usage.room < FULL_SHARE * (usage.size + usage.room):
-            self._full_until[node] = self._host.clock.now() + AVOIDED_REPORTS * self._interval
+            self._full_until[node] = self._host.clock.now() + AVOIDED_TIMEOUTS * self._timeout
         self._last[node] = self._host.clock.now(), usage

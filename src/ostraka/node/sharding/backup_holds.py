@@ -14,6 +14,7 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Request
+from ostraka.model.timeouts import extra_election_time
 from ostraka.node.group import Group
 from ostraka.node.group_parts.open_requests import Answer
 from ostraka.node.host import Host
@@ -60,7 +61,8 @@ class BackupHolds:
         for notice in outcome.notices:
             if isinstance(notice, HoldHistory):
                 self._expire()
-                self._holds[notice.id] = notice.timestamp, clock.now() + HOLD_TIME
+                lifetime = HOLD_TIME + extra_election_time(self._group.engine.settings)  # A renewal needs a leader.
+                self._holds[notice.id] = notice.timestamp, clock.now() + lifetime
             elif isinstance(notice, PauseCommits):
                 self._pauses.add(notice.id)
                 resume = partial(self._resume, notice.id)

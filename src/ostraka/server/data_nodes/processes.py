@@ -41,6 +41,7 @@ from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
+from ostraka.model.timeouts import extra_election_time
 from ostraka.server.connections.listener import Listener
 from ostraka.server.data_nodes import forwarding
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
@@ -242,8 +243,9 @@ class Processes:
                 return await _ended(process)
             finally:
                 process.terminate()
+                timeout = STOP_TIMEOUT + extra_election_time(config.settings) / SECOND  # It transfers its leaderships.
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(_ended(process), STOP_TIMEOUT)
+                    await asyncio.wait_for(_ended(process), timeout)
                 process.kill()
 
 

@@ -27,6 +27,8 @@ from ostraka.errors import (
     OstrakaError,
     Removed,
 )
+from ostraka.model.ids import SECOND
+from ostraka.model.timeouts import extra_election_time
 from ostraka.server.process.allocator import release_unused_memory
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.log_queue import queued_log
@@ -92,7 +94,7 @@ def stop_signals() -> list[signal.Signals]:
 
 
 async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None) -> int:
-    with closing(SharedDirectory(config.data_dir)) as directory:
+    with closing(SharedDirectory(config.data_dir, extra_election_time(config.settings) / SECOND)) as directory:
         return await _serve_in(directory, config, make_dashboard, join)
 
 

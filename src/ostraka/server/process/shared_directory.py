@@ -72,7 +72,9 @@ def other_files(directory: Path) -> list[str]:
 class SharedDirectory:
     """A server's side. A directory that no worker has used gets no socket, since some tools can't copy one."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, extra_seconds: float = 0) -> None:
+        """`extra_seconds` extends `HANDOVER_TIMEOUT`: a member's stop may take as long as an election."""
+        self._timeout: Final = HANDOVER_TIMEOUT + extra_seconds
         self._path: Final = path.absolute()
         self._stack: Final = ExitStack()
         self._serving: Final = self._stack.enter_context(ExitStack())
@@ -84,7 +86,7 @@ class SharedDirectory:
             return
         self._is_taken = True
         with suppress(OSError):  # It includes TimeoutError.
-            async with asyncio.timeout(HANDOVER_TIMEOUT):
+            async with asyncio.timeout(self._timeout):
                 server = open(self._path / SERVER_LOCK, "ab", opener=open_checked)  # noqa: SIM115
                 await _lock(self._stack.enter_context(server))
                 with open(self._path / WORKERS_LOCK, "ab", opener=open_checked) as workers:

@@ -24,6 +24,7 @@ from ostraka.database.commands import BeginRepair, CompareStates, Done, EndRepai
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import SECOND, Duration, GroupId
+from ostraka.model.timeouts import extra_election_time
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.recovery.log_damage import has_quorum_without
@@ -92,7 +93,8 @@ class CorruptionCheck:
 
     def check_first(self) -> Waits[None]:
         """Wait until this node's replicas were compared, as far as that is possible."""
-        clock, deadline = self._host.clock, self._host.clock.now() + INITIAL_CHECK_TIMEOUT
+        clock = self._host.clock
+        deadline = clock.now() + INITIAL_CHECK_TIMEOUT + extra_election_time(self._member.group.engine.settings)
         for group in [group for each in self._member.served.all() if each.can_compare() for group in each.replicas()]:
             if self._comparisons[group.id].is_possible:
                 self._unchecked.add(group.id)

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from ostraka.errors import ConfigurationError, Corruption, Removed, Unavailable, WrongIdentity
-from ostraka.model.ids import Dice, NodeId
+from ostraka.model.ids import SECOND, Dice, NodeId
+from ostraka.model.timeouts import extra_election_time
 from ostraka.server.connections.sockets import ALL_ADDRESSES
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership.adoption import has_etcd_data
@@ -75,16 +76,21 @@ async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
             "members of the cluster that it joins"
         )
     try:
-        async with asyncio.timeout(JOIN_TIMEOUT):
+        async with asyncio.timeout(join_timeout(config)):
             while (joined := await inquiry.ask()) is None:
                 await clocks.sleep(JOIN_RETRY_INTERVAL)
             return joined
     except TimeoutError:
         told = "; ".join(f"{url}: {failure}" for url, failure in inquiry.failures.items())
         raise Unavailable(
-            f"no member of the cluster sent the list of members within {JOIN_TIMEOUT:.0f} s ({told}): check "
+            f"no member of the cluster sent the list of members within {join_timeout(config):.0f} s ({told}): check "
             "--initial-cluster, and that a majority of the members runs"
         ) from None
+
+
+def join_timeout(config: ServerConfig) -> float:
+    """The seconds for which a new node tries to join. The cluster may first have to elect a leader."""
+    return JOIN_TIMEOUT + extra_election_time(config.settings) / SECOND
 
 
 class Inquiry:

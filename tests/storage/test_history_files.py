@@ -154,6 +154,38 @@ def test_a_few_large_deleted_rows_among_small_ones_are_measured(history):
     assert history.live_size() < max(history.file_bytes() / 2, 2.2 * SIZE)
 
 
+def test_small_deleted_rows_among_large_ones_do_not_lower_the_live_size(history):
+    heartbeat = -1
+    objects = [number for first in range(OBJECTS, 2 * OBJECTS, 2) for number in (first, first + 1, heartbeat)]
+    history.update(objects, size=lambda number: 10 if number == heartbeat else ROW_BYTES)
+    history.write(dict.fromkeys(history.obsolete))
+    assert history.live_size() == pytest.approx(2 * SIZE, rel=0.05)
+    delete_every(history, 2)
+    assert history.live_size() == pytest.approx(1.5 * SIZE, rel=0.1)
+
+
+def test_postponed_deletions_are_not_subtracted_after_a_full_rewrite(history):
+    delete_every(history, 4)
+    assert 0.7 * SIZE < history.live_size() < 0.8 * SIZE
+    history.store._rewriting._compact()
+    assert 0.7 * SIZE < history.live_size() <= history.file_bytes() < 0.8 * SIZE
+
+
+def test_a_hot_key_rewrites_no_other_rows_and_keeps_level_0_small(history):
+    history.store.write({P[:-1] + b"2h%03d" % number: os.urandom(1_000) for number in range(100)})
+    history.update([OBJECTS])  # One file has the end of this group, and the start of an idle one.
+    delete_every(history, 4)  # These deletions must still wait.
+    large_files = {name for name, size in history.files().items() if size > 10 * ROW_BYTES}
+    family = history.store._families.history
+    for _ in range(3 * history_files.FILES_PER_COMPACTION):
+        compacted, history.obsolete = history.obsolete, []
+        history.update([-1], compacted, size=lambda number: 10)
+        while int(family.property_value("rocksdb.num-files-at-level0")) >= history_files.FILES_PER_COMPACTION:
+            time.sleep(0.001)
+    assert large_files <= history.files().keys()
+    history.check_rows()
+
+
 @pytest.mark.parametrize("cause", ["the disk is half full", "a file has an unknown format"])
 def test_rocksdb_frees_the_space_if_deletions_cannot_wait(history, monkeypatch, cause):
     delete_every(history, 3)

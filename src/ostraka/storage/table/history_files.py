@@ -9,6 +9,9 @@ and the disk has room. The files then have three places:
   end, so each has the deletions for about `MEMTABLES_PER_COMPACTION` memtables of rows.
 - The last level has the rows.
 
+A step that sorts level 0 also merges one of its results into the last level. Small flushes are not worth that, so
+RocksDB's own compaction sorts them.
+
 Each step is an ordinary compaction, and depends only on the present files. So a crash loses nothing, and the next start
 continues. A wrong estimate costs space or time, and never changes a row.
 
@@ -56,11 +59,16 @@ File = dict[str, Any]
 Span = tuple[bytes, bytes]
 """The first and the last key of a range."""
 
-_AUTOMATIC: Final = {"disable_auto_compactions": "false", "max_bytes_for_level_multiplier": "10"}  # RocksDB's defaults.
+_DEFAULT_LEVEL_FACTOR: Final = 10  # RocksDB's own.
 # With this factor between levels, RocksDB adds no further upper level, through which each step would copy its files.
-_MANUAL: Final = {"disable_auto_compactions": "true", "max_bytes_for_level_multiplier": "1000000"}
+_HUGE_LEVEL_FACTOR: Final = 1_000_000
+# The upper level's limit while RocksDB sorts, as a fraction of the last level. RocksDB merges the upper files if
+# they exceed the limit, but also if this fraction reaches 1.
+_UPPER_LEVEL_SHARE: Final = 0.9
+_MIN_UPPER_LEVEL_SHARE: Final = 0.8  # After the last level has grown.
 _START: Final = itemgetter("start_key")
 _END: Final = itemgetter("end_key")
+_SIZE: Final = itemgetter("size")
 
 
 class Merge(NamedTuple):
@@ -76,6 +84,14 @@ class Merge(NamedTuple):
         return (self.freed + added) / max(self.rewritten, 1)
 
 
+class _Options(NamedTuple):
+    """RocksDB's options for its own compactions, with its names."""
+
+    disable_auto_compactions: bool
+    max_bytes_for_level_multiplier: int
+    max_bytes_for_level_base: int  # The limit of the first upper level. A deletion counts as two average rows.
+
+
 class HistoryFiles:
     """Chooses the compactions of the history, and runs them on its own thread: a rewrite must not delay them."""
 
@@ -89,12 +105,15 @@ class HistoryFiles:
         self._has_room: Final = has_room
         self._on_step: Final = on_step
         self._worker: Final = LastingPool(1, "ostraka-history")
-        self.is_automatic: bool | None = True  # True if RocksDB compacts the family. None: that is unknown.
+        self._automatic: Final = _Options(False, _DEFAULT_LEVEL_FACTOR, memtable)
+        self._manual: Final = _Options(True, _HUGE_LEVEL_FACTOR, memtable)
+        self._options: _Options | None = None  # Those that were last set.
+        self.is_automatic: bool | None = True  # True if RocksDB chooses all compactions. None: that is unknown.
         self._is_queued = False
         self._is_closing = False
         self._counts: dict[str, RowCounts] = {}  # By the name of each file.
         self._last_flush = 0, False  # The number of the last flushed file, and whether it had deletions.
-        self.postponed: dict[str, int] = {}  # For each file of an upper level, the bytes that its merge would free.
+        self.postponed: list[Merge] = []  # One for each file that an upper level had at the last flush or step.
 
     def flushed(self) -> None:
         """Begin the compactions that are due. After a failure, the next flush tries again."""
@@ -118,9 +137,13 @@ class HistoryFiles:
         options.set_exclusive_manual_compaction(False)
         tried: set[Span] = set()  # RocksDB does not report a failed step, which is then due again.
         while not self._is_closing:
-            due = self._plan() if self._is_large() and self._has_room() else None
-            self._set_automatic(due is None)
-            step = next((each for each in due or () if each not in tried), None)
+            files = self._counted_files() if self._is_large() and self._has_room() else None
+            if files is None:
+                self.postponed = []
+                self._set_options(self._automatic)
+                return
+            step = next((span for span in self._plan(files) if span not in tried), None)
+            self._set_options(self._postponing_options(files, has_step=step is not None))
             if step is None:
                 return
             tried.add(step)
@@ -131,19 +154,25 @@ class HistoryFiles:
         size: int = self._families.history.property_int_value("rocksdb.live-sst-files-size")
         return size >= MIN_HISTORY_MEMTABLES * self._memtable
 
-    def _set_automatic(self, is_automatic: bool) -> None:
-        if is_automatic:
-            self.postponed = {}
-        if is_automatic != self.is_automatic:
-            self.is_automatic = None  # If the call fails, the option may have either value.
-            self._families.history.set_options(_AUTOMATIC if is_automatic else _MANUAL)
-            self.is_automatic = is_automatic
+    def _set_options(self, options: _Options) -> None:
+        if options is not self._options:
+            self._options = self.is_automatic = None  # If the call fails, they may have either value.
+            self._families.history.set_options({name: str(int(value)) for name, value in options._asdict().items()})
+            self._options = options
+            self.is_automatic = options is self._automatic
 
-    def _plan(self) -> list[Span] | None:
-        """The compactions that are due, the most urgent first. None: a file can't be read, so RocksDB must decide."""
-        files = self._counted_files()
-        if files is None:
-            return None
+    def _postponing_options(self, files: list[File], has_step: bool) -> _Options:
+        """Options with which deletions wait. They let RocksDB sort a full level 0 if no step does."""
+        last_level = sum([file["size"] for file in files if file["level"] == LAST_LEVEL])
+        current = None if self._options in (self._automatic, self._manual) else self._options
+        if current and _MIN_UPPER_LEVEL_SHARE * last_level < current.max_bytes_for_level_base < last_level:
+            return current  # Changes must be rare: rocksdict syncs a file for them, and holds the interpreter lock.
+        if has_step or sum([file["level"] == 0 for file in files]) < FILES_PER_COMPACTION:
+            return self._manual
+        return _Options(False, _DEFAULT_LEVEL_FACTOR, max(int(_UPPER_LEVEL_SHARE * last_level), self._memtable))
+
+    def _plan(self, files: list[File]) -> list[Span]:
+        """The compactions that are due, the most urgent first."""
         levels: list[list[File]] = [[] for _ in range(LAST_LEVEL + 1)]
         for file in sorted(files, key=_START):
             levels[file["level"]].append(file)
@@ -151,7 +180,7 @@ class HistoryFiles:
             number = int(Path(file["name"]).stem)
             self._last_flush = max(self._last_flush, (number, self._counts[file["name"]].deletions > 0))
         merges = [[self._merge(file, levels[LAST_LEVEL]) for file in level] for level in levels[1:LAST_LEVEL]]
-        self.postponed = {merge.file["name"]: merge.freed for level in merges for merge in level}
+        self.postponed = [merge for level in merges for merge in level]
         return self._due_at_level_0(files) + [step for level in reversed(merges) for step in self._due(level)]
 
     def _counted_files(self) -> list[File] | None:
@@ -175,7 +204,9 @@ class HistoryFiles:
             return [(file["start_key"], file["end_key"]) for file in flushed]
         counts = self._total(unsorted)
         has_many_deletions = counts.deletions > MAX_UNSORTED_DELETIONS * self._total(files).rows
-        if len(flushed) < FILES_PER_COMPACTION and not has_many_deletions and not counts.deleted_ranges:
+        # The merge below can rewrite two memtables, so `MIN_GAIN` needs one memtable of new rows.
+        has_many_rows = len(flushed) >= FILES_PER_COMPACTION and sum(map(_SIZE, flushed)) >= self._memtable
+        if not has_many_rows and not has_many_deletions and not counts.deleted_ranges:
             return []
         # RocksDB sorts all overlapping files of level 0 at once. Of the results, it merges only the one with this key.
         # The last key mostly belongs to a new row. But the end of a deleted table is no key, so the others follow.

@@ -2,7 +2,8 @@
 
 RocksDB removes deleted rows from its files much later, with a compaction. So after many deletions, a thread reads the
 rows that still exist: all rows of a small range, or those in some of its files. Groups share files, and each reads only
-its own rows. The deletions that `history_files` postpones stay for long, so their estimate is used instead.
+its own rows. `history_files` estimates the size of its postponed deletions from row counts. But the deleted rows may
+be the smallest, so that estimate is scaled down to what the last reading has confirmed.
 """
 
 from __future__ import annotations
@@ -10,13 +11,13 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 from ostraka.storage.table.families import Families
-from ostraka.storage.table.history_files import LAST_LEVEL, HistoryFiles
+from ostraka.storage.table.history_files import File, HistoryFiles
 from ostraka.storage.table.rocks_library import rocksdict
 
 MAX_READ_FILES: Final = 8
@@ -24,6 +25,9 @@ MAX_READ_FILES: Final = 8
 
 DELETIONS_PER_COUNT: Final = 0.2
 """New deletions before the rows are read again, as a fraction of all rows."""
+
+POSTPONED_PER_COUNT: Final = 0.1
+"""Estimated size of newly postponed deletions before the rows are read again, as a fraction of the files' size."""
 
 GROWTH_PER_COUNT: Final = 1.25
 """Growth of files with postponed deletions before the rows are read again. The few deleted rows may be the largest."""
@@ -44,7 +48,10 @@ class _Range:
     dead_bytes: int = 0  # Size of the deleted rows that were found then, and of the rows of other ranges.
     must_count: bool = False
     least_bytes: int = 0  # The lowest size of the files since the rows were last read.
-    names: Sequence[str] = ()  # The files of the upper levels.
+    postponed: int = 0  # The estimated size of the rows whose deletions are postponed.
+    least_postponed: int = 0  # Its lowest value since the rows were last read.
+    confirmed: float = 0.0  # The fraction of the estimate that was found to be deleted then.
+    has_postponed: bool = False  # False after a full rewrite, which outdates the estimate until the next flush.
 
 
 class LiveData:
@@ -79,12 +86,12 @@ class LiveData:
         if found is None:
             found = self._ranges[start] = _Range(must_count=self._has_deleted_range or bool(self._ranges))
         version = self._version()
-        if version != found.version:
+        postponed = sum([merge.freed for merge in self._history.postponed if _overlaps(merge.file, start, stop)])
+        if version != found.version or postponed != found.postponed:
             found.version = version
-            self._measure(found, start, stop)
-        postponed = self._history.postponed
-        dead = max(found.dead_bytes, sum([postponed.get(name, 0) for name in found.names]))
-        return max(found.file_bytes - dead, 0)
+            self._measure(found, start, stop, postponed)
+        estimate = int(found.confirmed * postponed) if found.has_postponed else 0
+        return max(found.file_bytes - max(found.dead_bytes, estimate), 0)
 
     def uncompressed(self, measure: Callable[[], int]) -> int:
         """The size without compression of the rows whose size in the files `measure` returns."""
@@ -99,19 +106,26 @@ class LiveData:
         _, files, rows = self._totals
         return rows * min(size, files) // max(files, 1)
 
-    def _measure(self, found: _Range, start: bytes, stop: bytes) -> None:
+    def _measure(self, found: _Range, start: bytes, stop: bytes, postponed: int) -> None:
         everything = self._families.common.live_files()
-        files = [file for file in everything if file["start_key"] < stop and file["end_key"] > start]
+        files = [file for file in everything if _overlaps(file, start, stop)]
         size = sum([file["size"] for file in files])
         rows = sum([file["num_entries"] for file in files])
-        found.names = [file["name"] for file in files if 0 < file["level"] < LAST_LEVEL]
         deletions = sum([file["num_deletions"] for file in files if not self._history.postpones(file)])
         if deletions < found.deletions or size < found.file_bytes:  # A compaction has removed deleted rows.
             found.deletions = found.dead_bytes = 0
+        found.has_postponed = any(map(self._history.postpones, files))
+        found.postponed = postponed
+        found.least_postponed = min(found.least_postponed, postponed)
         found.file_bytes = size
         found.least_bytes = min(found.least_bytes, size)
-        has_grown = size > GROWTH_PER_COUNT * found.least_bytes and any(self._history.postponed.values())
-        if rows and (found.must_count or has_grown or deletions - found.deletions > DELETIONS_PER_COUNT * rows):
+        has_grown = size > GROWTH_PER_COUNT * found.least_bytes and postponed > 0
+        has_new_deletions = (
+            deletions - found.deletions > DELETIONS_PER_COUNT * rows
+            or postponed - found.least_postponed > POSTPONED_PER_COUNT * size
+        )
+        if rows and (found.must_count or has_grown or has_new_deletions):
+            found.least_postponed = postponed
             found.must_count, found.deletions, found.least_bytes = False, deletions, size
             self._run(partial(self._count, found, files, start, stop))
 
@@ -122,6 +136,7 @@ class LiveData:
             dead += self._dead_bytes(family, own, start, stop) if own else 0
         # The job may have waited for a compaction, which has removed some of these bytes.
         found.dead_bytes = max(dead - max(sum([file["size"] for file in files]) - found.file_bytes, 0), 0)
+        found.confirmed = min(found.dead_bytes / found.postponed, 1.0) if found.postponed else 0.0
 
     def _dead_bytes(self, family: Any, files: list[Any], start: bytes, stop: bytes) -> int:
         """The size of all in these files of a family that is no live row of this range."""
@@ -155,6 +170,10 @@ class LiveData:
                     pause_at = found + _BYTES_AT_A_TIME
                     time.sleep(_PAUSE)
         return found
+
+
+def _overlaps(file: File, start: bytes, stop: bytes) -> bool:
+    return bool(file["start_key"] < stop and file["end_key"] > start)
 
 
 def _sizes(family: Any) -> tuple[int, int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import tempfile
@@ -171,7 +172,7 @@ ENABLE = "user add root:secret", "user grant-role root root", "auth enable"
 
 
 @pytest.mark.medium
-def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, capsys, caplog):
+def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, capsys, caplog, monkeypatch):
     run(old, "role add Qx7Zk2Wv9", *ENABLE)
     drop_log(old)
     flip_in(old.glob("table/*.sst"), "Qx7Zk2Wv9")
@@ -183,11 +184,20 @@ def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, cap
     assert "NEEDS A LOGIN" in report and LOCKED in caplog.text
     password = root_password(report)
     assert password not in report and (new / "root-password").stat().st_mode & 0o777 == 0o600
-    run(new, f"auth disable --user=root:{password}")
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", str(old))  # As in the shell of the program.
+    monkeypatch.setattr("ostraka.cli.connection.ask_password", lambda *_: password)
+    assert main(shlex.split(re.search(r"`ostraka (auth disable.*)`", report)[1])) == 0
+    assert f"`export OSTRAKA_ENDPOINTS={new}`" in report
     (new / "root-password").unlink()
     caplog.clear()
     with ostraka.connect(new) as client:
         assert client.get("a").value == b"1" and LOCKED not in caplog.text
+
+
+@pytest.mark.medium
+def test_a_program_without_workers_is_also_told_to_use_the_new_directory(old, capsys):
+    (old / "workers.lock").unlink()
+    assert f"`export OSTRAKA_ENDPOINTS={old.with_name('new')}`" in recover(capsys, old)
 
 
 @pytest.mark.medium

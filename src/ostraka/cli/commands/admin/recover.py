@@ -36,10 +36,12 @@ from ostraka.model.ids import GroupId
 from ostraka.model.placement import KeyspaceSettings
 from ostraka.server.backup.restore import continue_cluster
 from ostraka.server.process.config import ServerConfig, parse_cluster
+from ostraka.server.process.membership.growth import NO_ADDRESS
 from ostraka.server.process.ownership import owned_like
 from ostraka.sharding.commands import ALL_KEYS
 from ostraka.storage.disk import LOCK
 from ostraka.text import printable
+from ostraka.transport.urls import WORKERS_LOCK
 
 DESCRIPTION: Final = """\
 Continue a cluster that has lost its majority. Give the data directories of all surviving nodes. The new cluster
@@ -130,18 +132,30 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
         if len(recovered.log.members[-1].everyone()) > 1:
             print("Then add the other members with `ostraka init --add-member` or `ostraka member add`.")
+    disable = "ostraka auth disable --user root"
+    if _is_called_by_directory(config, recovered):
+        address = shell_word(config.data_dir.absolute())  # A bare name is no address.
+        disable += f" --endpoints {address}"
+        print("Programs and commands that open the database by its directory need the new one, too.")
+        print(f"Change the path in the program, or run `export OSTRAKA_ENDPOINTS={address}`.")
     if recovered.needs_lock:
         if others:
             print('Log in as root. If you can\'t, see docs/operate/users.md, "Reset a forgotten root password".')
         else:
             print(f"Log in as root, whose new password is in {shell_word(config.data_dir / ROOT_PASSWORD_FILE)}.")
-        print("Check the users and roles. If the database needs no login, run `ostraka auth disable --user root`.")
+        print(f"Check the users and roles. If the database needs no login, run `{disable}`.")
     print("Never start the members of the old cluster again.")
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
     if data_nodes := sorted(each.name for each in known if not each.is_member):
         print(f"Stop the old data nodes, too: {printable(', '.join(data_nodes))}.")
         print("Until they meet the new cluster, they accept writes. Let them join it with empty directories.")
+
+
+def _is_called_by_directory(config: ServerConfig, recovered: Recovered) -> bool:
+    """True if the member has no port, or if programs have used its old directory as their address."""
+    has_no_port = any(url.endswith(NO_ADDRESS) for url in config.initial_advertise_peer_urls)
+    return has_no_port or any((survivor.path / WORKERS_LOCK).exists() for survivor in recovered.survivors)
 
 
 def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) -> int:

@@ -101,6 +101,7 @@ def _handler(output: str, rotation: LogRotation | None) -> logging.Handler:
     try:
         handler = logging.FileHandler(output, encoding="utf-8", errors="backslashreplace")
         if rotation is not None and os.path.isfile(output):  # A pipe or a device must keep its name.
+            assert handler.stream is not None, "the handler has opened the file"
             handler.stream.close()
             handler.stream = io.TextIOWrapper(RotatingFile(output, rotation), handler.encoding, handler.errors)
         return handler

@@ -203,7 +203,7 @@ def test_all_members_of_a_cluster_run_in_one_process(tmp_path, consensus):
     asyncio.run(run())
 
 
-def test_a_new_cluster_needs_all_members_for_the_first_call(tmp_path):
+def test_a_new_cluster_waits_briefly_for_all_members_before_the_first_call(tmp_path):
     """The last one could have a version without these calls."""
 
     async def run():
@@ -218,9 +218,10 @@ def test_a_new_cluster_needs_all_members_for_the_first_call(tmp_path):
             with pytest.raises(TimedOut, match="not all members have started yet"):
                 await counters[0].add(1)
             assert not ready.done()
+            await ready
+            assert await counters[1].add(1) == 1
             async with c:
-                await ready
-                assert await counters[1].add(1) == 1
+                assert await counters[2].add(1) == 2
 
     asyncio.run(run())
 

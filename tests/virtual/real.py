@@ -25,12 +25,13 @@ class RealPlatform:
         self._proxies = {}
         self._cuts = set()
         self._threads = []
+        self._spawning = threading.Lock()  # Concurrent first starts would create several templates, and lose children.
 
     def place(self, number):
         return HOST, *free_ports(3)
 
     def spawn(self, command, variables, output, node):
-        with output.open("ab") as file:
+        with self._spawning, output.open("ab") as file:
             streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
             process = PreloadedProcess(command, env=os.environ | variables, **streams)
         self._nodes[process] = node

@@ -4,6 +4,7 @@ import pytest
 
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.scenario import run_life
+from tests.virtual.scenario.bootstrap import Bootstrap
 
 pytestmark = pytest.mark.slow
 
@@ -15,11 +16,18 @@ STEPS = {
 }
 """The seeds, with the steps for which they are chosen."""
 
+BOOTSTRAPS = {
+    340: Bootstrap(absent_member=0),
+    5135: Bootstrap(election_timeout=3000, loses_joiner=True),
+    5434: Bootstrap(),
+}
+"""They replace those that the seeds would draw, so that three runs cover all conditions."""
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", STEPS)
 def test_a_cluster_keeps_its_promises_throughout_its_life(seed, tmp_path):
     with virtual_cluster(tmp_path, seed) as cluster:
-        run_life(cluster, seed)
+        run_life(cluster, seed, BOOTSTRAPS[seed])
     steps = (tmp_path / "steps.log").read_text()
     assert [each for each in ("with audit logs", *STEPS[seed]) if each not in steps] == []

@@ -2,6 +2,7 @@
 
 - `life`          the order of the steps, and the faults;
 - `raft`, `pbft`  the operator's steps that depend on the engine;
+- `bootstrap`     the election timeout, and the machines that fail before the applications start;
 - `applications`  the clients that work meanwhile;
 - `model`         what they must see;
 - `audit`         what the nodes must log about their writes.
@@ -13,16 +14,20 @@ from packaging.version import Version
 
 import ostraka
 
+from .bootstrap import Bootstrap
 from .pbft import PbftLife
 from .raft import RaftLife
 
 HAS_AUDIT_LOG = Version(ostraka.__version__) >= Version("0.9.0")  # With --release, the code may be older.
+LIVES = {"raft": RaftLife, "multipaxos": RaftLife, "pbft": PbftLife}  # By engine.
 
 
-def run_life(cluster, seed):
+def run_life(cluster, seed, bootstrap=None):
+    """Without a `bootstrap`, the seed draws that, too."""
     random = Random(seed)
     engine = random.choice(["raft", "raft", "multipaxos", "pbft"])
-    life = (PbftLife if engine == "pbft" else RaftLife)(cluster, engine, random)
+    bootstrap = bootstrap or Bootstrap.draw(Random(f"bootstrap {seed}"), LIVES[engine].size)
+    life = LIVES[engine](cluster, engine, random, bootstrap)
     if HAS_AUDIT_LOG and seed % 3:  # The other seeds keep the default.
         life.use_audit_logs()
     life.run()

@@ -6,11 +6,12 @@ import time
 from abc import ABC, abstractmethod
 from contextlib import closing, contextmanager, suppress
 
-from tests.virtual.cluster import VirtualPlatform, until
+from tests.virtual.cluster import TIMEOUT, VirtualPlatform, until
 from tests.virtual.system.world import OWN_ADDRESS
 
 from .applications import Applications
 from .audit import AuditLogs
+from .bootstrap import NAME
 
 MAX_WATCH_DELAY = 7  # Seconds from a write's reply to its event, while one member is faulty.
 MIN_LINK_DELAY = 0.001  # Seconds. With less, nearly all writes would end within the shortest timeout.
@@ -25,12 +26,18 @@ def passes_readyz(node):
     return False
 
 
+def initial_cluster(members):
+    return "--initial-cluster=" + ",".join(f"{member}={member.peer_url}" for member in members)
+
+
 class Life(ABC):
+    size = 3  # The number of members.
     slowdown = 1  # Of the applications.
 
-    def __init__(self, cluster, engine, random):
+    def __init__(self, cluster, engine, random, bootstrap):
         self.cluster = cluster
         self.random = random
+        self.bootstrap = bootstrap
         self.is_virtual = isinstance(cluster.platform, VirtualPlatform)
         self.engine_flag = f"--consensus={engine}"
         self.sync_time = random.choice([0.0002, 0.001, 0.01])  # Seconds. A server syncs a slow disk in a thread.
@@ -43,10 +50,26 @@ class Life(ABC):
         self.audit_logs = None
         self.saved_until = 0  # A restore must have each write that was acknowledged before this time.
         self.note(engine, f"with links of up to {self.max_link_delay} s, and syncs of {self.sync_time} s")
+        self.note(bootstrap)
 
     @abstractmethod
     def found(self):
-        """Start a cluster with the keyspaces and buckets."""
+        """Start the members, and call `use_new_cluster`."""
+
+    def prepare_for_applications(self):  # noqa: B027 - PBFT needs nothing.
+        """Add the data nodes, keyspaces and buckets."""
+
+    @abstractmethod
+    def use_new_cluster(self, member):
+        """Use each feature of the engine at a member that has just become ready. No call is repeated."""
+
+    @abstractmethod
+    def add_member(self):
+        """Add a member, and return its node, which does not run yet."""
+
+    @abstractmethod
+    def promote(self, node):
+        """Return when an added member votes."""
 
     @abstractmethod
     def lose_disk(self, node):
@@ -67,6 +90,11 @@ class Life(ABC):
     def run(self):
         random = self.random
         self.found()
+        if self.bootstrap.loses_joiner:
+            state = random.getstate()
+            self.step(self.lose_joiner)
+            random.setstate(state)  # So a seed has the same faults with and without this step.
+        self.prepare_for_applications()
         applications = self.new_applications()
         with self.running_applications():
             with applications.without_faults():
@@ -141,7 +169,7 @@ class Life(ABC):
         """A new machine, with its own distance to each other one and to the clients."""
         others = [OWN_ADDRESS, *(each.address for each in self.cluster.nodes)]
         delays = [self.random.uniform(MIN_LINK_DELAY, self.max_link_delay) for _ in others]
-        node = self.cluster.add(self.engine_flag, *flags)
+        node = self.cluster.add(self.engine_flag, f"--election-timeout={self.bootstrap.election_timeout}", *flags)
         if self.audit_logs:
             node.flags.append(self.audit_logs.flag_of(node))
         if self.is_virtual:
@@ -157,18 +185,87 @@ class Life(ABC):
     def add_founders(self, count, flags):
         self.members = [self.add_node(*flags) for _ in range(count)]
         for member in self.members:
-            member.flags.append(self.initial_cluster())
-
-    def initial_cluster(self):
-        return "--initial-cluster=" + ",".join(f"{each}={each.peer_url}" for each in self.members)
+            member.flags.append(initial_cluster(self.members))
 
     def new_token(self):
         return f"--initial-cluster-token={self.random.getrandbits(32):x}"
 
-    def start_in_any_order(self, *flags_of_members):
+    def start_in_any_order(self, *flags_of_members, absent=None):
         for node in self.random.sample(self.cluster.nodes, len(self.cluster.nodes)):
             self.wait(1)
-            node.start(*(flags_of_members if node in self.members else ()))
+            if node is not absent:
+                node.start(*(flags_of_members if node in self.members else ()))
+
+    def run_at(self, nodes, *words):
+        return self.cluster.run(*words, "--endpoints=" + ",".join(node.endpoint for node in nodes))
+
+    # Bootstrap and growth.
+
+    def start_initial_members(self, *flags):
+        """The first calls go to the first member that is ready. An absent member starts at the end of the step."""
+        index = self.bootstrap.absent_member
+        absent = None if index is None else self.members[index]
+        self.start_in_any_order(*flags, absent=absent)
+        started = [member for member in self.members if member is not absent]
+        self.use_new_cluster(until(lambda: next(filter(passes_readyz, started), None)))
+
+    def commit_transaction(self, member):
+        with self.cluster.client(member) as client, client.transaction() as transaction:
+            assert transaction.get(NAME) is None
+            transaction.put(NAME, "committed")
+
+    def check_transaction(self, member):
+        with self.cluster.client(member) as client:
+            assert client.get(NAME).value == b"committed"
+
+    def lose_joiner(self):
+        """An added member dies once it has registered. Another one joins and serves, and then both are removed.
+
+        Returns True in the hardest case: the dead member has stayed a learner, and has the lower id.
+        """
+        dead = self.add_member()
+        dead.start()
+        self.await_registration(dead)
+        dead.kill()
+        with self.cluster.client(*self.members) as client:
+            client.put("missed", dead.name)
+        time.sleep(self.bootstrap.election_timeout / 1000)  # The leader may begin a promotion.
+
+        healthy = self.add_member()
+        healthy.start()
+        self.promote(healthy)
+        until(lambda: passes_readyz(healthy))
+        self.check_transaction(healthy)
+
+        dead_entry, healthy_entry = self.list_entry(dead), self.list_entry(healthy)
+        self.note(dead, "has died as a", "learner" if dead_entry.learner else "voter")
+        self.remove_member(dead)
+        self.remove_member(healthy)
+        healthy.process.wait(TIMEOUT)
+        return dead_entry.learner and dead_entry.id < healthy_entry.id
+
+    def add_joining_node(self, *flags):
+        node = self.add_node(*flags, "--initial-cluster-state=existing")
+        node.flags.append(initial_cluster(self.cluster.nodes))
+        return node
+
+    def await_registration(self, node):
+        """It polls without a pause, since the promotion follows soon."""
+        deadline = time.monotonic() + TIMEOUT
+        with self.cluster.client(self.cluster.leader(*self.members)) as client:
+            while node.name not in [member.name for member in client.members()]:
+                assert node.is_running and time.monotonic() < deadline, (
+                    f"{node} has not joined:\n{node.output()[-2000:]}"
+                )
+
+    def list_entry(self, node):
+        with self.cluster.client(*self.members) as client:
+            [entry] = [member for member in client.members() if node.peer_url in member.peer_urls]
+        return entry
+
+    def remove_member(self, node):
+        self.run_at(self.members, "member", "remove", node)
+        self.cluster.nodes.remove(node)
 
     # Faults that lose no acknowledged write.
 

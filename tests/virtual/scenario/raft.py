@@ -14,7 +14,8 @@ from ostraka.errors import OstrakaError
 from tests.virtual.cluster import TIMEOUT, until
 
 from .applications import PREFIX, SPLIT, key_of
-from .life import Life
+from .bootstrap import BUCKET, NAME, call_concurrently
+from .life import Life, passes_readyz
 
 HAS_RETENTION = Version(ostraka.__version__) >= Version("0.8.0")  # With --release, the code may be older.
 FLAGS_OF_INIT = (
@@ -28,8 +29,8 @@ DEFAULT_BACKUP_INTERVAL = 60  # Seconds.
 
 
 class RaftLife(Life):
-    def __init__(self, cluster, engine, random):
-        super().__init__(cluster, engine, random)
+    def __init__(self, cluster, engine, random, bootstrap):
+        super().__init__(cluster, engine, random, bootstrap)
         self.keyspaces = random.choice([["default"], ["default", "orders"]])
         self.buckets = {"visits": 8, "totals": math.inf}
         self.has_data_node = random.random() < 0.3
@@ -44,7 +45,11 @@ class RaftLife(Life):
     # Founding.
 
     def found(self):
-        self.step(self.random.choice([self.found_three, self.grow_from_one]))
+        start = self.random.choice([self.found_three, self.grow_from_one])
+        self.step(start if self.bootstrap.absent_member is None else self.found_with_majority)
+        self.step(self.check_first_writes)
+
+    def prepare_for_applications(self):
         if self.has_data_node:
             self.step(self.add_data_node)
         self.step(self.create_buckets)
@@ -53,15 +58,23 @@ class RaftLife(Life):
 
     def found_three(self):
         self.add_founders(3, self.flags)
-        self.start_in_any_order()
+        self.start_initial_members()
+
+    def found_with_majority(self):
+        """The members begin with etcd's defaults, since those of `init` wait for all members."""
+        self.add_founders(3, self.flags)
+        self.step(self.start_initial_members, "--auto-join=false", "--await-restore=false")
+        self.restart_in_turn(None)
 
     def grow_from_one(self):
         self.add_founders(1, self.flags)
-        self.cluster.start()
+        [first] = self.members
+        first.start()
+        until(lambda: passes_readyz(first))
+        self.use_new_cluster(first)
         for _ in range(2):
-            node = self.add_node(*self.flags, "--initial-cluster-state=existing")
+            node = self.add_joining_node(*self.flags)
             self.members.append(node)
-            node.flags.append(self.initial_cluster())
             self.cluster.start(node)
 
     def add_data_node(self):
@@ -73,6 +86,57 @@ class RaftLife(Life):
 
     def create_sharded_keyspace(self):
         self.cluster.run("keyspace", "create", "orders", "--sharded", "--groups=2", "--split", key_of(SPLIT).decode())
+
+    # The first calls.
+
+    def use_new_cluster(self, member):
+        calls = [self.add_user, self.add_role, self.commit_transaction, self.use_keyspace, self.use_bucket]
+        call_concurrently(calls, member)
+        self.run_at([member], "user", "grant-role", "root", "root")
+        self.run_at([member], "auth", "enable")
+        self.run_at([member], "auth", "disable", "--user=root:secret")
+
+    def add_user(self, member):
+        self.run_at([member], "user", "add", "root:secret")
+
+    def add_role(self, member):
+        self.run_at([member], "role", "add", NAME)
+
+    def use_keyspace(self, member):
+        self.run_at([member], "keyspace", "create", NAME, "--sharded", "--groups=1")
+        with self.cluster.client(member, keyspace=NAME) as client:
+            client.put(NAME, "sharded")
+
+    def use_bucket(self, member):
+        self.run_at([member], "bucket", "create", BUCKET, "--type=counter")
+        with self.cluster.client(member) as client:
+            client.bucket(BUCKET).counter(NAME).add(1)
+
+    def check_first_writes(self):
+        """The members that came later serve them, too. Then the keyspace and the bucket go, to save CPU time."""
+        for member in self.members:
+            self.check_transaction(member)
+            with self.cluster.client(member, keyspace=NAME) as client:
+                assert client.get(NAME).value == b"sharded"
+            with self.cluster.client(member) as client:
+                assert client.bucket(BUCKET).counter(NAME).value() == 1
+        self.cluster.run("keyspace", "delete", NAME, "--yes")
+        self.cluster.run("bucket", "delete", BUCKET, "--yes")
+
+    # Growth.
+
+    def add_member(self):
+        node = self.add_joining_node(*self.flags)
+        self.run_at(self.members, "member", "add", node, f"--peer-urls={node.peer_url}")
+        return node
+
+    def promote(self, node):
+        until(lambda: not self.list_entry(node).learner)
+
+    def remove_member(self, node):
+        if not node.is_running and not self.list_entry(node).learner:  # Its promotion has come before its death.
+            self.run_at(self.members, "bucket", "ring", "--drop", node)
+        super().remove_member(node)
 
     # The loss of one disk.
 

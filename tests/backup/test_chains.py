@@ -113,7 +113,7 @@ def test_a_chain_goes_with_its_last_manifest(saver):
 def test_a_full_disk_takes_only_backups_that_free_space(saver, monkeypatch):
     save(saver, Put(b"a"))
     kept = [saver.save(minutes=24 * 60), save(saver, Put(b"b"))]
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**6, free=1000))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=0, free=1000))  # It protects no day.
     saver.member_space = MemberSpace((str(saver.place),), needed=1100)
     kept.append(save(saver, Put(b"c")))
     assert [each.path for each in Catalog(saver.place).backups] == [each.path for each in kept]

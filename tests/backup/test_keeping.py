@@ -93,7 +93,7 @@ def test_a_restart_of_an_idle_cluster_makes_no_backup_overdue(cluster):
 def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch):
     def make_room(*_):
         member.machine.free_bytes = member.machine.disk_bytes // 2
-        return 1
+        return 1 << 30
 
     def upload_to_full_disk(place, name, pieces, upload=Directory.upload):
         stem = name.partition(".")[0]
@@ -124,7 +124,7 @@ def test_a_plain_file_of_a_bucket_that_cannot_fit_deletes_no_backup(cluster, mon
     def disk_usage(path, usual=shutil.disk_usage):
         if str(path) != str(cluster.place):
             return usual(path)
-        return SimpleNamespace(free=MIN_FREE_BYTES + room - used())
+        return SimpleNamespace(total=MIN_FREE_BYTES + room, free=MIN_FREE_BYTES + room - used())
 
     def used():
         return sum(each.stat().st_size for each in cluster.place.iterdir())

@@ -227,7 +227,7 @@ def test_a_save_that_cannot_fit_deletes_no_backup(saver, monkeypatch, period, re
     monkeypatch.setattr(writer, "compressed", in_small_pieces)
     monkeypatch.setattr(regular_saves, "READ_AHEAD_BYTES", read_ahead)
     saver.period = period
-    run(saver, 8, 24 * 60)
+    run(saver, 8, 2 * 60)
     before = set(saver.place.iterdir())
     saver.database.do(Put(b"import", Random(-99).randbytes(40 * COPY)))
     for saver.room in (10 * COPY, 38 * COPY):

@@ -7,19 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from ostraka.backup.keeping.room import PROBE_BYTES, BackupRoom, bytes_to_free, takes_members_space
+from ostraka.backup.keeping.held_files import freed_by
+from ostraka.backup.keeping.room import PROBE_BYTES, BackupRoom, takes_members_space
 from ostraka.backup.whole.schedule import MemberSpace
 from tests.virtual.system.world import World
 
 MIB = 1 << 20
-
-
-@pytest.mark.parametrize(
-    ("free", "spare", "freed"),
-    [(1000, 500, 0), (700, 500, 300), (500, 100, 100), (500, 99, 0), (110, 25, 25), (90, 20, 10), (0, 99, 0)],
-)
-def test_backups_go_as_far_as_that_helps(free, spare, freed):
-    assert bytes_to_free(free, spare, MemberSpace(margin=100, needed=1000)) == freed
 
 
 class Disks:
@@ -29,6 +22,7 @@ class Disks:
         self.place, self.space = directory, MemberSpace(("data",), 10 * MIB, 100 * MIB)
         self._is_shared, self._delay, self._changes = is_shared, delay, []
         self.spare = 500 * MIB
+        self.found = SimpleNamespace(names=set())
         monkeypatch.setattr(shutil, "disk_usage", self._usage)
         monkeypatch.setattr(os, "fsync", lambda _: self._changes.append((time.monotonic(), -PROBE_BYTES)))
 
@@ -45,9 +39,10 @@ class Disks:
         return self.spare
 
     def make_room(self, size, is_whole):
+        size = min(size, self.spare)
         self.spare -= size
         self._changes.append((time.monotonic(), size))
-        return 1
+        return size
 
 
 @pytest.mark.parametrize("delay", [0, 30])
@@ -60,6 +55,21 @@ def test_equal_free_space_costs_backups_only_if_it_is_shared_and_only_once(tmp_p
             room.yield_to_member()
     assert disks.spare == pytest.approx((450 if is_shared else 500) * MIB, abs=MIB)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("margin", "needed", "spare", "freed"), [(10, 40, 500, 0), (10, 80, 500, 30), (60, 900, 20, 20), (80, 900, 20, 0)]
+)
+def test_backups_go_as_far_as_that_helps(tmp_path, monkeypatch, margin, needed, spare, freed):
+    disks = Disks(tmp_path, monkeypatch, is_shared=True, delay=0)
+    disks.spare = spare * MIB
+    BackupRoom(tmp_path, MemberSpace(("data",), margin * MIB, needed * MIB), disks, bool).yield_to_member()
+    assert disks.spare == pytest.approx((spare - freed) * MIB, abs=MIB)
+
+
+def test_a_late_report_of_freed_space_is_noticed_beside_a_faster_writer(tmp_path, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
+    assert freed_by(lambda: 100, tmp_path, [900, 800, 700, 790]) == 100
 
 
 def test_a_member_that_writes_between_two_readings_still_shares_its_disk(tmp_path, monkeypatch):

@@ -81,31 +81,31 @@ def test_a_backup_leaves_a_part_of_the_disk_free(saver):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("needed", "deleted", "kept"), [(None, 1, 8), (300, 1, 6), (10_000, 2, 2)])
-def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, needed, deleted, kept):
+@pytest.mark.parametrize(("needed", "kept"), [(None, 8), (300, 6), (10_000, 3)])
+def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, needed, kept):
     space = MemberSpace((str(saver.directory),), 100, needed) if needed else MemberSpace()
     saver.keep, saver.size, saver.room = 24, 50, 900
-    assert f"for lack of space, it has deleted {deleted} backups" in saver.save(*range(20), member_space=space)
-    assert saver.hours("*") == sorted([*range(20 - kept, 20)] * 3)
+    assert "for lack of space, it has deleted 1 backups" in saver.save(*range(20), member_space=space)
+    assert saver.hours("*") == sorted([0, *range(21 - kept, 20)] * 3)
 
 
-def test_no_backup_is_deleted_in_vain_nor_the_newest_one_nor_a_foreign_one(saver):
+def test_no_backup_is_deleted_in_vain_nor_the_newest_one_nor_a_daily_or_foreign_one(saver):
     saver.keep, saver.size, saver.room = 24, 10, 900
     saver.save(1, member="b", disk="other")
-    saver.save(2, 3, 4)
-    saver.room = 130  # The two older ones free 40 bytes, and the next file needs 60.
+    saver.save(2, 3, 4, 5)
+    saver.room = 150  # The two in the middle free 40 bytes, and the next file needs 60.
     with pytest.raises(OSError, match="make room"):
-        saver.save(5)
-    assert saver.hours() == [1, 2, 3, 4]
-    saver.room = 160
-    saver.save(6)
-    assert saver.hours() == [1, 4, 6]
+        saver.save(6)
+    assert saver.hours() == [1, 2, 3, 4, 5]
+    saver.room = 180
+    saver.save(7)
+    assert saver.hours() == [1, 2, 5, 7]
 
 
 def test_the_newest_backup_with_all_its_files_stays_if_a_newer_one_lacks_a_file(saver):
     saver.keep, saver.size, saver.room = 24, 20, 900
-    saver.save(1, 2, 3)
+    saver.save(0, 1, 2, 3)
     next(saver.place.glob("*T03*.db")).unlink()
-    saver.room = 210
+    saver.room = 250
     saver.save(4, member_space=MemberSpace((str(saver.directory),), 100, 160))
-    assert saver.hours() == [2, 3, 4]
+    assert saver.hours() == [0, 2, 3, 4]

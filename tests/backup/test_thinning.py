@@ -1,5 +1,6 @@
 """Thinning between two saves. tests/clusters/test_shared_space.py checks how many go."""
 
+import tempfile
 import time
 from random import Random
 
@@ -11,15 +12,21 @@ from ostraka.model.ids import SECOND
 from ostraka.node.tasks.steps import Pause
 from ostraka.server.backup.series_writer import SeriesWriter
 from ostraka.server.backup.thinning import RETRY_INTERVAL
+from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES
 from tests.virtual.cluster import until, virtual_cluster
+from tests.virtual.system.machines import Volume, bytes_in
 
 pytestmark = pytest.mark.medium
+
+GRACE_PERIOD = 20  # Seconds.
 
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
-    monkeypatch.setattr("ostraka.backup.keeping.room.ACCOUNTING_TIME", 0)  # The free space does not follow the files.
-    monkeypatch.setattr("ostraka.backup.keeping.room.MIN_GAIN", 0)  # So even these small backups go.
+    monkeypatch.setattr(tempfile, "TemporaryFile", tempfile.NamedTemporaryFile)  # A volume counts only named files.
+    monkeypatch.setattr("ostraka.server.backup.thinning.GRACE_PERIOD", GRACE_PERIOD * SECOND)
+    # The room for merges varies by more than these small backups can free.
+    monkeypatch.setattr("ostraka.storage.table.rocks.Compactor.backlog", lambda _: 0)
     with virtual_cluster(tmp_path) as cluster:
         cluster.place = tmp_path / "backups"
         yield cluster
@@ -34,21 +41,71 @@ def with_backups(cluster, size):
     flags = f"--backup-dir={cluster.place}", "--backup-incremental", "--backup-interval=3s", "--backup-retention=7d"
     members = cluster.found(size, *flags)
     client = cluster.client()
-    for number in range(3):
+    for number in range(4):
         client.put("key", "")
         client.compact(client.put("key", Random(number).randbytes(100_000)).revision)
         time.sleep(7)
+    cluster.run("defrag")  # Only files count as data.
     return members
 
 
-def take_room(member):
-    member.machine.free_bytes = 1 << 30
+def take_room(cluster, member, left=-1000):
+    """Let another program fill the member's disk. `left`: the bytes beyond the margin that puts need."""
+    volume = Volume(40 << 30, [cluster.place, member.data / "table"])
+    volume.other_bytes = volume.free() - RECOVERED_FREE_BYTES - left
+    member.machine.volumes = [volume]
+    volume.has = lambda path: True  # The log is on it, too, but its growth does not count.
+    return volume
+
+
+def test_a_warning_of_doctor_deletes_nothing(cluster):
+    [member] = with_backups(cluster, 1)
+    before = manifests(cluster)
+    take_room(cluster, member, left=400 << 20)
+    time.sleep(GRACE_PERIOD + 10)
+    cluster.client().put("key", "")
+    until(lambda: manifests(cluster) - before, 10)
+    assert before < manifests(cluster)
+    assert "nearly full" in cluster.run("doctor", code=None)
+
+
+def test_a_shortage_that_threatens_no_put_deletes_backups_only_if_it_persists(cluster):
+    """For example, `undo --backup` has temporary files on the disk."""
+    [member] = with_backups(cluster, 1)
+    before = manifests(cluster)
+    for _ in range(2):
+        volume = take_room(cluster, member, left=50_000)
+        cluster.client().put("small", "")
+        time.sleep(0.6 * GRACE_PERIOD)
+        volume.other_bytes = 0
+        time.sleep(2)
+    assert before < manifests(cluster)
+    take_room(cluster, member, left=10_000)
+    time.sleep(GRACE_PERIOD + 10)
+    assert before - manifests(cluster)
+
+
+def test_obsolete_rows_go_before_any_backup(cluster, monkeypatch):
+    monkeypatch.setattr("ostraka.server.tasks.disk_space.RESERVE_BYTES", 1)  # With less room, it rewrites anyway.
+    [member] = with_backups(cluster, 1)
+    client = cluster.client()
+    for number in range(120):
+        revision = client.put(f"{number % 20}", Random(number).randbytes(50_000)).revision
+    time.sleep(7)
+    cluster.run("defrag")
+    client.compact(revision - 50)
+    time.sleep(7)
+    before, size = manifests(cluster), bytes_in(member.data / "table")
+    take_room(cluster, member, left=size * 3 // 4)
+    time.sleep(GRACE_PERIOD + 10)
+    assert manifests(cluster) == before
+    assert bytes_in(member.data / "table") < 0.8 * size
 
 
 def test_doctor_reports_a_thinning_by_a_member_that_has_never_saved(cluster):
     members = with_backups(cluster, 3)
     before = manifests(cluster)
-    take_room(next(each for each in members if each.name not in {name[:2] for name in before}))
+    take_room(cluster, next(each for each in members if each.name not in {name[:2] for name in before}))
     until(lambda: manifests(cluster) < before, 10)
     time.sleep(10)
     assert "give --backup-dir more room" in cluster.run("doctor", code=None)
@@ -63,7 +120,7 @@ def test_no_backup_goes_while_the_data_may_be_wrong(cluster):
         client.call("/etcdserverpb.Maintenance/Alarm", request)
 
     alarm("ACTIVATE")
-    take_room(member)
+    take_room(cluster, member)
     time.sleep(20)
     assert manifests(cluster) == before
     alarm("DEACTIVATE")
@@ -81,6 +138,6 @@ def test_a_slow_attempt_that_fails_is_followed_by_a_pause(cluster, monkeypatch):
 
     [member] = with_backups(cluster, 1)
     monkeypatch.setattr(SeriesWriter, "preview", preview)
-    take_room(member)
+    take_room(cluster, member)
     until(lambda: len(starts) == 2, 30)
     assert starts[1] - starts[0] >= 3 * RETRY_INTERVAL / SECOND

@@ -18,6 +18,7 @@ from tests.backup.chain_saver import ChainSaver, file_of
 
 
 def with_three_chains(directory, monkeypatch, is_last_recorded):
+    monkeypatch.setattr("ostraka.backup.keeping.rules.PROTECTED_SHARE", 0)
     saver = ChainSaver(directory, monkeypatch)
     saver.database.do(Put(b"large", Random(0).randbytes(10_000)))
     saver.save()

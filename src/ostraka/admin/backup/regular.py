@@ -134,7 +134,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     notes = [f"{name} in {job.location}, {manifest.added} bytes", *report.warnings]
     if series.id:
         notes.append(f"its series is {series.id}")
-    notes += _delete_old(retention, save, job, record)
+    notes += _delete_old(retention, job, record)
     record.damage = ""
     if writer:
         notes += writer.notes
@@ -231,7 +231,7 @@ def _remember(record: BackupRecord, name: str, manifest: Manifest, job: BackupJo
     record.write(Path(job.record))
 
 
-def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record: BackupRecord) -> list[str]:
+def _delete_old(retention: Retention, job: BackupJob, record: BackupRecord) -> list[str]:
     """Delete old backups after a save, and put the findings into the record. Returns notes for its event."""
     notes = []
     record.undeleted = ""
@@ -248,8 +248,8 @@ def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, record:
     found = retention.found
     if found.unreadable:
         notes.append(f"{len(found.unreadable)} backups stay, since their manifests can't be read")
-    if save.deleted:
-        notes.append(f"for lack of space, it has deleted {save.deleted} backups that its settings would keep")
+    if retention.evicted:
+        notes.append(f"for lack of space, it has deleted {retention.evicted} backups that its settings would keep")
     own = {backup_of(name): each for name, each in retention.own().items()}
     chains = {chain_of(part.file) for each in own.values() for part in each.parts if part.chain}
     others = [name for each, files in files_by_backup(found.names).items() if each not in own for name in files]

@@ -61,17 +61,11 @@ class RegularSave(ClusterSave):
         self._space: Final = space
         self._room: BackupRoom | None = None
 
-    @property
-    def deleted(self) -> int:
-        """The number of backups that have gone for space."""
-        return self._room.deleted if self._room else 0
-
     def _room_in(self, directory: Path) -> BackupRoom:
         """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
         if self._room is None:
             place = directory if self._retention else directory.parent
             self._room = BackupRoom(place, self._space, self._retention, self._is_whole)
-            self._room.yield_to_member()
         return self._room
 
     def _has_space(self, directory: Path, size: int) -> bool:
@@ -80,10 +74,13 @@ class RegularSave(ClusterSave):
     def _require_space(self, directory: Path, size: int) -> None:
         room = self._room_in(directory)
         if missing := room.make(size):
+            reason = "deleting old backups would not help, since the newest and the daily ones stay"
+            if room.is_paused:
+                reason = "deleting an old backup has freed nothing, as if a snapshot of the volume held its files"
             raise OSError(
                 f"{directory} lacks {ceil(missing / (1 << 20))} MiB for the backup, which must leave "
-                f"{room.margin >> 20} MiB of that disk free, and deleting old backups would not help; make "
-                "room, as with `ostraka backup retire --delete`, or give --backup-dir a larger disk"
+                f"{room.margin >> 20} MiB of that disk free, and {reason}; make room, as with "
+                "`ostraka backup retire --delete`, or give --backup-dir a larger disk"
             )
 
     def _is_whole(self, manifest: Manifest) -> bool:

@@ -7,6 +7,7 @@ Evidence: tests/backup/test_series.py, tests/backup/test_series_model.py, tests/
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -15,9 +16,11 @@ import msgspec
 
 from ostraka.backup.keeping.coverage import Coverage, shown
 from ostraka.backup.keeping.files import ChainUses, beside_unreadable, delete_backups
-from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
+from ostraka.backup.keeping.held_files import has_hard_links
+from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept, protected
 from ostraka.backup.whole.branches import is_in_past
-from ostraka.backup.whole.locations import Location
+from ostraka.backup.whole.links import chain_of
+from ostraka.backup.whole.locations import Directory, Location
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.names import (
     EVICTED,
@@ -40,6 +43,7 @@ class Retention:
     def __init__(self, location: Location, series: Series, backup: str, found: Survey, rule: Rule) -> None:
         """`series`: the record of the save with the name `backup`. Before the upgrade, it has only `earlier`."""
         self.found = found
+        self.evicted = 0  # The number of backups that have gone for space.
         self._location: Final = location
         self._series: Final = series
         self._backup: Final = backup
@@ -163,7 +167,9 @@ class Retention:
             self._location.delete(each)
 
     def _evictable(self, is_whole: Callable[[Manifest], bool]) -> dict[str, list[Part]]:
-        """The backups that may go for space, in that order. The newest whole one never does."""
+        """The backups that may go for space, in that order. The newest whole one never does, nor a protected one."""
+        assert isinstance(self._location, Directory), "only a directory lacks space"
+        directory = self._location.path
         own = self._deletable()
         whole, incomplete = _by_kind(own)
         if not whole:
@@ -172,8 +178,19 @@ class Retention:
         intact = next(([name] for name in with_files if is_whole(own[name])), [])
         spared = {*whole[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
         spared.add(self._series.newest + WHOLE)  # A running save continues it, even if a later one was not recorded.
+        spared |= self._protected(own, shutil.disk_usage(directory).total)
+        spared |= {name for name in own if all(has_hard_links(directory / part.file) for part in own[name].parts)}
         names = [each.name for each in eviction_order(self._points(own), self._rule) if each.name not in spared]
         return {name: _replaced_parts(own[name], own[whole[-1]]) for name in names}
+
+    def _protected(self, backups: dict[str, Manifest], volume: int) -> set[str]:
+        """See `protected`. A backup that would not restore the data leaves its day to the next one."""
+        sizes = {}
+        for point in self._points(backups):
+            backup = backups[point.name]
+            if point.is_whole and not backup.is_empty and self.found.has_files(backup):
+                sizes[point] = {chain_of(part.file) or part.file: part.size for part in backup.parts}
+        return {point.name for point in protected(sizes, self._rule, volume)}
 
     def spare_size(self, is_whole: Callable[[Manifest], bool]) -> int:
         """The most bytes that `make_room` can free."""
@@ -182,18 +199,22 @@ class Retention:
         return sum(uses.release(part) for parts in evictable.values() for part in parts)
 
     def make_room(self, size: int, is_whole: Callable[[Manifest], bool]) -> int:
-        """Delete backups until that has freed `size` bytes. Returns their number."""
+        """Delete backups until their files have `size` bytes. Returns the bytes that they had."""
         evictable = self._evictable(is_whole)
         uses = ChainUses(self.found)
         chosen: dict[str, list[Part]] = {}
+        released = 0
         for name, parts in evictable.items():
-            if size > 0:
+            if released < size:
                 chosen[name] = parts
-                size -= sum(map(uses.release, parts))
+                listed = sum(map(uses.release, parts))
+                if self.found.has_files(self.found.manifests[name]):  # An interrupted deletion has freed them already.
+                    released += listed
         # A backup whose links all stay for later ones costs nothing.
         chosen = {name: parts for name, parts in chosen.items() if not all(uses.is_needed(each.file) for each in parts)}
         self._evict(chosen)
-        return len(chosen)
+        self.evicted += len(chosen)
+        return released
 
     def pending_change(self) -> str:
         """A text for users while a shorter period waits."""

@@ -13,18 +13,21 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
+from math import ceil
 from pathlib import Path
 from typing import Final
 
+from ostraka.backup.keeping.held_files import check_pause, freed_by
 from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.whole.manifest import Manifest
 from ostraka.backup.whole.schedule import MemberSpace
 
 MIN_FREE_BYTES = 1 << 20  # The room for manifests and markers, on a disk without a member's data.
-MIN_GAIN: Final = 0.25  # The part by which backups must enlarge a member's room, if they can't give all that it needs.
+SMALL_SAVE_SHARE: Final = 0.01  # The part of the free space that a save may take although the member is short of it.
+TRIAL_SHARE: Final = 0.1  # This part of a deletion comes first, and shows whether the rest would free space.
 TOLERANCE_BYTES: Final = 128 << 10  # Two readings of one free space may differ by this much.
 PROBE_BYTES: Final = 4 * TOLERANCE_BYTES  # The size of the file that shows whether two free spaces fall together.
 ACCOUNTING_TIME = 40.0  # Seconds within which a file system reports a change. btrfs may take 30, and ZFS 5.
@@ -54,28 +57,20 @@ def takes_members_space(directory: Path, space: MemberSpace) -> bool:
         probe.write(os.urandom(PROBE_BYTES))  # The file system may compress.
         probe.flush()
         os.fsync(probe.fileno())
-        _await_change(directory, before, PROBE_BYTES)
+        for free in _readings(directory):
+            if abs(free - before) >= PROBE_BYTES // 2:
+                break
         return reports_same_space(directory, space)
     return reports_same_space(directory, space)  # It is full. A disk of its own would hardly be full at the same time.
 
 
-def _await_change(directory: Path, before: int, size: int) -> None:
-    """Wait until the free space shows that this number of bytes was written or deleted, or a larger change hides it."""
+def _readings(directory: Path) -> Iterator[int]:
+    """The free space, for as long as a file system may take to report a change."""
     deadline = time.monotonic() + ACCOUNTING_TIME
-    while abs(free_space(directory) - before) < size // 2 and time.monotonic() < deadline:
+    yield free_space(directory)
+    while time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL)
-
-
-def bytes_to_free(free: int, spare: int, space: MemberSpace) -> int:
-    """The bytes of backups that go. `spare`: those that may go, which are all but the newest."""
-    if free + spare < space.margin:  # Even all of them would not help.
-        return 0
-    if free + spare >= space.needed:
-        return max(space.needed - free, 0)
-    # A week of small backups must not go for a member that lacks a thousand times their size.
-    if spare >= MIN_GAIN * max(free - space.margin, space.margin):
-        return spare
-    return max(space.margin - free, 0)
+        yield free_space(directory)
 
 
 class BackupRoom:
@@ -85,12 +80,13 @@ class BackupRoom:
         self, directory: Path, space: MemberSpace, retention: Retention | None, is_whole: Callable[[Manifest], bool]
     ) -> None:
         """`retention`: None if the backups are not in this directory, so that their deletion frees nothing."""
-        self.deleted = 0  # The number of backups.
         self._directory: Final = directory
         self._member: Final = space
         self._retention: Final = retention
         self._is_whole: Final = is_whole
-        self._needed = max(space.needed, space.margin)  # Only the margin, once the backups have given what they can.
+        self.is_paused = retention is not None and check_pause(directory, retention.found.names)
+        # A save only avoids making a shortage worse. The member ends it, since only the member knows whether it lasts.
+        self._needed = max(min(space.needed, int((1 - SMALL_SAVE_SHARE) * free_space(directory))), space.margin)
 
     @cached_property
     def _is_shared(self) -> bool:
@@ -104,10 +100,13 @@ class BackupRoom:
     def fits(self, size: int) -> bool:
         """True if `make` would do nothing."""
         left = free_space(self._directory) - size
-        return left >= max(self._needed, MIN_FREE_BYTES) or left >= self._limits().needed
+        return left >= max(self._needed, MIN_FREE_BYTES) or left >= self._target()
+
+    def _target(self) -> int:
+        return self._needed if self._is_shared else MIN_FREE_BYTES
 
     def spare_size(self) -> int:
-        return self._retention.spare_size(self._is_whole) if self._retention else 0
+        return self._retention.spare_size(self._is_whole) if self._retention and not self.is_paused else 0
 
     def make(self, size: int) -> int:
         """Make room for a file of this size. Returns the bytes that it still lacks."""
@@ -115,29 +114,27 @@ class BackupRoom:
             return 0
         if self._retention:
             self._retention.look()
-        spare, limits = self.spare_size(), self._limits()
+        spare = self.spare_size()
         left = free_space(self._directory) - size
-        freed = bytes_to_free(left, spare, limits)
-        self._delete(freed)
-        if left + freed < limits.needed:
+        if spare and left + spare >= self.margin:  # Otherwise even all of them would not help.
+            left += self._free(ceil(TRIAL_SHARE * min(self._target() - left, spare)))
+            left += self._free(self._target() - left)
+        if left < self._needed:  # The backups have given what they can.
             self._needed = self._member.margin
-        return max(limits.margin - left - freed, 0)
+        return max(self.margin - left, 0)
 
     def yield_to_member(self) -> None:
         """Delete backups if the member lacks room that they take."""
-        if free_space(self._directory) >= self._needed:
-            return
-        spare = self.spare_size()
-        if not bytes_to_free(free_space(self._directory), spare, self._member):  # This spares the probe.
-            self._needed = self._member.margin
-        elif self._is_shared:
+        self._needed = self._member.needed
+        free = free_space(self._directory)
+        if free < self._needed and self.spare_size() > max(self._member.margin - free, 0) and self._is_shared:
             self.make(0)
 
-    def _limits(self) -> MemberSpace:
-        return MemberSpace((), self.margin, self._needed if self._is_shared else self.margin)
-
-    def _delete(self, size: int) -> None:
-        if self._retention and size:
-            before = free_space(self._directory)
-            self.deleted += self._retention.make_room(size, self._is_whole)
-            _await_change(self._directory, before, size)  # Or the next check would delete more for the same lack.
+    def _free(self, size: int) -> int:
+        """Delete backups of at least this size, if there are that many. Returns the bytes that this has freed."""
+        if self._retention is None or self.is_paused or size <= 0:
+            return 0
+        delete = partial(self._retention.make_room, size, self._is_whole)
+        freed = freed_by(delete, self._directory, _readings(self._directory))
+        self.is_paused = freed is None
+        return freed or 0

@@ -7,13 +7,14 @@ Evidence: tests/backup/test_retention_model.py. Design: docs/decisions/0082.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
 from ostraka.backup.whole.series_time import DAY, HOUR
 
 HOURLY_SPAN: Final = 4 * DAY  # Seconds. A mistake on Friday may be noticed only after a long weekend.
+PROTECTED_SHARE: Final = 0.2  # The part of a volume in which daily backups are never deleted for space.
 
 
 class Point(NamedTuple):
@@ -63,6 +64,25 @@ def _covering(points: list[Point], since: int) -> list[Point]:
 def _slot_begun(before: Point, point: Point) -> int:
     """`DAY` or `HOUR` if a point is the first of one; otherwise 0."""
     return next((length for length in (DAY, HOUR) if before.time // length != point.time // length), 0)
+
+
+def protected(sizes: Mapping[Point, Mapping[str, int]], rule: Rule, volume: int) -> set[Point]:
+    """The points that never go for space: the first of each day, as far as those fit into their part of the volume.
+
+    `sizes`: for each point that can be restored, the bytes that it needs from the start of each chain or plain file.
+
+    Free space is no input. A runaway writer takes any amount of it, and these backups are needed to undo its writes.
+    """
+    points = list(sizes)
+    daily = points[:1] + [point for before, point in pairwise(points) if _slot_begun(before, point) == DAY]
+    chosen: set[Point] = set()
+    used: dict[str, int] = {}
+    for point in reversed(eviction_order(daily, rule)):
+        with_point = used | {name: max(size, used.get(name, 0)) for name, size in sizes[point].items()}
+        if sum(with_point.values()) <= PROTECTED_SHARE * volume:  # After one that is too large, others may still fit.
+            chosen.add(point)
+            used = with_point
+    return chosen
 
 
 def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:

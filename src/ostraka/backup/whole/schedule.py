@@ -29,7 +29,7 @@ class MemberSpace(msgspec.Struct, frozen=True):
 
     directories: tuple[str, ...] = ()  # Of its data and its log.
     margin: int = 0  # With less free space, it could refuse writes.
-    needed: int = 0  # With less, it could soon compact early, or report a lack of space.
+    needed: int = 0  # With less, it could soon compact early, or lack the room for a snapshot.
 
 
 class BackupJob(msgspec.Struct, frozen=True):

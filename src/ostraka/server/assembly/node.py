@@ -353,7 +353,7 @@ class ServerNode:
             member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
         )
         if self._backups is not None and platform.backup_thinner is not None:
-            thinning = BackupThinning(member, self._backups.series, platform.backup_thinner)
+            thinning = BackupThinning(member, disk, self._backups.series, platform.backup_thinner)
             early.thin_backups = thinning.thin_now
             disk.on_checked.append(thinning.check)
         disk.on_checked.extend([early.check, lambda is_full: short.check()])

@@ -42,7 +42,7 @@ from ostraka.server.monitoring.needed_room import needed_room
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import founding
 from ostraka.server.services.cluster.service import known_members
-from ostraka.server.tasks.disk_space import free_bytes, volume_bytes
+from ostraka.server.tasks.disk_space import free_bytes
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.unix import short_path
@@ -92,8 +92,7 @@ class RegularBackups:
         member, config = self._listener.member, self._config
         for_merges = max(free_bytes(config.data_dir) - member.host.table_free(), 0)
         margin = member.free_for_puts + for_merges
-        room = needed_room(member, min(map(volume_bytes, config.directories)), for_history)
-        room = max(room - member.host.log.wal.retained_size(), 0)  # Retained segments yield to the data by themselves.
+        room = needed_room(member, for_history, after_rewrite=True)
         return MemberSpace(tuple([str(each.absolute()) for each in config.directories]), margin, margin + room)
 
     def checked_files(self) -> dict[str, CheckedFile]:

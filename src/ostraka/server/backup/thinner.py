@@ -15,15 +15,14 @@ from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.room import BackupRoom, reports_same_space
 from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.schedule import MemberSpace, SeenBackups
+from ostraka.backup.whole.schedule import SeenBackups
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
 from ostraka.server.backup.regular import RegularBackups
-from ostraka.server.backup.thinning import Thinned
+from ostraka.server.backup.thinning import OnThinned, Thinned
 from ostraka.server.process.config import BackupSettings
-from ostraka.server.tasks.disk_space import free_bytes
 
 _Result = TypeVar("_Result")
 
@@ -39,31 +38,19 @@ class DirectoryThinner:
         self._checked: dict[str, CheckedFile] = {}
         self._is_busy = False
 
-    def space(self, for_history: int) -> MemberSpace:
-        return self._backups.space(for_history)
+    def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
+        self._in_thread(partial(reports_same_space, self._location.path, self._backups.space()), done)
 
-    def lacks(self, space: MemberSpace) -> bool:
-        return any(free_bytes(Path(each)) < space.needed for each in space.directories)
+    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnThinned) -> None:
+        space = self._backups.space(for_history)
 
-    def compare_space(self, space: MemberSpace, done: Callable[[bool | NotExecuted], None]) -> None:
-        self._in_thread(partial(reports_same_space, self._location.path, space), done)
-
-    def thin(
-        self,
-        space: MemberSpace,
-        series: Series,
-        found: Survey,
-        seen: SeenBackups | None,
-        done: Callable[[Thinned | NotExecuted], None],
-    ) -> None:
         def delete() -> Thinned:
             checks = ChainChecks(self._location, self._location.stamps(), self._checked | self._backups.checked_files())
             self._checked = checks.files
             retention = Retention(self._location, series, "", found, self._rule)
             before = retention.coverage(seen).seen()
-            room = BackupRoom(self._location.path, space, retention, checks.is_whole)
-            room.yield_to_member()
-            return Thinned(room.deleted, retention.coverage(before).shortfall(), before)
+            BackupRoom(self._location.path, space, retention, checks.is_whole).yield_to_member()
+            return Thinned(retention.evicted, retention.coverage(before).shortfall(), before)
 
         self._in_thread(delete, done)
 

@@ -1,9 +1,8 @@
-"""A member thins the regular backups on its disk as soon as it lacks their room.
+"""A member thins the regular backups on its disk if history or puts need their room, or a shortage persists.
 
 Thinning only at a save would come too late: the next one may be an hour away, or the job of another member.
 
-Evidence: tests/clusters/test_shared_space.py, tests/backup/test_thinning.py,
-tests/backup/test_thinning_during_saves.py.
+Evidence: tests/clusters/test_shared_space.py, tests/backup/test_thinning.py.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from ostraka.backup.whole.schedule import MemberSpace, SeenBackups
+from ostraka.backup.whole.schedule import SeenBackups
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
@@ -20,9 +19,12 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits, within
 from ostraka.server.backup.series_writer import SeriesWriter
+from ostraka.server.monitoring.needed_room import needed_room
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.short_history import REPORT_INTERVAL
 
+GRACE_PERIOD: Final[Duration] = 600 * SECOND  # A shorter shortage may be due to temporary files, as those of an undo.
 RETRY_INTERVAL: Final[Duration] = 5 * SECOND  # The pause after an attempt that has deleted nothing.
 COMPARISON_TIMEOUT: Final[Duration] = 2 * SECOND  # A mount that hangs is not the member's disk.
 THINNING_TIMEOUT: Final[Duration] = 120 * SECOND
@@ -35,58 +37,52 @@ class Thinned(NamedTuple):
     seen: SeenBackups  # See `Coverage.seen`.
 
 
+OnThinned = Callable[[Thinned | NotExecuted], None]
+
+
 class BackupThinner(Protocol):
     """The part of a platform that deletes backups for space. If the location hangs, `done` may never be called."""
 
-    def space(self, for_history: int) -> MemberSpace:
-        """See `needed_room`."""
-
-    def lacks(self, space: MemberSpace) -> bool:
-        """True if the member has less free space than it needs."""
-
-    def compare_space(self, space: MemberSpace, done: Callable[[bool | NotExecuted], None]) -> None:
+    def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         """Find out whether the location reports the same free space as the member's disk."""
 
-    def thin(
-        self,
-        space: MemberSpace,
-        series: Series,
-        found: Survey,
-        seen: SeenBackups | None,
-        done: Callable[[Thinned | NotExecuted], None],
-    ) -> None: ...
+    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnThinned) -> None:
+        """Delete backups until the member has its `needed_room`."""
 
 
 class BackupThinning:
     """Decides when a member thins backups. `backup.keeping.room` decides how many go."""
 
-    def __init__(self, member: Member, series: SeriesWriter, thinner: BackupThinner) -> None:
+    def __init__(self, member: Member, disk: DiskSpaceMonitor, series: SeriesWriter, thinner: BackupThinner) -> None:
         self._member: Final = member
+        self._disk: Final = disk
         self._series: Final = series
         self._thinner: Final = thinner
         self._task: Final = Task(member.host, self._attempt)
         self._retry_at: Instant = 0
         self._next_report: Instant = 0
+        self._had_room_at: Instant = member.host.clock.now()
         self._was_full = False
-        self._space = MemberSpace()  # The aim of the running attempt.
+        self._for_history = 0  # The aim of the running attempt.
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
-        is_due = self._member.host.clock.now() >= self._retry_at or (is_full and not self._was_full)
+        now, room = self._member.host.clock.now(), self._disk.room_beyond_puts()
+        may_retry = now >= self._retry_at or (is_full and not self._was_full)
         self._was_full = is_full
-        if is_due and not self._task.is_running:
-            self._start_if_short(0)
+        if room >= needed_room(self._member):
+            self._had_room_at = now
+        elif (room < 0 or now - self._had_room_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
+            self._for_history = 0
+            self._task.start()
 
     def thin_now(self, for_history: int) -> Waits[None]:
         """Return once the backups have given the room that they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
-        self._start_if_short(for_history)
-        yield from self._await_end()
-
-    def _start_if_short(self, for_history: int) -> None:
-        self._space = self._thinner.space(for_history)
-        if self._thinner.lacks(self._space):
+        if self._disk.room_beyond_puts() < needed_room(self._member, for_history):
+            self._for_history = for_history
             self._task.start()
+            yield from self._await_end()
 
     def _await_end(self) -> Waits[None]:
         while self._task.is_running:
@@ -101,15 +97,16 @@ class BackupThinning:
 
     def _thin(self) -> Waits[int]:
         """Returns the number of deleted backups."""
-        clock, thinner, space = self._member.host.clock, self._thinner, self._space
+        clock = self._member.host.clock
         if self._series.stored() is None:  # Until the cluster is upgraded, only a save knows its backups.
             return 0
-        if not (yield within(clock, COMPARISON_TIMEOUT, Wait(partial(thinner.compare_space, space)))):
+        if not (yield within(clock, COMPARISON_TIMEOUT, Wait(self._thinner.compare_space))):
             return 0
+        yield from self._disk.free_obsolete_rows()
         series, found = yield from self._series.preview()
         if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
             return 0
-        thin = partial(thinner.thin, space, series, found, self._series.record.seen)
+        thin = partial(self._thinner.thin, self._for_history, series, found, self._series.record.seen)
         thinned: Thinned = yield within(clock, THINNING_TIMEOUT, Wait(thin))
         if thinned.deleted:
             record = self._series.record

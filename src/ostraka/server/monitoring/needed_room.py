@@ -1,7 +1,7 @@
 """The free space that a node needs. Early compaction, `doctor` and the thinning of backups all take it from here.
 
-If a disk fills, older backups go first (`backup.thinning`), then the history (`early_compaction`), and only then are
-puts refused (`disk_space`). That order holds because backups leave `SLACK` times the room below which the others act.
+If a disk fills, obsolete rows go first, then the backups between the daily ones (`backup.thinning`), then the history
+(`early_compaction`), and only then are puts refused (`disk_space`).
 
 All sizes are bytes beyond the margin that puts need.
 """
@@ -54,11 +54,15 @@ def room_without_warning(member: Member, volume: int) -> int:
     return max(int(WARNING_SHARE * member.state_size()), min(WARNING_BYTES, volume // 20))
 
 
-def needed_room(member: Member, volume: int, for_history: int = 0) -> int:
-    """The room that backups leave. With it, a node slows no writers, and reports no lack of space.
+def needed_room(member: Member, for_history: int = 0, after_rewrite: bool = False) -> int:
+    """The room that unprotected backups leave. With it, a snapshot fits, and a node slows no writers.
 
     `for_history`: the `room_for_history`, while history is about to go. If it always counted, a large database with few
     changes would lose its backups, although it has no history worth dropping.
+    `after_rewrite`: count obsolete rows as free space, and not as data.
     """
+    size = member.state_size()
+    obsolete = max(size - member.live_size(), 0) if after_rewrite else 0
     # The other rules for history apply only once the data exceeds its room. No snapshot is larger than the data.
-    return int(SLACK * max(member.state_size(), room_without_warning(member, volume), for_history))
+    room = int(max(SLACK * (size - obsolete) - obsolete, SLACK * for_history))
+    return max(room - member.host.log.wal.retained_size(), 0)  # Retained segments yield to the data by themselves.

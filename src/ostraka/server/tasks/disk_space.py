@@ -53,6 +53,8 @@ MIN_QUOTA_ALARM_TIME: Final[Duration] = 5 * SECOND
 The measured size falls whenever RocksDB merges overwritten rows. This could end the alarm before the refused client has
 asked for its cause.
 """
+MAX_OBSOLETE_RATIO: Final = 0.125  # With more obsolete bytes for each live one, a rewrite precedes the loss of backups.
+MAX_REWRITE_WAIT: Final[Duration] = 60 * SECOND  # Steady updates may always leave that many.
 _ZEROS: Final = bytes(1 << 20)
 _CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
 _CHECKS_PER_QUOTA: Final = 16  # The same for the quota.
@@ -154,6 +156,19 @@ class DiskSpaceMonitor:
         self.return_space()
         while self.is_returning_space():
             yield Pause(SETTLING_TIME)
+
+    def free_obsolete_rows(self) -> Waits[None]:
+        """Rewrite the files if that frees a noticeable part of them. Wait for it, unless the disk is full."""
+        member, clock = self._member, self._member.host.clock
+        deadline = clock.now() + MAX_REWRITE_WAIT
+        if member.state_size() > (1 + MAX_OBSOLETE_RATIO) * member.live_size():
+            self.return_space()
+            while self.is_returning_space() and self.headroom() and clock.now() < deadline:
+                yield Pause(MIN_CHECK_INTERVAL)
+
+    def room_beyond_puts(self) -> int:
+        """The free bytes beyond the margin that puts need. Negative if puts are refused, or may soon be."""
+        return self._free() - self._member.free_for_puts
 
     def headroom(self) -> int:
         """The bytes by which the data can grow. Retained segments count as free, since they are deleted meanwhile."""

@@ -2,7 +2,7 @@
 
 History goes early only if that frees the room that is missing, and only its oldest part. One node's compaction removes
 it for the whole cluster, so the node measures first. It makes no guess whether other programs' files will stay.
-Older backups on its disk go before any history: see `needed_room`.
+Backups on its disk go before any history, except the daily ones: see `needed_room`.
 
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
@@ -34,6 +34,7 @@ from ostraka.server.tasks.snapshot_room import SnapshotRoom
 KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
+WAITING_SHARE: Final = 0.25  # The part of the room that writes may use while a compaction waits to keep that history.
 ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
 REWRITE_FACTOR: Final = 4  # The room must also last this many times as long as the running rewrite has taken.
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
@@ -76,6 +77,8 @@ class EarlyCompaction:
         self._lowest = member.capacity_in_use()  # The lowest size since the last compaction.
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
+        self._kept_size = 0  # The size of the data at that time.
+        self._kept_capacity = 0
         self._next_report: Instant = 0
         self._returned_at = self._lowest  # The lowest size since space was last requested back.
         self._compactions = disk.compactions()
@@ -159,15 +162,26 @@ class EarlyCompaction:
             self._lowest = used
         self._lowest = min(self._lowest, used)
         filled = (used - self._lowest) / max(capacity - self._lowest, 1)
-        is_due = now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT
+        if now - self._kept_since >= FULL_RETENTION:
+            is_due = is_full or filled > COMPACT_AT
+        else:
+            is_due = not is_full and filled > COMPACT_AT and self._is_outrun_by_writes(used, now)
         is_filling = filled > KEEP_FROM and not is_small
         if not (is_full or is_filling) or not self._is_allowed():
             self._kept = {}
         elif not self._kept:
             self._kept = {each: history.revision for each in member.served.all() if (history := each.history())}
             self._kept_since = now
+            self._kept_size = used
+            self._kept_capacity = capacity
         elif is_due and not (self._task.is_running or self._disk.is_sweeping()):  # It would delay the return of space.
             self._task.start()
+
+    def _is_outrun_by_writes(self, used: int, now: Instant) -> bool:
+        """True if the data grows too fast to keep `FULL_RETENTION`. Room that other files have taken is no reason."""
+        age = max(now - self._kept_since, 1)
+        expected_growth = (used - self._kept_size) * (FULL_RETENTION - age) / age
+        return expected_growth > WAITING_SHARE * (self._kept_capacity - used)
 
     def _compact(self) -> Waits[None]:
         kept, since = self._kept, self._kept_since

@@ -1,0 +1,101 @@
+"""No shortage of space deletes the daily backups, nor goes on deleting backups in vain."""
+
+import shutil
+import time
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.admin import Catalog
+from ostraka.backup.keeping.held_files import EVICTION_PAUSE
+from ostraka.backup.keeping.rules import Point, Rule, protected
+from ostraka.backup.whole.series_time import DAY, HOUR
+from ostraka.database.commands import Put
+from tests.backup.chain_saver import ChainSaver
+from tests.backup.saver import Cluster
+
+WEEK = Rule(1, 7 * DAY)
+
+
+def protected_days(files_of_days, volume):
+    sizes = {Point("", day * DAY + hour * HOUR): files for day, files in enumerate(files_of_days) for hour in (0, 12)}
+    return sorted(point.time / DAY for point in protected(sizes, WEEK, volume))
+
+
+@pytest.mark.parametrize(("volume", "days"), [(5000, range(8)), (400, range(8)), (200, [0, 2, 4, 6]), (49, [])])
+def test_the_first_backup_of_each_day_is_protected_within_a_fifth_of_the_volume(volume, days):
+    assert protected_days([{f"{day}": 10} for day in range(8)], volume) == list(days)
+
+
+def test_a_day_that_is_too_large_costs_no_other_day_its_protection():
+    assert protected_days([{f"{day}": 500 if day == 4 else 10} for day in range(5)], 200) == [0, 1, 2, 3]
+
+
+def test_a_chain_counts_once_for_all_days_that_share_it():
+    assert protected_days([{"chain": 10 + day} for day in range(8)], 85) == list(range(8))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("period", [0, WEEK.period])
+def test_growing_data_stops_the_saves_before_it_takes_a_daily_backup(tmp_path, monkeypatch, period):
+    def disk_usage(path):
+        return SimpleNamespace(total=volume, free=volume - sum(link.stat().st_size for link in path.glob("*.zst")))
+
+    def save(size, minutes):
+        saver.database.do(Put(b"key", rng.randbytes(size)))
+        return saver.save(minutes=minutes).path
+
+    rng, volume = Random(0), 500_000
+    saver = ChainSaver(tmp_path, monkeypatch)
+    saver.period, saver.interval = period, DAY
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    week = {save(10_000, 24 * 60) for _ in range(7)}
+    with pytest.raises(OSError, match="the daily ones stay"):
+        for size in range(10_000, volume, 10_000):
+            save(size, 1)
+    assert "lack of space" in saver.text
+    assert week < {backup.path for backup in Catalog(saver.place).backups}
+    volume *= 2
+    save(size, 1)
+
+
+@pytest.fixture
+def full(saver):
+    """A cluster whose eight backups fill their volume."""
+    saver.keep, saver.size, saver.room = 24, 50, 900
+    cluster = Cluster(saver)
+    saver.is_empty = True
+    cluster.save(0)
+    saver.is_empty = False
+    cluster.save(*range(1, 8))
+    return cluster
+
+
+def test_an_empty_or_broken_backup_leaves_its_day_to_the_next_one(saver, full):
+    next(saver.place.glob("*T01*.db")).unlink()
+    full.save(*range(8, 12))
+    assert saver.hours() == [2, *range(5, 12)]
+
+
+def test_backups_with_hard_links_stay_and_the_others_yield(saver, full, tmp_path):
+    for file in saver.place.glob("*T0[0-4]*.db"):
+        (tmp_path / file.name).hardlink_to(file)
+    full.save(8, 9)
+    assert saver.hours() == [0, 1, 2, 3, 4, 7, 8, 9]
+
+
+@pytest.mark.parametrize("is_space_taken", [False, True])
+def test_all_members_stop_deleting_while_a_snapshot_holds_the_files(saver, full, monkeypatch, is_space_taken):
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=1000, free=100))
+        for hour, member in enumerate("abc", 8):
+            with pytest.raises(OSError, match="has freed nothing"):
+                full.save(hour, member=member)
+    assert saver.hours() == list(range(1, 8))
+    if is_space_taken:  # Then nothing shows that the snapshot is gone.
+        saver.room -= 100
+        later = time.time() + EVICTION_PAUSE
+        monkeypatch.setattr(time, "time", lambda: later)
+    full.save(11, 12)
+    assert not list(saver.place.glob("eviction-*"))

@@ -20,7 +20,7 @@ from ostraka.api.services import MIRROR_STATUS
 from ostraka.api.waiting import INSTEAD
 from ostraka.backup.whole.lost import own_backups
 from ostraka.backup.whole.manifest import MANIFEST
-from ostraka.backup.whole.schedule import CALL_TIMEOUT, BackupJob, BackupRecord
+from ostraka.backup.whole.schedule import BackupJob, BackupRecord
 from ostraka.backup.whole.survey import Survey
 from ostraka.client import Client
 from ostraka.database.features import Feature
@@ -35,7 +35,7 @@ def restore_lost(job: BackupJob, reporter: Reporter = LOG) -> str:
     path = Path(job.record + CHOICES_SUFFIX)
     # All choices stay, since the claim of a killed attempt may reach the log after the next one has chosen.
     choices = set(path.read_bytes().split()) if path.exists() else set()
-    with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
+    with Client([job.endpoint], timeout=job.call_timeout, token=job.token) as client:
         source = begun_source(client) if choices else 0
         chosen = _own_catalog(job)._continue_or_choose(source if b"%d" % source in choices else 0, reporter)
         with chosen._open(keeps=True):

@@ -37,7 +37,6 @@ from ostraka.backup.whole.lost import own_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, Upkeep
 from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
 from ostraka.backup.whole.schedule import (
-    CALL_TIMEOUT,
     JOB_VARIABLE,
     BackupJob,
     BackupRecord,
@@ -118,7 +117,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
         if job.series is None:
             record.own = [*series.earlier, name]
             record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
-        with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
+        with Client([job.endpoint], timeout=job.call_timeout, token=job.token) as client:
             arguments = client, location, name, retention, job.member_space, report
             save = IncrementalSave(*arguments, writer) if writer else RegularSave(*arguments)
             manifest = save.run()

@@ -52,6 +52,7 @@ class BackupJob(msgspec.Struct, frozen=True):
     is_incremental: bool = False  # It needs a series.
     period: int = 0  # Seconds. Unless it is 0, it replaces `keep`.
     member_space: MemberSpace = MemberSpace()
+    call_timeout: float = CALL_TIMEOUT  # Seconds. More with a long election timeout.
 
 
 class SaverCache(msgspec.Struct):

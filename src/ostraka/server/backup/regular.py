@@ -19,6 +19,7 @@ from ostraka.backup.chains.checks import CheckedFile
 from ostraka.backup.chains.writer import WriterMemory
 from ostraka.backup.pages import framed
 from ostraka.backup.whole.schedule import (
+    CALL_TIMEOUT,
     JOB_VARIABLE,
     BackupJob,
     BackupRecord,
@@ -34,6 +35,7 @@ from ostraka.database.commands import Series
 from ostraka.database.mirror.actions import ReadChoice, ReadMirror
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
+from ostraka.model.timeouts import extra_election_time
 from ostraka.server.backup.process import BackupProcess
 from ostraka.server.backup.surveys import Surveyor
 from ostraka.server.connections.detector import ProtocolDetector
@@ -116,7 +118,10 @@ class RegularBackups:
         is_decided = member.group.query(ReadMirror()).epoch or member.group.query(ReadChoice()).choice
         founded_at = 0 if is_decided else self._founded_at
         own = config.name, str(self._record)
-        return BackupJob(self._location, config.backups.keep, *own, time, heard, "", "", flags, founded_at)
+        timeout = CALL_TIMEOUT + extra_election_time(config.settings) / SECOND
+        return BackupJob(
+            self._location, config.backups.keep, *own, time, heard, "", "", flags, founded_at, call_timeout=timeout
+        )
 
     def stop(self) -> None:
         """Abort a running backup. The next one deletes its files."""

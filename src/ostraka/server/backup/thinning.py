@@ -72,7 +72,9 @@ class BackupThinning:
         self._was_full = is_full
         if room >= needed_room(self._member):
             self._had_room_at = now
-        elif (room < 0 or now - self._had_room_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
+            return
+        self._member.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
+        if (room < 0 or now - self._had_room_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
             self._for_history = 0
             self._task.start()
 

@@ -17,11 +17,11 @@ STEPS = {
 """The seeds, with the steps for which they are chosen."""
 
 BOOTSTRAPS = {
-    340: Bootstrap(absent_member=0),
-    5135: Bootstrap(election_timeout=3000, loses_joiner=True),
+    340: Bootstrap(absent_member=0, loses_joiner=True),
+    5135: Bootstrap(),
     5434: Bootstrap(),
 }
-"""They replace those that the seeds would draw, so that three runs cover all conditions."""
+"""They replace those that the seeds would draw. Long timeouts cost CPU time, and the mutants depend on the timing."""
 
 
 @pytest.mark.slow

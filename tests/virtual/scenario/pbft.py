@@ -90,10 +90,9 @@ class PbftLife(Life):
         line = self.cluster.run("keys", "new", self.keys, node)
         _, key = line.split()
         self.replace_public_key(node, line)
-        others = ",".join(each.endpoint for each in self.members if each is not node)
-        self.cluster.run(
-            "member", "replace", node, f"--key={key}", f"--peer-urls={node.peer_url}", f"--endpoints={others}"
-        )
+        others = [member for member in self.members if member is not node]
+        timeout = f"--timeout={5 * self.bootstrap.election_timeout / 1000}"  # The command may wait for a view change.
+        self.run_at(others, "member", "replace", node, f"--key={key}", f"--peer-urls={node.peer_url}", timeout)
         node.flags.append("--initial-cluster-state=existing")
         self.perhaps_interrupt_start(node)
 

@@ -80,6 +80,20 @@ def test_a_majority_is_ready_with_the_newest_version(engine, running, delay):
     assert versions == dict.fromkeys(running, c.COMMAND_VERSION)
 
 
+def test_members_that_restart_within_the_grace_period_are_ready_with_the_newest_version():
+    cluster = NewCluster()
+    cluster.versions_at_readiness(1, 2)
+    leader = cluster.await_election()
+    cluster.wait(1)
+    assert view_at(leader).started == {1, 2}
+    cluster.flush()
+    for number in (1, 2):
+        cluster.kill(number)
+    versions = cluster.versions_at_readiness(1, 2)
+    cluster.until(lambda: len(versions) == 2)
+    assert versions == {1: c.COMMAND_VERSION, 2: c.COMMAND_VERSION}
+
+
 def test_a_member_that_fails_right_after_its_registration_does_not_hold_the_version():
     cluster = NewCluster()
     versions = cluster.versions_at_readiness(1, 2)
@@ -183,3 +197,16 @@ def test_a_promotion_ends_when_its_learner_is_silent_for_an_election_timeout(eng
     role = add_member_that_fails(cluster, 4).default.engine.role
     cluster.step_until(lambda: role.change)
     cluster.until(lambda: role.change is None, seconds=1.5)
+
+
+@pytest.mark.parametrize("is_learner", [True, False], ids=["permanent learner", "voter"])
+def test_a_member_that_has_just_fallen_silent_is_removed_within_the_default_timeout(is_learner):
+    """Its connections are still open, so the removal first waits for it to finish its calls."""
+    cluster = InspectedCluster("raft", *SLOW_ELECTIONS)
+    leader = cluster.leader(DEFAULT_GROUP)
+    added = cluster.add_member(4, is_learner=is_learner)
+    cluster.until(lambda: added.is_ready, seconds=30)
+    cluster.outside.isolate(cluster.machines[4])
+    client = cluster.outside.client(cluster.machines[leader.number])
+    client.call("/etcdserverpb.Cluster/MemberRemove", etcd.MemberRemoveRequest(ID=4))
+    assert 4 not in leader.default.meta.members.everyone()

@@ -279,13 +279,15 @@ class MemberLifecycle:
         self._task.wake()
 
     def await_version(self, timeout: Duration) -> Waits[None]:
-        """At the first start, wait until the cluster has the command version of its started members.
+        """In a new member or cluster, wait until the cluster has the command version of its started members.
 
         `timeout` limits the wait after the grace period, since a leader of an earlier release waits for all members.
         PBFT always does, so its wait ends with the grace period.
         """
         deadline = self._grace_ends_at + (0 if self.group.byzantine else timeout)
-        while self._is_first_start and self.host.clock.now() < deadline:
+        # A member may restart before the first agreement. PBFT can stay at version 1, and would wait at each start.
+        is_new = self._is_first_start or (self._cluster_version() == 1 and not self.group.byzantine)
+        while is_new and self.host.clock.now() < deadline:
             view = membership_view(self.host, self.group)
             if view is None or self._common_version(view, view.started) <= self._cluster_version():
                 return

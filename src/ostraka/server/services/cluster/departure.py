@@ -10,13 +10,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers import wire
 
 CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
+MAX_WAIT: Final[Duration] = 3 * SECOND
+"""A member that has just failed never answers. Its removal must still end within a client's default timeout."""
 
 _REMOVAL: Final = "/etcdserverpb.Cluster/MemberRemove"
 
@@ -31,9 +33,9 @@ class Departures:
         member.host.links.handlers[wire.Departure] = self._received
 
     def prepare(self, node: NodeId) -> Waits[None]:
-        """Wait until a running member has finished its calls, for at most an election timeout."""
+        """Wait until a running member has finished its calls, for at most an election timeout or `MAX_WAIT`."""
         member, host = self._member, self._member.host
-        deadline = host.clock.now() + member.group.engine.settings.election_timeout
+        deadline = host.clock.now() + min(member.group.engine.settings.election_timeout, MAX_WAIT)
         self._idle.discard(node)
         while node in {member.id, *host.connected} - self._idle and host.clock.now() < deadline:
             self._send(node, is_answer=False)

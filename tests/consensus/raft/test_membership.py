@@ -264,6 +264,16 @@ def test_a_promotion_gives_way_to_a_removal_only_before_it_is_proposed() -> None
     assert lone.all(Rejected) == [Rejected((11,), Why.CHANGING, 1)]
 
 
+def test_a_change_that_has_added_a_learner_does_not_give_way() -> None:
+    """Its refusal would say that nothing has happened, and nobody would remove the learner."""
+    lone = Lone().lead()
+    committed(lone, 2)
+    lone.do(ChangeMembers(7, Members((1, 2, 3, 4))))
+    assert members_appended(lone) == [Members((1, 2, 3), (4,))]
+    lone.do(ChangeMembers(8, Members((1, 2), (4,))))
+    assert lone.all(Rejected) == [Rejected((8,), Why.CHANGING, 1)]
+
+
 def test_a_leader_that_is_a_learner_can_be_promoted() -> None:
     """A voter that became a learner in an uncommitted entry may still be elected."""
     lone = Lone()

@@ -8,7 +8,9 @@ from ostraka.database.machine import Database
 from ostraka.errors import NewerFormat
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.server.tasks.member_lifecycle import START_GRACE_PERIOD, membership_view
+from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.inside import InspectedCluster, close_clusters
+from tests.virtual.scenario.life import initial_cluster, passes_readyz
 
 __all__ = ["close_clusters"]
 
@@ -78,6 +80,31 @@ def test_a_majority_is_ready_with_the_newest_version(engine, running, delay):
     cluster.await_election()
     cluster.until(lambda: len(versions) == len(running), seconds=delay / SECOND + 1)
     assert versions == dict.fromkeys(running, c.COMMAND_VERSION)
+
+
+def test_a_member_reports_that_it_waits_for_an_absent_one():
+    cluster = NewCluster()
+    cluster.start_all([1, 2])
+    leader = cluster.await_election()
+    cluster.wait(1)
+    assert "for all others to start" in leader.server.member.unready
+
+
+@pytest.mark.parametrize(("engine", "size"), [("raft", 3), ("pbft", 4)])
+def test_doctor_reports_an_absent_initial_member(engine, size, tmp_path):
+    with virtual_cluster(tmp_path, seed=1) as cluster:
+        members = [cluster.add(f"--consensus={engine}") for _ in range(size)]
+        if engine == "pbft":
+            cluster.run("keys", "init", tmp_path / "keys", *members)
+            for member in members:
+                member.flags += [
+                    f"--cluster-keys={tmp_path}/keys/cluster.pub",
+                    f"--node-key={tmp_path}/keys/{member}.key",
+                ]
+        for member in members[1:]:
+            member.start(initial_cluster(members))
+        until(lambda: all(map(passes_readyz, members[1:])))
+        assert "has not started yet" in cluster.run("doctor", f"--endpoints={members[1].endpoint}", code=1)
 
 
 def test_members_that_restart_within_the_grace_period_are_ready_with_the_newest_version():

@@ -134,7 +134,7 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _down(node: NodeStatus, is_pbft: bool) -> Finding:
     if not node.name:
-        what = "this member was added, and has not started yet"
+        what = "this member has not started yet, or has stopped before it could join"
         return Finding("down", what, "start it, or remove it", where=(node.id,))
     if is_pbft:
         repair = "run `ostraka member replace`"

@@ -387,7 +387,9 @@ class ServerNode:
         if view is None:
             return
         if self.lifecycle is not None:
+            self.member.awaits_version = True
             yield from self.lifecycle.await_version(self.member.request_timeout)
+            self.member.awaits_version = False
         if self.config.corruption_checks.at_start:
             yield from self.corruption_check.check_first()
         if self._restore is not None:

@@ -90,6 +90,9 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
         )
         for node in nodes
     ]
+    if member.group.byzantine:  # There, an initial member has no record until it registers.
+        absent = set(member.group.meta.members.voters) - {node.id for node in nodes} - {member.id}
+        statuses += [NodeStatus(id=f"{voter:x}", name="", url="", votes=True) for voter in sorted(absent)]
     return sorted(statuses, key=lambda each: (not each.is_member, not each.name, each.name))
 
 

@@ -125,6 +125,7 @@ class Member:
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
+        self.awaits_version = False  # True during `MemberLifecycle.await_version`.
         self.is_founding = False  # True until `backup.auto_restore` has ended.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
@@ -163,6 +164,8 @@ class Member:
             return "this node waits until the cluster knows its new peer address: see `ostraka node update`"
         if not self.group.leader:
             return "this member has no state yet, and waits until it knows a leader"
+        if self.awaits_version:
+            return "this member waits a few seconds for all others to start, and to agree on a command version"
         if self.is_founding:
             return "this member waits until all others have started, and have looked for backups"
         if self.is_learner:

@@ -93,6 +93,14 @@ def test_rotation_limits_the_size_and_number_of_files(tmp_path, monkeypatch, que
     assert (tmp_path / "log").stat().st_mode & 0o777 == 0o600
 
 
+def test_a_lowered_number_of_files_applies_at_the_next_rotation(tmp_path):
+    for backups, messages in [(0, b"012345"), (2, b"6")]:
+        with RotatingFile(str(tmp_path / "log"), LogRotation(1, backups)) as file:
+            for message in messages:
+                file.write(bytes([message]))
+    assert contents(tmp_path) == ["4", "5", "6"]
+
+
 def test_writers_of_one_file_follow_each_others_rotations(tmp_path):
     link = tmp_path / "link"
     link.symlink_to("log")

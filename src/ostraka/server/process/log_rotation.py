@@ -64,12 +64,11 @@ class RotatingFile(io.FileIO):
         fcntl.flock(self, fcntl.LOCK_EX | fcntl.LOCK_NB)
         try:
             if self._is_current():  # Another process may have been faster.
-                with closing(RotatingFileHandler(self._path, backupCount=self._backup_count(), delay=True)) as handler:
+                unused = next(number for number in itertools.count(1) if not os.path.exists(f"{self._path}.{number}"))
+                kept = min(unused, self._rotation.max_backups or unused)  # The handler has no value for "keep all".
+                for number in reversed(range(kept + 1, unused)):  # The limit may have been higher before.
+                    os.remove(f"{self._path}.{number}")
+                with closing(RotatingFileHandler(self._path, backupCount=kept, delay=True)) as handler:
                     handler.doRollover()
         finally:
             fcntl.flock(self, fcntl.LOCK_UN)
-
-    def _backup_count(self) -> int:
-        """The number of older files after a rotation. The handler has no value for "keep all"."""
-        unused = next(number for number in itertools.count(1) if not os.path.exists(f"{self._path}.{number}"))
-        return min(unused, self._rotation.max_backups or unused)

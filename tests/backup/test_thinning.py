@@ -85,6 +85,27 @@ def test_a_shortage_that_threatens_no_put_deletes_backups_only_if_it_persists(cl
     assert before - manifests(cluster)
 
 
+def test_temporary_files_delete_no_backup_for_a_history_that_would_stay(cluster, monkeypatch):
+    """They leave less room than the data has grown. That starts an early compaction, which finds nothing to drop."""
+    monkeypatch.setattr("ostraka.server.tasks.disk_space.MIN_CHECK_INTERVAL", SECOND)
+    [member] = with_backups(cluster, 1)
+    volume = Volume(64 << 20, [cluster.place, member.data / "table"])
+    volume.has = lambda path: True
+    member.machine.volumes = [volume]
+    member.stop()  # Its margins follow the volume's size at the start.
+    cluster.start()
+    client = cluster.client()
+    for number in range(8):
+        client.put(f"new {number}", Random(number).randbytes(1 << 20))
+    cluster.run("defrag")
+    time.sleep(7)
+    before = manifests(cluster)
+    volume.other_bytes = volume.free() - volume.size // 8 - (2 << 20)
+    time.sleep(0.6 * GRACE_PERIOD)
+    assert manifests(cluster) == before
+    until(lambda: before - manifests(cluster), GRACE_PERIOD)
+
+
 def test_obsolete_rows_go_before_any_backup(cluster, monkeypatch):
     monkeypatch.setattr("ostraka.server.tasks.disk_space.RESERVE_BYTES", 1)  # With less room, it rewrites anyway.
     [member] = with_backups(cluster, 1)

@@ -197,12 +197,19 @@ class EarlyCompaction:
         """Compact before the node is full, unless that would gain little room."""
         member = self._member
         history = yield from measure_history(member, kept)
-        yield from self._await_backups()
         freeable = history.size if member.quota else history.size_in_files()
-        used = member.capacity_in_use()
-        room = max(member.capacity() - used, 0)
-        if not self._is_full and room < used and freeable > MIN_GAIN * room:
-            yield from self._drop(history, max(WANTED_GAIN * room, REWRITE_GAIN * used) / freeable, since)
+        if self._wanted_gain(freeable):
+            yield from self._await_backups()
+        if gain := self._wanted_gain(freeable):
+            yield from self._drop(history, gain / freeable, since)
+
+    def _wanted_gain(self, freeable: int) -> float:
+        """The bytes of history that should go. 0: the node has room or is full, or the history would gain it little."""
+        used = self._member.capacity_in_use()
+        room = max(self._member.capacity() - used, 0)
+        if self._is_full or room >= used or freeable <= MIN_GAIN * room:
+            return 0
+        return max(WANTED_GAIN * room, REWRITE_GAIN * used)
 
     def _end_shortage(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
         """Compact if a full node then accepts puts again."""

@@ -7,12 +7,34 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import Manifest
 from ostraka.backup.whole.survey import Survey, survey
 from ostraka.errors import NotExecuted
+
+_Result = TypeVar("_Result")
+
+
+def call_in_thread(
+    loop: asyncio.AbstractEventLoop, work: Callable[[], _Result], done: Callable[[_Result | NotExecuted], None]
+) -> None:
+    """Run `work` in a daemon thread, and pass its result to `done` on the event loop."""
+
+    def run() -> None:
+        result: _Result | NotExecuted
+        try:
+            result = work()
+        except OSError as error:
+            result = NotExecuted(str(error))
+        with suppress(RuntimeError):  # The member has stopped.
+            loop.call_soon_threadsafe(done, result)
+
+    try:
+        threading.Thread(target=run, name="ostraka-backups", daemon=True).start()
+    except RuntimeError as error:
+        done(NotExecuted(str(error)))
 
 
 class Surveyor:
@@ -33,21 +55,16 @@ class Surveyor:
     def survey(self, done: Callable[[Survey | NotExecuted], None]) -> None:
         self._waiting.append(done)
         if len(self._waiting) == 1:
-            try:
-                threading.Thread(target=self._read, name="ostraka-backups", daemon=True).start()
-            except RuntimeError as error:
-                self._answer(NotExecuted(str(error)))
+            call_in_thread(self._loop, self._read, self._answer)
 
-    def _read(self) -> None:
-        result: Survey | NotExecuted
+    def _read(self) -> Survey | NotExecuted:
         try:
             self._location = self._location or location_of(self._text)
-            result = self._last = survey(self._location, self._last)
+            self._last = survey(self._location, self._last)
         except Exception as error:  # noqa: BLE001 - Without an answer, this member would never save again.
             self._location = None  # The next attempt reads the credentials again.
-            result = NotExecuted(str(error))
-        with suppress(RuntimeError):  # The member has stopped.
-            self._loop.call_soon_threadsafe(self._answer, result)
+            return NotExecuted(str(error))
+        return self._last
 
     def _answer(self, result: Survey | NotExecuted) -> None:
         waiting = list(self._waiting)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -21,6 +20,7 @@ from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
 from ostraka.server.backup.regular import RegularBackups
+from ostraka.server.backup.surveys import call_in_thread
 from ostraka.server.backup.thinning import OnThinned, Thinned
 from ostraka.server.process.config import BackupSettings
 
@@ -36,7 +36,7 @@ class DirectoryThinner:
         self._backups: Final = backups
         self._loop: Final = loop
         self._checked: dict[str, CheckedFile] = {}
-        self._is_busy = False
+        self._busy: Final = threading.Lock()
 
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         self._in_thread(partial(reports_same_space, self._location.path, self._backups.space()), done)
@@ -55,23 +55,11 @@ class DirectoryThinner:
         self._in_thread(delete, done)
 
     def _in_thread(self, work: Callable[[], _Result], done: Callable[[_Result | NotExecuted], None]) -> None:
-        def run() -> None:
-            result: _Result | NotExecuted
-            try:
-                result = work()
-            except OSError as error:  # The next save reports a location that fails.
-                result = NotExecuted(str(error))
-            finally:
-                self._is_busy = False
-            with suppress(RuntimeError):  # The member has stopped.
-                self._loop.call_soon_threadsafe(done, result)
+        def run() -> _Result:
+            with self._busy:
+                return work()
 
-        if self._is_busy:
+        if self._busy.locked():
             done(NotExecuted(f"{self._location.path} has not answered yet"))
-            return
-        self._is_busy = True
-        try:
-            threading.Thread(target=run, name="ostraka-thinning", daemon=True).start()
-        except RuntimeError as error:
-            self._is_busy = False
-            done(NotExecuted(str(error)))
+        else:
+            call_in_thread(self._loop, run, done)  # The next save reports a location that fails.

@@ -1,6 +1,7 @@
-"""One order for a disk's space: older backups go first, then the history, and only then are puts refused.
+"""No shortage of space costs yesterday's data. Backups between the daily ones go first, then history, then puts.
 
-The first member has a small disk. The test knows only what an operator sees, so it runs with earlier releases, too.
+The first member has a small disk, and a week of backups. The test knows only what an operator sees, so it runs with
+earlier releases, too.
 """
 
 import json
@@ -10,18 +11,20 @@ import time
 from collections import deque
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
 import pytest
 
-from ostraka.admin import Catalog
+from ostraka.admin import Backup, Catalog
 from ostraka.errors import Compacted, NoSpace
 from ostraka.model.ids import SECOND
 from tests.seeds import IS_SOAK
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.machines import Volume, bytes_in
+from tests.virtual.system.world import OWN_ADDRESS
 
 pytestmark = pytest.mark.slow
 
@@ -31,6 +34,8 @@ DAY = 86_400
 TICK = 0.5  # Seconds between two rounds of puts.
 BACKUP_INTERVAL = 2  # Seconds.
 MARGIN = 1 / 8  # The part of a small disk that must be free for puts.
+PROTECTED_SHARE = 1 / 5  # The part of their volume in which daily backups stay.
+RUNAWAYS = ("overwrites", "new keys", "another program's file")
 
 
 @pytest.fixture(autouse=True)
@@ -53,18 +58,19 @@ class Case:
     puts: int = 2  # In each tick.
     overwrites: bool = True  # False: each put adds a key.
     history: int = DAY  # --keep-history in seconds. 0: no setting.
-    is_incremental: bool = False
+    is_incremental: bool = False  # True: also with --backup-retention, as after `ostraka init`.
     seconds: int = 40
     saves_stop_at: float = 1.0  # The part of the time after which the next backup is an hour away.
     other_files: float = 0.0  # Another program writes these in the second half of the time.
     other_step: float = 0.02  # In each tick.
+    runaway: str = ""  # One of `RUNAWAYS`. It never stops.
 
 
 def drawn(seed):
     dice = Random(seed)
-    return Case(
+    case = Case(
         disk=dice.randrange(24, 65) * MIB,
-        members=dice.choice([1, 3]),
+        members=dice.choice([1, 1, 1, 3]),
         layout=["one device", "two devices", "own volume"][seed % 3],
         backup_volume=dice.uniform(0.3, 0.8),
         values=dice.uniform(0.02, 0.12),
@@ -76,6 +82,26 @@ def drawn(seed):
         other_files=dice.choice([0, 0, dice.uniform(0.1, 0.5), 1]),
         other_step=dice.uniform(0.01, 0.04),
     )
+    if seed % 4 == len(RUNAWAYS):
+        return case
+    # The whole week fits into its part of the volume.
+    values = dice.uniform(0.012, 0.019) * (case.backup_volume if case.layout == "own volume" else 1)
+    case = replace(case, runaway=RUNAWAYS[seed % 4], values=values, seconds=16, other_files=0, saves_stop_at=1.0)
+    match case.runaway:
+        case "overwrites":
+            return replace(case, overwrites=True, puts=dice.randrange(5, 9))
+        case "new keys":
+            return replace(case, overwrites=False, puts=dice.randrange(8, 12))
+        case _:
+            return replace(case, other_files=1, other_step=dice.uniform(0.03, 0.08))
+
+
+class Day(NamedTuple):
+    """The first backup of a day."""
+
+    backup: Backup
+    data: dict[bytes, bytes]
+    end: datetime  # No other backup is saved before this time.
 
 
 class Sizes(NamedTuple):
@@ -84,13 +110,14 @@ class Sizes(NamedTuple):
     free: int
     table: int
     backups: int
+    daily: int  # The most that the daily backups may keep.
     newest: int  # The files that the newest backup needs.
     names: set[str]  # Of the whole backups.
 
     @property
     def spare(self):
-        """The older backups. One is not counted, since a save may just have replaced it."""
-        return max(self.backups - 2 * self.newest, 0)
+        """The backups that may go. One is not counted, since a save may just have replaced it."""
+        return max(self.backups - self.daily - 2 * self.newest, 0)
 
 
 class Operator:
@@ -101,6 +128,8 @@ class Operator:
         self.seen = set()
         self.most_backups = 0  # Bytes.
         self._dice = Random(0)
+        self._week = []
+        self._knows_of_loss = False  # After a restart, only its next save tells a member of lost backups.
         self._revisions = deque()  # Those that should be readable, with their times.
         self._keys = int(case.values * VALUES_PER_DISK)
         self._count = 0
@@ -114,34 +143,63 @@ class Operator:
         for each in members:
             each.flags.append("--initial-cluster=" + ",".join(f"{other}={other.peer_url}" for other in members))
         self.member = members[0]
-        self.member.flags += [f"--backup-dir={self.place}", "--backup-keep=1000"]
-        self.member.flags += ["--backup-incremental"] * case.is_incremental
+        kept = ["--backup-incremental", "--backup-retention=7d"] if case.is_incremental else ["--backup-keep=1000"]
+        self.member.flags += [f"--backup-dir={self.place}", *kept]
         self.disk = self.backup_disk = Volume(case.disk, [self.member.data])
         if case.layout == "own volume":
             self.backup_disk = Volume(int(case.backup_volume * case.disk), [])
         self.backup_disk.directories.append(self.place)
         self.member.machine.volumes = [self.disk, self.backup_disk]
-        self.member.start(f"--backup-interval={BACKUP_INTERVAL}s")
+        self.member.start("--backup-interval=23h")
         cluster.start()
         self.client = cluster.client()
 
     def run(self):
         case, ticks = self.case, int(self.case.seconds / TICK)
-        for _ in range(self._keys):
-            self._put()
+        self._save_week()
+        self._restart(f"--backup-interval={BACKUP_INTERVAL}s")
         for tick in range(ticks):
             if tick == int(case.saves_stop_at * ticks):
-                self.member.stop()
-                self.member.start("--backup-interval=1h")
-                until(self.member.is_ready)
-            if tick >= ticks // 2 and self.disk.other_bytes < case.other_files * case.disk:
-                self.disk.other_bytes += min(int(case.other_step * case.disk), self.disk.free())
+                self._restart("--backup-interval=1h")
+            if tick >= ticks // 2:
+                self._write_other_files()
             self._tick(case.puts)
         for _ in range(int(12 / TICK)):  # The time for a full member to decide, and for `doctor` to hear of it.
-            self._tick(0)
+            if case.runaway:
+                self._write_other_files()
+            self._tick(case.puts if case.runaway else 0)
+        self._check_week()
         self._check_findings()
         self._check_recovery()
         return self.seen
+
+    def _save_week(self):
+        """The clocks jump from one day to the next. Keys are only added, so the week leaves no history to drop."""
+        until(self._names)
+        for _ in range(self._keys):
+            self._put()
+        self._revisions.clear()
+        for day in range(7):
+            self.client.put(f"order of day {day}", "paid")
+            before = self._names()
+            for address in [OWN_ADDRESS, *[node.address for node in self.cluster.nodes]]:
+                self.cluster.platform.world.machine(address).clock_error += DAY
+            until(lambda before=before: self._names() - before)
+            time.sleep(TICK)
+            self._week.append(Day(Catalog(self.place).choose(), data_of(self.client), datetime.now(UTC)))
+
+    def _restart(self, flag):
+        self._knows_of_loss = False
+        self.member.stop()
+        self.member.start(flag)
+        until(self.member.is_ready)
+
+    def _write_other_files(self):
+        case = self.case
+        fills_both = case.runaway and case.layout == "own volume"
+        for volume in [self.disk, self.backup_disk] if fills_both else [self.disk]:
+            if volume.other_bytes < case.other_files * volume.size:
+                volume.other_bytes += min(int(case.other_step * volume.size), volume.free())
 
     def _tick(self, puts):
         time.sleep(TICK)
@@ -160,12 +218,17 @@ class Operator:
         revision = self.client.put(f"{key}", self._dice.randbytes(self.case.disk // VALUES_PER_DISK)).revision
         self._revisions.append((revision, time.monotonic()))
 
+    def _names(self):
+        return {manifest.name for manifest in self.place.glob("*.manifest.json")}
+
     def _measure(self):
-        names = {each.name for each in self.place.glob("*.manifest.json")}
+        names = self._names()
         newest = self._recent[-1].newest if self._recent else 0
         if names and not (self._recent and names == self._recent[-1].names):
             newest = Catalog(self.place).choose().size
-        return Sizes(self.disk.free(), bytes_in(self.member.data / "table"), bytes_in(self.place), newest, names)
+        daily = min(sum(day.backup.added for day in self._week), int(PROTECTED_SHARE * self.backup_disk.size))
+        table = bytes_in(self.member.data / "table")
+        return Sizes(self.disk.free(), table, bytes_in(self.place), daily, newest, names)
 
     def _could_thin(self, sizes):
         """True if the older backups would give the member a noticeable room."""
@@ -192,7 +255,7 @@ class Operator:
         self.seen.add("history dropped")
         assert not self._could_thin(self._recent[-1]), "history goes for the room of backups"
         assert self.case.overwrites, "history goes although that frees nothing"
-        assert self.disk.other_bytes or now - lost_at >= 5, "the last seconds of the history go"
+        assert now - lost_at >= 5, "the last seconds of the history go"
         margin = MARGIN * self.case.disk
         assert any(each.free < 2 * margin + 2 * each.table for each in self._recent), "history goes on a roomy disk"
         is_needed = any(each.table > 0.7 * margin or each.free < 1.5 * margin for each in self._recent)
@@ -211,6 +274,7 @@ class Operator:
         if len(self._recent) < 2 or self._recent[-2].names <= now.names:
             return
         self.seen.add("backups thinned")
+        self._knows_of_loss = True
         assert now.names, "the newest backup goes"
         # A deletion frees up to one backup too much, and the next one may need twice the size of the last.
         step = 3 * max(each.newest for each in self._recent)
@@ -223,6 +287,30 @@ class Operator:
             # Backups may fill all but a tenth, or all but a MiB of a volume that is as small as these.
             assert self.backup_disk.free() < MIB + step, "backups go although their own volume has room"
 
+    def _check_week(self):
+        """As many days stay as fit into their part of the volume. Yesterday is restored, or else the oldest of them."""
+        left = [day for day in self._week if Path(day.backup.path).exists()]
+        fitting = int(PROTECTED_SHARE * self.backup_disk.size / max(day.backup.size for day in self._week))
+        assert len(left) >= min(fitting, len(self._week)), "a daily backup goes"
+        if not left:
+            return
+        day = self._week[-2] if left == self._week else left[0]
+        with self._new_cluster() as node:
+            self.cluster.run("backup", "restore", self.place, f"--to={day.end}", f"--endpoints={node.endpoint}")
+            assert data_of(self.cluster.client(node)) == day.data
+        if day is self._week[-2]:
+            self.seen.add("yesterday restored")
+
+    @contextmanager
+    def _new_cluster(self):
+        node = self.cluster.add()
+        node.machine.clock_error = self.member.machine.clock_error
+        node.start(f"--initial-cluster={node}={node.peer_url}")
+        until(node.is_ready)
+        yield node
+        node.kill()
+        self.cluster.nodes.remove(node)
+
     def findings(self):
         report = json.loads(self.cluster.run("doctor", "-o", "json", code=None))
         return {each["kind"] for each in report["findings"]}
@@ -232,20 +320,28 @@ class Operator:
         assert "space" not in kinds or not self._could_thin(self._measure()), "doctor blames the data for backups"
         if self.case.history in (0, DAY):
             assert ("short_history" in kinds) == ("history dropped" in self.seen), "doctor is wrong about the history"
-        if "backups thinned" in self.seen:
+        if self._knows_of_loss:
             assert kinds & {"backup_retention", "backup_failed"}, "doctor hides the loss of backups"
         if self.case.layout == "two devices":
             assert "backup_disk" in kinds, "doctor misses that the backups share the disk"
 
     def _check_recovery(self):
-        """Puts and backups go on once the other program's files are gone, if the present values leave them room."""
-        self.disk.other_bytes = 0
+        """Puts and saves resume once the other program's files are gone. New keys need a larger disk."""
+        self.disk.other_bytes = self.backup_disk.other_bytes = 0
+        if not self.case.overwrites:
+            self.disk.size *= 4
         sizes = self._measure()
-        if self.case.overwrites:
-            until(lambda: self.client.put("last", ""), 30)
-        has_room = self.backup_disk.size > 3 * sizes.newest + MIB and self.case.overwrites
-        if has_room and self.case.saves_stop_at == 1:
-            until(lambda: self._measure().names - sizes.names, 30)
+        data = sizes.newest if self.case.overwrites else sizes.table
+        self.backup_disk.size = max(self.backup_disk.size, sizes.daily + 3 * data + MIB)
+        until(lambda: self.client.put("last", ""), 30)
+        if self.case.saves_stop_at < 1:
+            self._restart(f"--backup-interval={BACKUP_INTERVAL}s")
+        put_at = datetime.now(UTC)
+        until(lambda: Catalog(self.place).choose().began > put_at, 30)
+
+
+def data_of(client):
+    return {pair.key: pair.value for pair in client.get_prefix("").kvs}
 
 
 @contextmanager
@@ -260,32 +356,36 @@ def operated(directory, case, monkeypatch, seed=0):
         yield Operator(cluster, case)
 
 
-@pytest.mark.parametrize("seed", range(60) if IS_SOAK else (1, 2, 3))  # These have each layout, and both kinds.
-def test_backups_go_before_history_and_history_before_puts(tmp_path, monkeypatch, seed):
+@pytest.mark.parametrize("seed", range(60) if IS_SOAK else (0, 1, 6))  # These have each runaway, on a shared disk.
+def test_yesterdays_data_outlasts_any_shortage_and_saves_resume(tmp_path, monkeypatch, seed):
     print(case := drawn(seed))
     with operated(tmp_path, case, monkeypatch, seed) as operator:
-        print(sorted(operator.run()))
+        print(sorted(seen := operator.run()))
+    if case.runaway:
+        assert "yesterday restored" in seen
+        assert seen & {"history dropped", "puts refused"} or case.history != DAY, "the runaway has caused no shortage"
 
 
 def test_backups_on_the_members_disk_cost_no_history(tmp_path, monkeypatch):
     with operated(tmp_path, Case(values=0.06, puts=1, seconds=16), monkeypatch) as operator:
-        assert operator.run() == {"backups thinned"}
+        assert operator.run() - {"yesterday restored"} == {"backups thinned"}
 
 
 def test_backups_under_another_device_number_cost_no_puts(tmp_path, monkeypatch):
     case = Case(members=1, layout="two devices", values=0.08, puts=1, seconds=24)
     with operated(tmp_path, case, monkeypatch) as operator:
-        assert operator.run() == {"backups thinned"}
+        assert operator.run() - {"yesterday restored"} == {"backups thinned"}
 
 
 def test_backups_yield_to_another_program_between_two_saves(tmp_path, monkeypatch):
     case = Case(members=1, values=0.04, puts=1, history=10, saves_stop_at=0.5, other_files=0.42)
     with operated(tmp_path, case, monkeypatch) as operator:
-        assert operator.run() == {"backups thinned"}
+        assert operator.run() - {"yesterday restored"} == {"backups thinned"}
 
 
-def test_a_small_volume_keeps_its_backups_although_the_member_lacks_room(tmp_path, monkeypatch):
+def test_a_small_volume_stays_full_and_gets_new_backups_although_the_member_lacks_room(tmp_path, monkeypatch):
     case = Case(members=1, layout="own volume", backup_volume=0.4, values=0.02, puts=1, history=10, other_files=1)
     with operated(tmp_path, replace(case, other_step=0.03), monkeypatch) as operator:
         assert {"backups thinned", "puts refused"} <= operator.run()
+        assert "the regular backup failed" not in operator.member.output()
         assert operator.most_backups >= 0.9 * operator.backup_disk.size - Catalog(operator.place).choose().size

@@ -60,6 +60,13 @@ def test_growing_data_stops_the_saves_before_it_takes_a_daily_backup(tmp_path, m
     save(size, 1)
 
 
+def test_each_calendar_day_keeps_a_backup_although_the_machine_is_mostly_off(saver):
+    """Series time then advances by only two hours a day."""
+    saver.keep, saver.size, saver.room = 24, 30, 460
+    Cluster(saver).save(1, 24 + 2, 48 + 3, *range(48 + 4, 48 + 10))
+    assert saver.hours() == [1, 2, 3, 7, 8, 9]
+
+
 @pytest.fixture
 def full(saver):
     """A cluster whose eight backups fill their volume."""

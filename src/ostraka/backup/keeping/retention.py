@@ -189,7 +189,8 @@ class Retention:
         for point in self._points(backups):
             backup = backups[point.name]
             if point.is_whole and not backup.is_empty and self.found.has_files(backup):
-                sizes[point] = {chain_of(part.file) or part.file: part.size for part in backup.parts}
+                dated = point._replace(date=backup.began.toordinal())
+                sizes[dated] = {chain_of(part.file) or part.file: part.size for part in backup.parts}
         return {point.name for point in protected(sizes, self._rule, volume)}
 
     def spare_size(self, is_whole: Callable[[Manifest], bool]) -> int:

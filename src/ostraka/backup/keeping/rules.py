@@ -23,6 +23,7 @@ class Point(NamedTuple):
     name: str
     time: int  # See `series_time`.
     is_whole: bool = True
+    date: int = 0  # The calendar day in UTC, as an ordinal. Only `protected` needs it.
 
 
 class Rule(NamedTuple):
@@ -74,7 +75,11 @@ def protected(sizes: Mapping[Point, Mapping[str, int]], rule: Rule, volume: int)
     Free space is no input. A runaway writer takes any amount of it, and these backups are needed to undo its writes.
     """
     points = list(sizes)
-    daily = points[:1] + [point for before, point in pairwise(points) if _slot_begun(before, point) == DAY]
+    daily = points[:1]
+    for before, point in pairwise(points):
+        # `kept` follows series time. On a machine that is often off, one of its days spans several calendar days.
+        if _slot_begun(before, point) == DAY or point.date != before.date:
+            daily.append(point)
     chosen: set[Point] = set()
     used: dict[str, int] = {}
     for point in reversed(eviction_order(daily, rule)):

@@ -80,7 +80,7 @@ class RegularSave(ClusterSave):
             raise OSError(
                 f"{directory} lacks {ceil(missing / (1 << 20))} MiB for the backup, which must leave "
                 f"{room.margin >> 20} MiB of that disk free, and {reason}; make room, as with "
-                "`ostraka backup retire --delete`, or give --backup-dir a larger disk"
+                "`ostraka backup retire --delete` for an old series, or give --backup-dir a larger disk"
             )
 
     def _is_whole(self, manifest: Manifest) -> bool:

@@ -24,8 +24,8 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from ostraka.model.declarations import Types, classes_of, fields_of, item_types
-from ostraka.model.shapes import SCALARS, set_field
+from ostraka.model.declarations import Types, classes_of, fields_of, is_model, item_types
+from ostraka.model.shapes import SCALARS, get_field, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged, is_standard
 
 Steps = tuple[str | int, ...]
@@ -92,7 +92,8 @@ def is_plainly_same(before: Any, after: Any) -> bool:
         before, after = [*before, *before.values()], [*after, *after.values()]
     elif fields := fields_of(kind):  # A record's `==` may ignore fields.
         names = (*fields, _EXTRAS)
-        before, after = [getattr(before, name, None) for name in names], [getattr(after, name, None) for name in names]
+        get: Any = get_field if is_model(kind) else getattr  # `getattr` is faster.
+        before, after = [get(before, name, None) for name in names], [get(after, name, None) for name in names]
     elif kind not in (list, tuple):
         return kind is datetime and before.tzinfo is after.tzinfo and (before, before.fold) == (after, after.fold)
     if _ATOMS.issuperset(kinds := [*map(type, before)]):
@@ -127,7 +128,7 @@ def with_part(value: Any, path: Steps, part: Any) -> Any:
         return part
     step, rest = path[0], path[1:]
     if isinstance(step, str):
-        set_field(value, step, with_part(getattr(value, step), rest, part))
+        set_field(value, step, with_part(get_field(value, step), rest, part))
     elif isinstance(value, tuple):
         return tuple.__new__(type(value), with_part(list(value), path, part))
     else:
@@ -155,7 +156,7 @@ def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str |
         if isinstance(after, type(before)):
             declared |= {_EXTRAS: (Any,)} if hasattr(after, _EXTRAS) else {}
             return [
-                (name, getattr(before, name, None), getattr(after, name, None), declared[name]) for name in declared
+                (name, get_field(before, name, None), get_field(after, name, None), declared[name]) for name in declared
             ]
         tag = getattr(getattr(after, "__struct_config__", None), "tag_field", None)
         names = {tag, *(field.stored_name for field in fields.values()), *(getattr(after, _EXTRAS, None) or ())}
@@ -163,9 +164,9 @@ def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str |
             return None
         # A dict is the input of a new record, so validators may change its scalars.
         return [
-            (name, part, getattr(after, name), field.types)
+            (name, part, get_field(after, name), field.types)
             for name, field in fields.items()
-            if type(part := before.get(field.stored_name)) not in SCALARS or getattr(after, name) is None
+            if type(part := before.get(field.stored_name)) not in SCALARS or get_field(after, name) is None
         ]
     if isinstance(before, dict) and isinstance(after, dict) and len(before) == len(after):
         keys = _in_order_of(after, before)

@@ -121,9 +121,22 @@ def _subclass_without_hook(kind: Any) -> Any:
     return type(kind)(kind.__name__, (kind,), {"__post_init__": lambda _: None})
 
 
+def get_field(record: Any, name: str, *default: Any) -> Any:
+    """As `getattr`, but a deprecated field of pydantic causes no warning, which a program may turn into an error."""
+    if _has_model_field(record, name):
+        return vars(record)[name]
+    return getattr(record, name, *default)
+
+
 def set_field(record: Any, name: str, value: Any) -> None:
-    """Set an attribute of a record, even if it is frozen."""
+    """Set an attribute of a record, even if it is frozen or deprecated."""
     if isinstance(record, msgspec.Struct) and name in record.__struct_fields__:
         msgspec.structs.force_setattr(record, name, value)
+    elif _has_model_field(record, name):
+        vars(record)[name] = value
     else:
         object.__setattr__(record, name, value)
+
+
+def _has_model_field(record: Any, name: str) -> bool:
+    return hasattr(record, "__pydantic_fields_set__") and name in vars(record)

@@ -29,6 +29,7 @@ from ostraka.client.transactions import UNCOMMITTED, Answer, AsyncTransaction
 from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
+from ostraka.model.shapes import get_field
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
@@ -189,7 +190,7 @@ class AsyncCollection(Generic[Row]):
 
         async def insert(t: AsyncTransaction) -> CheckedSchema | None:
             if await t._value(self._indexes.row_prefix + key) is not None:
-                given = ", ".join(f"{name}={getattr(row, name)!r}" for name in self._type.key_names)
+                given = ", ".join(f"{name}={get_field(row, name)!r}" for name in self._type.key_names)
                 raise AlreadyExists(f"{self.name} has the row {given} already: use put() to replace it")
             schema = await self._indexes.checked_schema(t)
             await self._indexes.write_row(t, key, data, schema)
@@ -204,7 +205,8 @@ class AsyncCollection(Generic[Row]):
     async def update(self, key: RowKey, /, **fields: Any) -> Row | None:
         """Change these fields of a row, and return the new row: `update(7, state="paid")`. None: there is no such row.
 
-        Raises the errors of `put`, and ValueError for an unknown field or another key.
+        Raises the errors of `put`, and ValueError for an unknown field or another key. If pydantic refuses a value, its
+        ValidationError is the `__cause__` of the ValueError.
         """
         if isinstance(key, self._type.row_class):
             raise TypeError(f"update takes the key of a row, not the row: give its {', '.join(self._type.key_names)}")
@@ -221,7 +223,7 @@ class AsyncCollection(Generic[Row]):
             # This reader keeps a varying default that the transaction has already seen.
             row, _ = await self._reader_in(t).row(stored_key, stored, t._revision_of(stored_key))
             self._type.assign(row, fields)
-            new_key, replacing = self._type.encode(row)
+            new_key, replacing = self._type.encode(row, assigned=fields)
             if new_key not in spellings:
                 names = ", ".join(self._type.key_names)
                 raise ValueError(f"update can't change the key ({names}): delete and insert the row in one transaction")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -11,6 +11,15 @@ import msgspec.inspect
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.validation import (
+    is_pydantic,
+    validate_assignments,
+    validates_assignments,
+    validation_error_in,
+    warn_of_frozen_fields,
+    warn_of_skipped_checks,
+    without_values,
+)
 from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.nodes import node_of
@@ -57,19 +66,19 @@ class RowType(Generic[Row]):
         return tuple(self.searched[name].stored for name in self.stored_names(names))
 
     def encode(
-        self, row: Row, reader: Codec | None = None, read_from: bytes = b""
+        self, row: Row, reader: Codec | None = None, read_from: bytes = b"", assigned: Collection[str] = ()
     ) -> tuple[bytes, Callable[[bytes | None], bytes]]:
         """The encoded key of a row, and a function from the stored JSON of that key to its new JSON.
 
         Both raise TypeError or ValueError: see `Codec.encode`, also for `reader`. `read_from`: the row's JSON in a
-        rewrite.
+        rewrite. `assigned`: the names of the fields that `assign` has set.
         """
         if not isinstance(row, self.row_class):
             raise TypeError(f"the rows of this collection are {self.row_class.__name__}, not {type(row).__name__}")
         codec = self._codec.for_changes_of(read_from, reader) if read_from else self._codec
-        with self._naming("the new row"):
+        with self._naming():
             unchanged = codec.encode_unchanged(row)
-            data = unchanged or codec.encode(row)
+            data = unchanged or codec.encode_changed(row, None)
             key = self.key_of(data)
             if not unchanged:
                 codec.warn_if_changed(row, data)
@@ -77,10 +86,14 @@ class RowType(Generic[Row]):
         def replacing(stored: bytes | None) -> bytes:
             if stored is None:
                 return data
-            with self._naming("the new row"):
-                if unchanged:
-                    return codec.with_unknown_fields(data, stored, reader)
-                return codec.encode(row, stored, reader)
+            with self._naming():
+                new = unchanged or codec.encode_changed(row, stored)
+                if assigned and is_pydantic(self.row_class) and not validates_assignments(self.row_class):
+                    changed = self._changed_fields(assigned, stored, new)
+                    warn_of_frozen_fields(self.row_class, changed)
+                    if changed and not unchanged:
+                        warn_of_skipped_checks(row, changed, codec, new)
+                return codec.with_unknown_fields(new, stored, reader)
 
         return key, replacing
 
@@ -99,23 +112,16 @@ class RowType(Generic[Row]):
         """
         for name, value in fields.items():
             set_field(row, name, value)
-        kind: Any = self.row_class
-        if (getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})).get("validate_assignment"):
-            self._validate_assignments(row, {name: fields[name] for name in fields if name not in self.key_names})
+        if validates_assignments(self.row_class):
+            # As in the constructor, a validator sees the validated values of the fields before its own.
+            names = [name for name in self._fields if name in fields and name not in self.key_names]
+            with self._naming():
+                validate_assignments(row, {name: fields[name] for name in names})
 
-    def _validate_assignments(self, row: Any, fields: Mapping[str, Any]) -> None:
-        """Let pydantic convert and check fields that are already set, so that no check sees half of the change."""
-        validate = row.__pydantic_validator__.validate_assignment
-        failed = []
-        for name, value in fields.items():
-            try:
-                validate(row, name, value)
-            except (TypeError, ValueError, AttributeError):
-                # A check of the whole row may have met a later value that is not converted yet.
-                failed.append(name)
-        with self._naming("the new row"):
-            for name in failed:
-                validate(row, name, fields[name])
+    def _changed_fields(self, names: Collection[str], stored: bytes, data: bytes) -> list[str]:
+        """Those of these fields that differ between two rows' JSON, except for the key."""
+        old, new = msgspec.json.decode(stored), msgspec.json.decode(data)
+        return [name for name in names if name not in self.key_names and old.get(name) != new.get(name)]
 
     def key_of(self, data: bytes) -> bytes:
         """The encoded key in a row's JSON. Raises ValueError."""
@@ -202,11 +208,18 @@ class RowType(Generic[Row]):
         return data
 
     @contextmanager
-    def _naming(self, name: object) -> Iterator[None]:
+    def _naming(self, key: bytes | None = None) -> Iterator[None]:
+        """Name the row in an error, and leave out the values that pydantic quotes. No `key`: it is the new row."""
         try:
             yield
         except (ValueError, RecursionError, msgspec.DecodeError) as error:
-            raise ValueError(f"{name} is no valid {self.row_class.__name__}: {error}") from None
+            reason, cause = str(error), None
+            if (quoting := validation_error_in(error)) is not None:
+                cause = without_values([quoting])
+                reason = reason.replace(str(quoting), str(cause))
+            name = "the new row" if key is None else repr(key)
+            # A stored row gives no cause, so that a service does not blame it on the request.
+            raise ValueError(f"{name} is no valid {self.row_class.__name__}: {reason}") from (None if key else cause)
 
 
 def as_tuple(names: Names) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.frozen_dates import real_class, real_value
 from ostraka.client.typed_json.hooks import hooks_of
 from ostraka.model.declarations import classes_of, fields_of, is_model
+from ostraka.model.shapes import get_field
 
 _NUMBERS: Final = (int, float, Decimal)
 _PYDANTIC_CLASSES: Final = {
@@ -155,7 +156,7 @@ class SearchField:
             with suppress(TypeError, ValueError, AttributeError):  # It may be in the form that a serializer writes.
                 row = _partial_model(self._row_class, {})
                 self._row_class.__pydantic_validator__.validate_assignment(row, self.name, value)
-                if self._serialized(typed := getattr(row, self.name)) == _plain(value):
+                if self._serialized(typed := get_field(row, self.name)) == _plain(value):
                     return typed
         raise ValueError("it has another type")
 

@@ -76,7 +76,7 @@ class Codec:
         `reader`: the codec that has read that JSON, if it is another one. Then the fields of its class are not kept.
         Raises TypeError or ValueError if the value does not fit its class, or if data would vanish.
         """
-        data = self.encode_unchanged(value) or self._encode_changed(value, replacing)
+        data = self.encode_unchanged(value) or self.encode_changed(value, replacing)
         return data if replacing is None else self.with_unknown_fields(data, replacing, reader)
 
     def for_changes_of(self, stored: bytes, reader: Codec | None = None) -> Codec:
@@ -96,8 +96,8 @@ class Codec:
             remember(value, {})
         return data
 
-    def _encode_changed(self, value: Any, stored: bytes | None) -> bytes:
-        """Encode a value that its class changes.
+    def encode_changed(self, value: Any, stored: bytes | None) -> bytes:
+        """Encode a value for which `encode_unchanged` has returned None.
 
         Start with the class's result, so that indexes see what readers see, and put back the parts that stay.
         """
@@ -163,6 +163,10 @@ class Codec:
                 if fields := [(type(node.value), str(step)) for node, step in steps if node.fields]:
                     self._advise(*fields[-1])
                     return
+
+    def overruled_parts(self, data: bytes) -> Iterator[Difference]:
+        """The parts that a read returns as they are stored, although the class gives other values."""
+        return differences(self.decode(data), self._validated(data), self._types)
 
     def _advise(self, kind: type, name: str) -> None:
         if self._guesses:

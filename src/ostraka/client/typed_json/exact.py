@@ -101,7 +101,7 @@ class ExactCodec(Codec):
     def _needs_origins(self, records: list[Any]) -> bool:
         return False
 
-    def _encode_changed(self, value: Any, stored: bytes | None) -> bytes:
+    def encode_changed(self, value: Any, stored: bytes | None) -> bytes:
         # The decoded value is stored, so that indexes see converted parts as readers do.
         result = self._decoded_copy(value)
         found = list(changes(value, result, self._types))

@@ -10,6 +10,7 @@ from typing import Any
 from ostraka.client.typed_json.origins import parts_of
 from ostraka.model.declarations import Types, fields_of
 from ostraka.model.differences import Difference, Steps, differences
+from ostraka.model.shapes import get_field
 
 
 def changes(value: Any, decoded: Any, types: Types, path: Steps = ()) -> Iterator[Difference]:
@@ -19,10 +20,10 @@ def changes(value: Any, decoded: Any, types: Types, path: Steps = ()) -> Iterato
         if own is None or declared is None or type(each.before) is type(each.after):
             yield each
         elif isinstance(each.before, type(each.after)) and not any(
-            _has_data(getattr(each.before, name, None), own[name].default) for name in own.keys() - declared.keys()
+            _has_data(get_field(each.before, name, None), own[name].default) for name in own.keys() - declared.keys()
         ):
             for name, field in declared.items():
-                one, other = getattr(each.before, name, None), getattr(each.after, name, None)
+                one, other = get_field(each.before, name, None), get_field(each.after, name, None)
                 yield from changes(one, other, field.types, (*each.path, name))
         else:
             yield each

@@ -10,7 +10,7 @@ import msgspec
 from ostraka.client.typed_json import plain
 from ostraka.model.declarations import DeclaredField, fields_of, is_model
 from ostraka.model.differences import SEQUENCES, SETS, Steps
-from ostraka.model.shapes import Shape, TooDeep
+from ostraka.model.shapes import Shape, TooDeep, get_field
 
 
 class Node:
@@ -49,7 +49,7 @@ class Node:
         value, json = self.value, self.json
         for name, field in self.fields.items():
             if field.stored_name in json:
-                yield name, getattr(value, name, None), field.stored_name
+                yield name, get_field(value, name, None), field.stored_name
         if isinstance(value, dict) and isinstance(json, dict):
             for step, ((key, part), slot) in enumerate(zip(value.items(), json, strict=False)):
                 yield step, part, key if type(key) is str and key in json else slot

@@ -16,7 +16,7 @@ from ostraka.client.typed_json import plain
 from ostraka.client.typed_json.derived import derived_fields
 from ostraka.model.declarations import fields_of
 from ostraka.model.differences import SEQUENCES, SETS
-from ostraka.model.shapes import SCALARS
+from ostraka.model.shapes import SCALARS, get_field
 
 
 class Origin(NamedTuple):
@@ -57,6 +57,6 @@ def parts_of(value: Any) -> Iterator[Any]:
         if type(part) in SCALARS:
             continue
         if fields := fields_of(type(part)):
-            parts += [getattr(part, name, None) for name in fields]
+            parts += [get_field(part, name, None) for name in fields]
         elif isinstance(part, (dict, *SEQUENCES, *SETS)):
             parts += part.values() if isinstance(part, dict) else part

@@ -380,6 +380,19 @@ class AsyncTransaction(AsyncBasicKV):
             if (reply.header.revision if pair is None else pair.mod_revision) <= self._snapshot:
                 self._loaded[key] = pair
 
+    async def _ranges(self, queries: Sequence[etcd.RangeRequest]) -> list[Any]:
+        """Answer several queries after the first read, usually with one request."""
+        self._check_open()
+        if len(queries) > 1 and not any(map(self._written_keys, queries)):
+            request = etcd.TxnRequest()
+            for query in queries:
+                request.success.add(request_range=query).request_range.revision = self._snapshot
+            with suppress(Refused, Compacted, FutureRevision):  # Single queries succeed, or raise the usual errors.
+                reply = await self._calls.unary(TXN, request, writes=False)
+                self._reads.update(((query.key, query.range_end), None) for query in queries)
+                return [response.response_range for response in reply.responses]
+        return [await self._range(query, None) for query in queries]
+
     def _load_with_first_read(self, prefix: bytes, further_key: bytes) -> None:
         """Ask for the mapped keys of the first range: see `api.mapped_ranges`. `_load` skips those that have come."""
         self._mapping = mapping_metadata(prefix, further_key)

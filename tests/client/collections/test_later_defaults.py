@@ -5,7 +5,8 @@ import pytest
 from ostraka.client import unique
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.typed_json.advice import warn_once
-from ostraka.errors import NoSpace
+from ostraka.errors import Conflict, NoSpace
+from tests.client.collections.counting import counted_requests
 from tests.client.typed_json.records import record
 from tests.virtual.cluster import virtual_cluster
 
@@ -114,10 +115,129 @@ def test_a_lookup_that_cannot_store_defaults_does_not_try_each_row(cluster, monk
     deploy(client, "tasks", BY_RANK, rank=int)[0].build_indexes()
     tried = []
 
-    async def refuse(indexes, t, key):
+    async def refuse(indexes, t, key, chosen=None):
         tried.append(key)
         raise NoSpace("the database is full")
 
     monkeypatch.setattr(Indexes, "complete_row", refuse)
     assert deploy(client, "tasks", BY_RANK, rank=(int, 0))[0].count(index=BY_RANK, end=(7, 5)) == 150
     assert 0 < len(tried) < 150
+
+
+def store_ranks_of_none(client, count, index=BY_RANK):
+    """Rows with None, and one with the rank 3. Returns the collection and class that have written them."""
+    optional, row = deploy(client, "tasks", index, rank=int | None)
+    optional.put_many(row(id=number, user=7, rank=None) for number in range(count))
+    optional.put(row(id=-1, user=7, rank=3))
+    return optional, row
+
+
+def repeated(client, lookup):
+    """The result of a lookup's third run, and its number of requests."""
+    lookup()
+    lookup()
+    with counted_requests(client) as requests:
+        return lookup(), len(requests)
+
+
+@pytest.mark.parametrize("default", [0, lambda: 0], ids=["constant", "factory"])
+@pytest.mark.parametrize("fields", [("rank",), BY_RANK])
+@pytest.mark.parametrize("keyspace", ["", "sharded"])
+def test_rows_with_none_cost_a_repeated_lookup_nothing(cluster, caplog, keyspace, fields, default):
+    if keyspace:
+        cluster.run("keyspace", "create", keyspace, "--sharded")
+    client = cluster.client(keyspace=keyspace)
+    optional, optional_row = store_ranks_of_none(client, 120, fields)
+    rows, row = deploy(client, "tasks", fields, rank=(int, default))
+    values = dict(zip(fields, (7, 3)[-len(fields) :], strict=True))
+
+    def find_in_transaction():
+        with client.transaction() as t:
+            return rows.within(t).find(**values)
+
+    lookups = [lambda: rows.find(**values), find_in_transaction]
+    with_none = [repeated(client, lookup) for lookup in lookups]
+    assert with_none[0] == ([row(id=-1, user=7, rank=3)], 3 if keyspace else 2)
+    assert "rewrite(" in caplog.text
+    optional.put_many(optional_row(id=number, user=7, rank=1) for number in range(120))
+    assert [repeated(client, lookup) for lookup in lookups] == with_none
+
+
+def test_a_later_field_with_a_factory_costs_no_third_request(cluster):
+    client = cluster.client()
+    rows, row = deploy(client, "tasks", BY_RANK, rank=(int, lambda: 0))
+    rows.put_many(row(id=number, user=number) for number in range(3))
+    rows.find(user=0, rank=0)
+    with counted_requests(client) as requests:
+        assert rows.find(user=1, rank=0) == [row(id=1, user=1)]
+    assert len(requests) == 2
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_a_new_row_without_the_field_is_found_among_rows_with_none(cluster, has_mark):
+    client = cluster.client()
+    optional, _ = store_ranks_of_none(client, 5)
+    rows, row = deploy(client, "tasks", BY_RANK, rank=(int, 0))
+    assert repeated(client, lambda: rows.find(user=7, rank=0))[0] == []
+    optional.delete(0)  # The number of entries stays the same.
+    oldest, oldest_row = deploy(client, "tasks")
+    oldest.put(oldest_row(id=9, user=7))
+    if not has_mark:
+        [mark] = client.get_prefix("tasks/@incomplete/").kvs
+        client.delete(mark.key)
+    assert rows.find(user=7, rank=0) == [row(id=9, user=7)]
+
+
+def test_a_row_that_did_not_fit_is_found_after_its_correction(cluster):
+    client = cluster.client()
+    loose, loose_row = deploy(client, "tasks", note=int | str)
+    loose.put_many(loose_row(id=number, user=7, note="text") for number in range(5))
+    deploy(client, "tasks", BY_RANK, rank=int)[0].build_indexes()
+    rows, row = deploy(client, "tasks", BY_RANK, note=int, rank=(int, 0))
+    rows.put(row(id=9, user=8, note=0))
+    assert repeated(client, lambda: rows.find(user=7, rank=0)) == ([], 2)
+    loose.put(loose_row(id=1, user=7, note=1))
+    assert rows.find(user=7, rank=0) == [row(id=1, user=7, note=1)]
+
+
+def test_an_older_snapshot_does_not_trust_what_a_later_lookup_has_seen(cluster):
+    client = cluster.client()
+    older, older_row = deploy(client, "tasks")
+    older.put(older_row(id=1, user=7))
+    optional, optional_row = deploy(client, "tasks", "rank", rank=int | None)
+    deploy(client, "tasks", "rank", rank=int)[0].build_indexes()
+    rows, row = deploy(client, "tasks", "rank", rank=(int, 0))
+    with pytest.raises(Conflict), client.transaction() as t:
+        t.get("snapshot")
+        optional.put(optional_row(id=2, user=7, rank=None))
+        assert repeated(client, lambda: rows.find(rank=0)) == ([row(id=1, user=7)], 2)
+        assert rows.within(t).find(rank=0) == [row(id=1, user=7)]
+
+
+def test_a_lookup_tries_one_row_while_the_database_is_full_and_all_afterwards(cluster, monkeypatch):
+    client = cluster.client()
+    store_older_rows(client, "tasks", BY_RANK)
+    rows, _ = deploy(client, "tasks", BY_RANK, rank=(int, 0))
+    tried = []
+
+    async def refuse(indexes, t, key, chosen=None):
+        tried.append(key)
+        raise NoSpace("the database is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Indexes, "complete_row", refuse)
+        rows.count(index=BY_RANK, prefix=(7, 0))
+    assert len(tried) == 1
+    assert rows.count(index=BY_RANK, prefix=(7, 0)) == 10
+
+
+def test_duplicate_defaults_are_not_tried_until_their_value_is_free(cluster):
+    client = cluster.client()
+    older, row = deploy(client, "tasks")
+    older.put_many(row(id=number, user=7) for number in range(50))
+    deploy(client, "tasks", unique(*BY_RANK), rank=int)[0].build_indexes()
+    rows, _ = deploy(client, "tasks", unique(*BY_RANK), rank=(int, 0))
+    [owner], requests = repeated(client, lambda: rows.find(user=7, rank=0))
+    assert requests < 20
+    rows.delete(owner.id)
+    assert len(rows.find(user=7, rank=0)) == 1

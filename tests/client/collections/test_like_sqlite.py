@@ -12,6 +12,7 @@ import pytest
 
 from ostraka.client import unique
 from ostraka.errors import AlreadyExists
+from tests.client.collections.counting import counted_requests
 from tests.client.typed_json.records import KINDS, record
 from tests.seeds import share
 from tests.virtual.cluster import virtual_cluster
@@ -19,6 +20,7 @@ from tests.virtual.cluster import virtual_cluster
 pytestmark = pytest.mark.medium
 
 CALLS = 60  # For each deploy.
+MAX_FIND_REQUESTS = 2  # For a repeated lookup: its rows, and the search for rows that lack a default.
 VALUES = {
     "id": range(-2, 14),
     "agent": ["", "ann", "ann #2", "bob"],
@@ -114,6 +116,12 @@ class Trial:
         condition = " AND ".join(f"{name} IS :{name}" for name in values)
         expected = self.rows_where(program, condition, values, ", ".join([*index, "id"]))
         self.assert_same(program.rows.find(**values), expected, index)
+        self.repeat_find(program, values, expected, index)
+
+    def repeat_find(self, program, values, expected, index):
+        with counted_requests(self.client) as requests:
+            self.assert_same(program.rows.find(**values), expected, index)
+        assert len(requests) <= MAX_FIND_REQUESTS, values
 
     def selection(self, index):
         """Random bounds as the arguments of a call, and as SQL with its values."""
@@ -192,6 +200,17 @@ def test_each_call_has_the_result_of_sqlite(tmp_path, seed):
             expected = trial.rows_where(third, "agent = ? AND rank < 5", [agent])
             assert third.rows.count(index=by_rank, prefix=agent, end=(agent, 5)) == len(expected)
         trial.run(first, third)
+
+        # A class that allows None stores rows that no lookup can give the default.
+        optional = trial.deploy(by_state, by_rank, note=(str, ""), rank=int | None)
+        for key in range(20, 25):
+            optional.rows.put(optional.row(id=key, agent=VALUES["agent"][key % 2], state=None, rank=None))
+        for agent in VALUES["agent"]:
+            values = {"agent": agent, "rank": default}
+            expected = trial.rows_where(third, "agent = :agent AND rank = :rank", values)
+            trial.assert_same(third.rows.find(**values), expected, by_rank)
+            trial.repeat_find(third, values, expected, by_rank)
+        assert optional.rows.delete_many(index="id", start=20) == 5
         third.rows.rewrite("ranks")
         trial.unsorted = None
 

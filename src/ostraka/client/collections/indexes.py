@@ -63,6 +63,13 @@ class CheckedSchema(NamedTuple):
     pairs: Mapping[bytes, KeyValue]
 
 
+class Unrepairable(NamedTuple):
+    """The number of entries with a prefix at a revision, if no lookup can move any of them to a default."""
+
+    entries: int = 0
+    revision: int = 0
+
+
 class Values(Protocol):
     """The stored values on which the writes of a row depend. Usually, a transaction reads them."""
 
@@ -139,6 +146,7 @@ class Indexes(IndexEntries):
         self._last_unvalidated = 0  # A revision at which it was missing.
         self._schema_key: Final = f"{name}/@schema".encode()
         self.declared: Final = declared
+        self.unrepairable: Final[dict[object, Unrepairable]] = {}  # See `RowReader.complete_index`.
 
     def _progress_key(self, index: IndexSchema) -> bytes:
         """The key with the last row that a build has reached. In the schema, each step would abort all writers."""

@@ -8,16 +8,19 @@ write. It is a part of the program's transaction only if that one looks the row 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 
 import msgspec
 
-from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
+from ostraka.api import etcd
+from ostraka.client.collections.indexes import Indexes, IndexSchema, Unrepairable, next_step
 from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.operations import prefix_end
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
@@ -25,6 +28,26 @@ from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenie
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
+
+MAX_UNREPAIRABLE_SEARCHES: Final = 10_000  # A collection that remembers more of them forgets them all.
+CHECKED_ROWS: Final = 25  # Rows whose unique values one request reads. Servers limit its number of operations.
+
+_Repairs = dict[bytes, dict[bytes, bytes]]
+"""For the key of a row: its stored JSON with the completed one, as `complete_row` takes them."""
+
+
+class _Search(NamedTuple):
+    """A prefix of marks or index entries, whose values are the keys of rows that may be incomplete."""
+
+    prefix: bytes
+    null_position: int | None  # The field of the index that is null in these entries. None: they are marks.
+    may_write: bool
+
+
+class _StoredRow(NamedTuple):
+    key: bytes
+    value: bytes
+    revision: int
 
 
 class _Completion(NamedTuple):
@@ -81,60 +104,145 @@ class RowReader(Generic[Row]):
     async def complete_index(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> bool:
         """Complete the rows that a lookup would miss, since the index has them under a wrong default.
 
-        Returns True if it has found any.
+        Returns True if it has found any. Otherwise it takes one request at most, even if rows can't be repaired.
         """
-        stored = await self._indexes.stored(t, index)
-        fields = [self._type.searched[each.name] for each in index.fields]
-        places: dict[bytes, int | None] = {}  # Prefixes whose values are keys of rows, with the field that is null.
-        if stored.fields != index.fields or any(each.may_be_computed for each in fields):
-            places[self._indexes.marks_of(index)] = None
-        for position, field in enumerate(fields):
-            if stored.fields[position].default is None and field.has_default and not field.is_optional:
-                # Older clients and the build of an index write no marks.
-                places |= dict.fromkeys(ranges.null_prefixes(position), position)
+        searches = await self._searches(t, index, ranges)
+        known = [self._indexes.unrepairable.get(search, Unrepairable()) for search in searches]
+        queries = [
+            etcd.RangeRequest(
+                key=search.prefix,
+                range_end=prefix_end(search.prefix),
+                min_mod_revision=unrepairable.revision and unrepairable.revision + 1,
+                limit=1,
+                keys_only=True,
+            )
+            for search, unrepairable in zip(searches, known, strict=True)
+        ]
         has_found = False
-        for prefix, null_position in places.items():
-            # In the program's transaction, these writes can fail its commit. Released programs have looked up later
-            # fields without them.
-            complete = self._is_complete if self._own is not None and null_position else self._try_complete
-            after, is_last = None, False
-            while not is_last:
-                pairs, is_last = await next_step(t, prefix, after)
-                if pairs:
-                    after, has_found = pairs[-1].key, True
-                    await to_loop()
-                    if not all(await asyncio.gather(*(complete(index, pair.value) for pair in pairs))):
-                        self._warn_of_missed_rows(index)
-                        if null_position is not None:
-                            ranges.assume_default(null_position)
-                        break  # Otherwise each lookup would try all of these rows again.
+        for search, unrepairable, reply in zip(searches, known, await t._ranges(queries), strict=True):
+            # An older snapshot or a restored backup can have further entries that are not newer.
+            is_known = not reply.kvs and reply.count <= unrepairable.entries and t._snapshot >= unrepairable.revision
+            if reply.count and not is_known:
+                has_found = True
+                await to_loop()
+                if not await self._complete_all(t, index, search):
+                    self._warn_of_missed_rows(index)
+                    if search.null_position is not None:
+                        ranges.assume_default(search.null_position)
         return has_found
 
-    async def _is_complete(self, index: IndexSchema, key: bytes) -> bool:
-        t = await self.transaction()
-        return not lacks_field(await t._value(self._indexes.row_prefix + key), index.fields)
+    async def _searches(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> list[_Search]:
+        stored = await self._indexes.stored(t, index)
+        fields = [self._type.searched[field.name] for field in index.fields]
+        searches = []
+        if stored.fields != index.fields or any(field.may_be_computed for field in fields):
+            searches.append(_Search(self._indexes.marks_of(index), None, may_write=True))
+        for position, field in enumerate(fields):
+            if stored.fields[position].default is None and field.has_default and not field.is_optional:
+                # In the program's transaction, writes can fail its commit. Released programs have looked up later
+                # fields without them.
+                may_write = self._own is None or position == 0
+                # Older clients and the build of an index write no marks.
+                searches += [_Search(prefix, position, may_write) for prefix in ranges.null_prefixes(position)]
+        return searches
 
-    async def _try_complete(self, index: IndexSchema, key: bytes) -> bool:
-        """Store a row's defaults, and remove its mark. Returns False if that is refused."""
-        row_key = self._indexes.row_prefix + key
-        mark = self._indexes.marks_of(index) + key
+    async def _complete_all(self, t: AsyncTransaction, index: IndexSchema, search: _Search) -> bool:
+        """Complete the rows of a search, or remember that none can be repaired. Returns False if that is refused."""
+        entries = unrepairable = 0
+        after, is_last = None, False
+        while not is_last:
+            pairs, is_last = await next_step(t, search.prefix, after)
+            if not pairs:
+                break
+            after = pairs[-1].key
+            keys = [self._indexes.row_prefix + pair.value for pair in pairs]
+            rows = await _rows_of(t, keys)
+            if search.may_write:
+                repairs = await self._repairs(t, rows)
+            elif any(lacks_field(row.value, index.fields) for row in rows):
+                return False
+            else:
+                repairs = {}
+            if search.null_position is None:  # A mark is removed even if its row stays as it is.
+                repairs = {key: repairs.get(key, {}) for key in keys}
+            entries += len(keys)
+            unrepairable += len(keys) - len(repairs)
+            if repairs and not await self._store_repairs(index, repairs):
+                return False  # Otherwise each lookup would try all of these rows again.
+        if unrepairable:
+            self._warn_of_unrepairable_rows(index)
+        if unrepairable == entries > 0 and not any(key.startswith(self._indexes.row_prefix) for key in t._writes):
+            if len(self._indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
+                self._indexes.unrepairable.clear()
+            self._indexes.unrepairable[search] = Unrepairable(entries, t._snapshot)
+        return True
+
+    async def _repairs(self, t: AsyncTransaction, rows: Sequence[_StoredRow]) -> _Repairs:
+        """The rows that fit the class, and lack a default that must be stored."""
+        repairs = {}
+        for key, data, revision in rows:
+            with suppress(ValueError):
+                if (completed := (await self._indexes.decode(t, key, data, revision))[1]) != data:
+                    repairs[key] = {data: completed}
+        return repairs
+
+    async def _store_repairs(self, index: IndexSchema, repairs: _Repairs) -> bool:
+        """Store the defaults of rows, and remove their marks. Returns False if any of that is refused."""
+        if self._own is not None:
+            async with self._own._exclusive:  # The lookup must find the rows in this transaction's snapshot.
+                await self._own._load(list(repairs))
+                for key, chosen in repairs.items():
+                    seen = self._own._afterwards.get(key)
+                    await self._indexes.complete_row(self._own, key, chosen | (seen.chosen if seen else {}))
+            return True
+        duplicates = await self._duplicates(repairs)
+        keys = [key for key in repairs if key not in duplicates]
+        # A refusal can end at any time, so it is not remembered. But one row shows if this user can write at all.
+        refusals = [await self._try_complete(index, key, repairs[key]) for key in keys[:1]]
+        if any(isinstance(refusal, PermissionDenied | NoSpace) for refusal in refusals):
+            return False
+        refusals += await asyncio.gather(*(self._try_complete(index, key, repairs[key]) for key in keys[1:]))
+        return not duplicates and not any(refusals)
+
+    async def _duplicates(self, repairs: _Repairs) -> set[bytes]:
+        """The keys of the rows whose defaults a unique index refuses."""
+        if not any(index.unique for index in self._indexes.declared):
+            return set()
+        t = await self.transaction()
+        prefix = self._indexes.row_prefix
+        rows = [(key.removeprefix(prefix), row) for key, chosen in repairs.items() for row in chosen.values()]
+        duplicates = set()
+        for first in range(0, len(rows), CHECKED_ROWS):
+            await self._indexes.load_for_write(t, rows[first : first + CHECKED_ROWS])
+        for key, row in rows:
+            try:
+                await self._indexes.writes_of(t, await self._indexes.schema(t), key, row)
+            except AlreadyExists:
+                duplicates.add(prefix + key)
+        return duplicates
+
+    async def _try_complete(self, index: IndexSchema, key: bytes, chosen: dict[bytes, bytes]) -> OstrakaError | None:
+        """Store a row's defaults, and remove its mark. Returns the error if that is refused."""
+        mark = self._indexes.marks_of(index) + key.removeprefix(self._indexes.row_prefix)
 
         async def complete(t: AsyncTransaction) -> None:
-            await t._load([row_key, mark])
-            await self._indexes.complete_row(t, row_key)
+            await t._load([key, mark])
+            await self._indexes.complete_row(t, key, chosen)
             if await t._value(mark) is not None:
                 t._set(mark, None)
 
-        if self._own is not None:
-            async with self._own._exclusive:  # The lookup must find the row in this transaction's snapshot.
-                seen = self._own._afterwards.get(row_key)
-                await self._indexes.complete_row(self._own, row_key, seen.chosen if seen else {})
-            return True
         try:
             await self._client.transactional(complete)()
-        except (PermissionDenied, NoSpace, AlreadyExists):  # No read fails because of this write.
-            return False
-        return True
+        except (PermissionDenied, NoSpace, AlreadyExists) as error:  # No read fails because of this write.
+            return error
+        return None
+
+    def _warn_of_unrepairable_rows(self, index: IndexSchema) -> None:
+        names = ", ".join(field.name for field in index.fields)
+        warn_once(
+            f"a lookup by {names} can miss stored rows that have None in an indexed field, or don't fit "
+            f"{self._type.row_class.__name__}: convert them with rewrite(name, function, old_class=…)"
+        )
 
     def _warn_of_missed_rows(self, index: IndexSchema) -> None:
         names = ", ".join(each.name for each in index.fields)
@@ -142,6 +250,18 @@ class RowReader(Generic[Row]):
             f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without an indexed "
             "field, since it can't store the default: call rewrite() as a user who may write"
         )
+
+
+async def _rows_of(t: AsyncTransaction, keys: Sequence[bytes]) -> list[_StoredRow]:
+    """The existing rows with these keys, as the transaction sees them, usually with one request."""
+    rows = []
+    for key, pair in zip(keys, await t._get_all(keys), strict=True):
+        if key not in t._writes:
+            if pair is not None:
+                rows.append(_StoredRow(key, pair.value, pair.mod_revision))
+        elif (value := await t._value(key)) is not None:
+            rows.append(_StoredRow(key, value, UNCOMMITTED))
+    return rows
 
 
 def _as_stored(read: Any, completed: Any, stored: Any) -> Any:

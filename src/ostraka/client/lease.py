@@ -255,7 +255,9 @@ class AsyncLease:
                     # Only an earlier renewal can keep the lease alive for an answer that comes after its present end.
                     until = float("inf") if renewals else self.lost.expires - LAST_ANSWER_MARGIN
                     may_bypass = bool(renewals) and self._renewed >= bypassed
-                    bypass = self._calls.bypass.for_late_renewal(self.ttl) if may_bypass else None
+                    bypass = None
+                    if may_bypass:
+                        bypass = self._calls.bypass.for_late_renewal(self.ttl, clock() - min(renewals.values()))
                     bypassed = clock() if bypass else float("-inf")
                     renewals[self._calls.loop.create_task(self._renew(until, bypass))] = clock()
                     not_before = clock() + MIN_RENEWAL_PAUSE

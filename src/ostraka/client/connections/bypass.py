@@ -3,8 +3,8 @@
 A priority within one connection would not do. A renewal also waits for a free stream, in the buffers of both kernels
 and of any proxy, behind large replies, and while a server does not read from a client that sends too much.
 
-The bypass is open only while it is needed. Otherwise each client with a lease would have twice the connections, and
-would double the handshakes after an outage.
+The bypass opens only while the client's own traffic is in flight. Otherwise an outage, which makes all renewals late,
+would double the connections and handshakes of a whole fleet.
 
 Evidence: tests/client/leases/test_renewals_under_load.py.
 """
@@ -28,13 +28,14 @@ class Bypass:
         self._calls: Calls | None = None  # None: it is closed.
         self._needed_until = 0.0
 
-    def for_late_renewal(self, ttl: int) -> Calls | None:
-        """The calls for a lease whose last renewal has no answer yet. None: the client's load is not the cause."""
+    def for_late_renewal(self, ttl: int, waited: float) -> Calls | None:
+        """The calls for a lease whose renewal has waited these seconds. None: the client's load is not the cause."""
         usual = self._usual
         now = usual.loop.time()
         # An open bypass is used in any case. A connection that the server does not read may show no further load.
         if self._calls is None:
-            if not any(each.channel is not None and each.channel.had_load(now - ttl) for each in usual.endpoints.each):
+            channels = (endpoint.channel for endpoint in usual.endpoints.each)
+            if not any(channel is not None and channel.may_delay(sent=now - waited) for channel in channels):
                 return None
             self._calls = usual.with_new_connections()
             usual.in_background(self._close_when_unused())

@@ -25,7 +25,8 @@ PING_AFTER: Final = 6.0
 """Seconds without data from the server until a ping. etcd closes connections with a ping every 5 s or more often."""
 PING_TIMEOUT: Final = 4.0  # Seconds to wait for the answer to a ping.
 CLOSE_TIMEOUT: Final = 0.5  # Seconds to send the last bytes.
-LOAD_BYTES: Final = 64 << 10  # Bytes of requests and replies that can delay other calls on a slow link.
+UPLOAD_BYTES: Final = 64 << 10  # Bytes of unanswered requests that can delay other calls on a slow link.
+DOWNLOAD_BYTES: Final = 16 << 10  # Bytes that arrive while a call waits, and so may be ahead of its reply.
 HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 TLS_ALERT: Final = b"\x15\x03"  # The first bytes of a server with TLS if the client does not use TLS.
 
@@ -57,8 +58,9 @@ class Channel(asyncio.Protocol):
         self._ping_timer: asyncio.TimerHandle | None = None
         self._deadline_timer: asyncio.TimerHandle | None = None
         self._deadline: Instant = 0  # The earliest deadline of a call, for which the timer is set.
-        self._traffic = 0  # Bytes in both directions since `_loaded_at`.
-        self._loaded_at = float("-inf")  # The last time at which they have reached `LOAD_BYTES`.
+        self._received = 0  # Bytes since `_counted_from`. The count restarts at `DOWNLOAD_BYTES`.
+        self._counted_from = loop.time()
+        self._download_began = float("-inf")  # At least `DOWNLOAD_BYTES` have arrived since this time.
 
     @property
     def usable(self) -> bool:
@@ -75,16 +77,16 @@ class Channel(asyncio.Protocol):
         """True while a probe has no answer."""
         return self._probe is not None and not self._probe.done()
 
-    def had_load(self, since: float) -> bool:
-        """True if a new call may wait for other calls, or for data that was sent or received since this time."""
-        http2 = self.http2
-        return self._loaded_at >= since or bool(http2.waiting) or len(http2.streams) >= http2.max_streams
+    def may_delay(self, sent: float) -> bool:
+        """True if traffic in flight may delay a call that was sent at this time, and has no answer yet."""
+        return self.http2.is_full() or self.http2.bytes_ahead() >= UPLOAD_BYTES or self._download_began >= sent
 
-    def _count_traffic(self, size: int) -> None:
-        self._traffic += size
-        if self._traffic >= LOAD_BYTES:
-            self._traffic = 0
-            self._loaded_at = self._loop.time()
+    def _count_received(self, size: int) -> None:
+        self._received += size
+        if self._received >= DOWNLOAD_BYTES:
+            self._received = 0
+            self._download_began = self._counted_from
+            self._counted_from = self.last_received
 
     def extra_info(self, name: str) -> Any:
         """See asyncio's `get_extra_info`. None: the connection has ended."""
@@ -187,7 +189,7 @@ class Channel(asyncio.Protocol):
             return
         self.last_received = self._silent_since = self._loop.time()
         self._ping_sent, self._awaits_answer = None, False
-        self._count_traffic(len(data))
+        self._count_received(len(data))
         self.http2.feed(data, now())
         if not self.ready.done() and not self.http2.closed:
             self.ready.set_result(None)
@@ -230,7 +232,6 @@ class Channel(asyncio.Protocol):
             return
         data = self.http2.take()
         if data:
-            self._count_traffic(len(data))
             transport.write(data)
         if self.http2.closed:
             transport.close()

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Protocol
 
 from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
-from ostraka.transport.http2.connection import Connection
+from ostraka.transport.http2.connection import CONNECTION_WINDOW, Connection
 from ostraka.transport.http2.errors import ConnectionFault, ErrorCode, Status, error_name, status_of_http
 from ostraka.transport.http2.frames import DATA, DEFAULT_FRAME_SIZE, END_STREAM, FRAME_HEADER, PREFIX
 from ostraka.transport.http2.header_cache import RESPONSES, TRAILERS
@@ -79,6 +79,7 @@ class ClientCall(Stream):
         "_unstarted_messages",
         "block",
         "deadline",
+        "request_bytes",
     )
 
     def __init__(
@@ -87,6 +88,7 @@ class ClientCall(Stream):
         super().__init__(client, 0)
         self.block = block  # The header block without the timeout.
         self.deadline = deadline
+        self.request_bytes = 0  # The size of a unary request.
         self._client = client
         self._caller = caller
         self._done = done
@@ -135,7 +137,7 @@ class ClientCall(Stream):
         if self.state & CLOSED:
             return
         if self.id:
-            self._client.send_reset(self, ErrorCode.CANCEL)
+            self._client.abandon(self)
         else:
             self._client.dequeue(self)
         self._end(Outcome(status, message, refused=not self.id))
@@ -289,6 +291,8 @@ class ClientConnection(Connection[ClientCall]):
         self.max_streams = STREAMS_BEFORE_SETTINGS
         self._max_header_bytes = 1 << 24  # Maximum size of a header block, until the server's setting arrives.
         self._queue: deque[ClientCall] = deque()
+        self._abandoned_bytes = 0  # Requests of cancelled calls, which may still be in the network's buffers.
+        self._first_id_after_abandoned = 0  # An answer on this stream or a later one shows that they have arrived.
 
     def unary(
         self,
@@ -304,6 +308,7 @@ class ClientConnection(Connection[ClientCall]):
         Times are in nanoseconds, on the same clock as in `feed`. Raises ValueError for invalid metadata.
         """
         call = ClientCall(self, self._block(path, metadata), deadline, None, done)
+        call.request_bytes = len(message)
         call.send(message)
         call.half_close()
         self._open(call, now)
@@ -348,6 +353,23 @@ class ClientConnection(Connection[ClientCall]):
     def dequeue(self, call: ClientCall) -> None:
         """Remove a call that has not started."""
         self._queue.remove(call)
+
+    def abandon(self, call: ClientCall) -> None:
+        """Cancel a call that has started."""
+        if call.request_bytes:
+            self._abandoned_bytes += call.request_bytes
+            self._first_id_after_abandoned = self._next_id
+        self.send_reset(call, ErrorCode.CANCEL)
+
+    def bytes_ahead(self) -> int:
+        """The size of the unary requests that may not have reached the server yet. 0: no such call waits here."""
+        unanswered = sum(call.request_bytes for call in self.streams.values())
+        return unanswered + self._abandoned_bytes if unanswered else 0
+
+    def is_full(self) -> bool:
+        """True if a new call must wait for a free stream, or for flow control in either direction."""
+        is_window_used = self.consumed + self._held >= CONNECTION_WINDOW  # By paused streams.
+        return bool(self.waiting) or len(self.streams) >= self.max_streams or is_window_used
 
     def _block(self, path: str, metadata: Iterable[tuple[str, str]]) -> bytes:
         """Encode the header block of a call, without the timeout."""
@@ -405,6 +427,8 @@ class ClientConnection(Connection[ClientCall]):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"HEADERS on stream {stream_id}, which is not open")
             self.headers_on_closed(stream_id)
         elif first:
+            if stream_id >= self._first_id_after_abandoned:
+                self._abandoned_bytes = 0
             call.headers_arrived(head, ends)
         elif head.malformed or not ends:
             self.stream_error(stream_id, ErrorCode.PROTOCOL_ERROR, head.malformed or "trailers without END_STREAM")

@@ -498,16 +498,22 @@ def scan_last_changes(table: TableView, start: bytes, stop: bytes, reverse: bool
 
 
 def _earlier_row(table: TableView, row: bytes, last: bytes) -> bytes | None:
-    """Follow a link to an earlier change: the earliest one after `last`, or else the previous change.
+    """Follow the link of `linked_change_upto`.
 
     None means that the key did not exist: of the changes before the compact revision, a compaction keeps each key's
     last one, unless it is a deletion.
     """
+    change_id = linked_change_upto(row, last)
+    return table.get(b"h" + change_id) if change_id else None
+
+
+def linked_change_upto(row: bytes, last: bytes) -> bytes:
+    """The earliest linked change after `last`, or else the previous change. Empty: this is the key's first change."""
     for level in reversed(range(row[0])):
         change_id = linked_change(row, level)
         if change_id > last or level == 0:
-            return table.get(b"h" + change_id)
-    return None
+            return change_id
+    return b""
 
 
 def range_error(query: Range) -> Failure | None:

@@ -28,7 +28,7 @@ class FullRows:
         self._first: Final = prefix + b"c"  # The present rows are between these two keys.
         self._end: Final = prefix + b"d"
         self._strategy: Final = strategy
-        self._has_stubs = store.read(prefix + HAS_STUBS) is not None
+        self.has_stubs = store.read(prefix + HAS_STUBS) is not None
 
     def read(self, key: bytes) -> bytes | None:
         row = self._strategy.read(key)
@@ -38,7 +38,7 @@ class FullRows:
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         rows = self._strategy.items(start, stop, reverse)
-        if self._has_stubs and start < self._end and self._first < stop:
+        if self.has_stubs and start < self._end and self._first < stop:
             return self.completed(rows, self._store.view())  # A compaction may remove originals during the scan.
         return rows
 
@@ -58,8 +58,8 @@ class FullRows:
 
     def write(self, batch: Batch) -> None:
         stubs = self._stubs_for(batch) if self._store.allows_stubs() else {}
-        if stubs and not self._has_stubs:
-            self._has_stubs = True
+        if stubs and not self.has_stubs:
+            self.has_stubs = True
             batch[self._prefix + HAS_STUBS] = b""
         self._strategy.write(batch | stubs if stubs else batch)
 

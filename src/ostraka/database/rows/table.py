@@ -54,6 +54,15 @@ class MvccTable(Table):
         self._strategy = strategy
         self._stored = self._full = FullRows(self._store, self._prefix, strategy)
 
+    @property
+    def prefix(self) -> bytes:
+        """The beginning of this table's keys in the store."""
+        return self._prefix
+
+    @property
+    def has_stubs(self) -> bool:
+        return self._full.has_stubs
+
     def with_stubs(self) -> TableView:
         """See `mvcc.without_values`."""
         return _WithStubs(self)

@@ -10,10 +10,7 @@ from typing import Final
 from ostraka.database.mvcc import rows_at_revision
 from ostraka.errors import StorageError
 from ostraka.model.machine import TableView
-from ostraka.storage.table.table import Prefetcher
-
-MAX_LOADS_PER_KEY: Final = 16
-"""A read at an earlier revision follows links from row to row. And a damaged row never gets into memory."""
+from ostraka.storage.table.table import MAX_LOADS_PER_KEY, Prefetcher
 
 
 class KeyLoader:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final
@@ -18,6 +19,7 @@ from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.cold import KeyLoader
+from ostraka.node.reads.page_loads import plan_load
 from ostraka.node.reads.waiting import Ready
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME, Scheduler
 from ostraka.node.sharding.backup_holds import BackupHolds
@@ -117,6 +119,23 @@ class LocalReplica:
             self._host.scheduler.note_full_page(self._host.clock.now() - began)
         return page
 
+    def load_page(self, query: ReadAt, done: Callable[[ReadAt], None]) -> bool:
+        """Begin to load a page's large values. Returns False if it needs no load, or has had one.
+
+        `done` gets the query for the loaded page.
+        """
+        host, prefetcher = self._host, self._host.store.prefetcher
+        if query.max_rows or query.outcomes or self.has_ended or host.stopped:
+            return False
+        if prefetcher is None or not prefetcher.is_cold(host.clock.now()):
+            return False
+        load = plan_load(prefetcher, self.group.table, query.query, query.timestamp, query.backwards)
+        if load is None or not load.is_needed:
+            return False
+        rows = load.rows if query.packs else 2 * load.rows  # A page of decoded keys gets half of its rows.
+        load.begin(partial(host.attempt, partial(done, replace(query, max_rows=rows))))
+        return True
+
     def prepare(self, seen: Index, query: Any, wait: Duration, ready: Ready) -> None:
         """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""
         if self.has_ended:
@@ -193,8 +212,7 @@ class LocalReplica:
 
             def ready(error: OstrakaError | None) -> None:
                 if error is None and type(query) is ReadAt and query.query.range_end:
-                    scheduler = self._host.scheduler
-                    scheduler.run(scheduler.peers, partial(self._offer_page, step, query, respond))
+                    self._schedule_page(step, respond, query)
                 else:
                     respond(partial(self._answer, step, query, error))
 
@@ -207,8 +225,14 @@ class LocalReplica:
         cost = self._host.apply_costs.take_present()
         respond(partial(self._result, step, reply or b"", error, cost))
 
+    def _schedule_page(self, step: RemoteStep, respond: Respond, query: ReadAt) -> None:
+        scheduler = self._host.scheduler
+        scheduler.run(scheduler.peers, partial(self._offer_page, step, query, respond))
+
     def _offer_page(self, step: RemoteStep, query: ReadAt, respond: Respond) -> None:
         """The page is read only when it can be sent. So this turn counts the time of the last one."""
+        if self.load_page(query, partial(self._schedule_page, step, respond)):
+            return
         self._host.scheduler.count_rows(ROWS_PER_TURN * self._page_time // SLICE_TIME)
         respond(partial(self._page, step, query))
 
@@ -273,8 +297,8 @@ class LocalReplica:
 
 
 def shortened(query: ReadAt, scheduler: Scheduler) -> ReadAt:
-    """The same query, for a page that fits into a turn. One with `outcomes` is known to be small."""
-    return query if query.outcomes else replace(query, max_rows=scheduler.page_rows)
+    """The same query, for a page that fits into a turn. One with `outcomes` or `max_rows` is small already."""
+    return query if query.outcomes or query.max_rows else replace(query, max_rows=scheduler.page_rows)
 
 
 def rows_in(page: FoundAt) -> int:

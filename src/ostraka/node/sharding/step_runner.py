@@ -11,7 +11,7 @@ from itertools import takewhile
 from typing import Any, Final, TypeVar
 
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
-from ostraka.model.ids import Duration, Instant
+from ostraka.model.ids import Duration, GroupId, Instant
 from ostraka.model.requesters import Committer
 from ostraka.node.clock import Clock
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
@@ -187,10 +187,19 @@ class _Run(Resumable):
             self._page = step
             return self._wait_for_turn(payer)
         self._has_turn, self._limit = False, query.query.limit
-        found = self._runner.routes.to(step.group).ask_now(shortened(query, self._runner.host.scheduler))
+        route = self._runner.routes.to(step.group)
+        replica = route.local() if payer.only_reads else None
+        if replica is not None and replica.load_page(query, partial(self._on_loaded, self.number, step.group)):
+            return MUST_WAIT
+        found = route.ask_now(shortened(query, self._runner.host.scheduler))
         if isinstance(found, FoundAt):
             self._note_page(found)
         return self._begin(step) if found is MUST_WAIT else found
+
+    def _on_loaded(self, number: int, group: GroupId, query: ReadAt) -> None:
+        if number == self.number:
+            self._page = Ask(group, query)
+            self._on_result(number, None)
 
     def _note_page(self, found: FoundAt) -> None:
         self._is_long = self._is_long or (bool(found.next) and not 0 < self._limit < found.count)

@@ -43,6 +43,7 @@ from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.model.machine import TableView
 from ostraka.model.queue_items import COUNT_ITEMS
+from ostraka.node.reads.page_loads import PageLoad, plan_load
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
 from ostraka.server.auth.access import AccessControl, refusal_of
 from ostraka.server.kv.mapping import pack_mapped_keys
@@ -139,14 +140,20 @@ class _RangeRead:
         self._has_sent = False  # True after the first part of a stream.
         self._until: Instant = 0  # The time at which the present piece ends.
         self._page_rows = 0  # The rows that the present page may still read.
+        self._load: PageLoad | None = None  # The next piece waits for it.
         self._is_long = False  # True once a piece has not finished it.
         self._subject: object = query  # Reads with equal subjects take equally long.
         # None while it waits at its gate: the generator refers to this object, so a refused read would not be freed.
         self._pieces: Generator[None, None, bytes | Refusal] | None = None
 
     def schedule(self) -> None:
-        """Do the next piece, now or in a later turn."""
-        self._member.host.scheduler.run(self._rpc.flow, self._take_turn, self._rpc.cost)
+        """Do the next piece, now or in a later turn. Threads first load its large values, if they are on the disk."""
+        host, load = self._member.host, self._load
+        if load is None or host.stopped:
+            host.scheduler.run(self._rpc.flow, self._take_turn, self._rpc.cost)
+        else:
+            self._load = None
+            load.begin(self.schedule)
 
     def _take_turn(self) -> None:
         member, rpc = self._member, self._rpc
@@ -241,6 +248,7 @@ class _RangeRead:
         if self._pieces is not None:
             self._pieces.close()
             self._pieces = None
+        self._load = None
         self.share.clear()
 
     def restart(self) -> None:
@@ -290,9 +298,19 @@ class _RangeRead:
         """Read all pages, from the changing table or from a view of the present one. Raises CallRefused."""
         sends_parts = self._is_stream and listing.packs
         while not listing.is_complete:
-            self._page_rows = ROWS_PER_TURN if sends_parts else MAX_PAGE_ROWS
+            load = self._plan_load(listing)
+            if load is None:
+                self._page_rows = ROWS_PER_TURN if sends_parts else MAX_PAGE_ROWS
+                rows = self._take_rows()
+            else:
+                self._page_rows = 0  # The page ends where its load ends.
+                rows = load.rows
+                if load.is_needed:
+                    self._load = load
+                    yield
+                    status = self._status() if pinned is None else status
             size = listing.size
-            listing.add(self._page(listing, status, pinned))
+            listing.add(self._page(listing, status, pinned, rows))
             sent = send_part(self._rpc, listing) if sends_parts else 0
             if sent:
                 self.sent, self._has_sent = self.sent + sent, True
@@ -302,7 +320,15 @@ class _RangeRead:
                 yield
                 status = self._status() if pinned is None else status
 
-    def _page(self, listing: Listing, status: DatabaseStatus, pinned: TableView | None) -> Page:
+    def _plan_load(self, listing: Listing) -> PageLoad | None:
+        """A read's first piece has no load, so that short lists don't pay for a second scan."""
+        host, prefetcher = self._member.host, self._member.host.store.prefetcher
+        if not self._is_long or prefetcher is None or not prefetcher.is_cold(host.clock.now()):
+            return None
+        query, revision = listing.unread, max(listing.unread.revision, 0) or listing.revision
+        return plan_load(prefetcher, self._member.group.table, query, revision, listing.backwards)
+
+    def _page(self, listing: Listing, status: DatabaseStatus, pinned: TableView | None, rows: int) -> Page:
         query, revision = listing.unread, max(listing.unread.revision, 0) or listing.revision
         if refused := revision_error(revision, status.revision, status.compact_revision):
             raise CallRefused(refused)
@@ -310,7 +336,7 @@ class _RangeRead:
         is_cached = cache_bytes > 0 and listing.packs and bool(query.range_end) and not query.count_only
         indexes = None if pinned else self._member.group.query(GetIndexes(query, revision, is_cached))
         table = pinned or self._visible(self._member.group.table)
-        reader = PageReader(table, status.revision, indexes, self._take_rows(), self._more_rows)
+        reader = PageReader(table, status.revision, indexes, rows, self._more_rows)
         if is_cached:
             page = reader.read_cached(query, revision, cache_bytes)
         else:

@@ -1,7 +1,7 @@
 """Loads rows from the disk in threads, so that the event loop later finds them in memory.
 
 rocksdict holds the interpreter lock during a `get` and in all methods of iterators, even while it waits for the disk.
-Only a `get` of a list of keys releases it. So threads can load single rows, but no ranges.
+Only a `get` of a list of keys releases it. So threads can load rows by their keys, but no ranges.
 
 A thread costs several times as much as a read from the kernel's cache, and RocksDB can't tell which rows are there.
 So threads are used only after the process has really read from the disk.
@@ -13,12 +13,13 @@ import contextlib
 import resource
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Instant
 from ostraka.storage.disk import Post
 from ostraka.storage.pools import LastingPool
-from ostraka.storage.table.table import Load
+from ostraka.storage.table.families import Families
+from ostraka.storage.table.table import MAX_LOADS_PER_KEY, Load, NextKey
 
 THREADS: Final = 8
 MAX_WAITING_LOADS = 4096  # Above it, the event loop reads by itself, which slows down the clients.
@@ -27,14 +28,15 @@ COLD_TIME: Final = 2 * SECOND  # Threads are used for this time after the last r
 
 
 class _NotInMemory(Exception):
-    """Ends a probe. Its arguments are a family and a key."""
+    """Ends a probe. Its argument is the key of the row."""
 
 
 class RocksPrefetcher:
     """The `table.Prefetcher` of a store on RocksDB."""
 
-    def __init__(self, post: Post) -> None:
+    def __init__(self, families: Families, post: Post) -> None:
         self.is_probing = False  # While it is true, the store calls `require_in_memory` before each read of a row.
+        self._families: Final = families
         self._post: Final = post
         self._workers: Final = LastingPool(THREADS, "ostraka-prefetch")
         self._waiting = 0
@@ -54,36 +56,61 @@ class RocksPrefetcher:
         try:
             read()
         except _NotInMemory as missing:
-            return partial(self._begin, missing.args[0], missing.args[1])
+            return partial(self.load_all, [missing.args[0]], _no_next_key)
         finally:
             self.is_probing = False
         return None
 
-    def require_in_memory(self, family: Any, key: bytes) -> None:
-        """End the probe if RocksDB must read a file for this row.
+    def require_in_memory(self, key: bytes) -> None:
+        """End the probe if RocksDB must read a file for this row."""
+        if not self.is_in_memory(key):
+            raise _NotInMemory(key)
 
-        The answer is only a hint: after an error, it says that the row doesn't exist.
-        """
-        may_exist, value = family.key_may_exist(key, True)
-        if may_exist and value is None:
-            raise _NotInMemory(family, key)
+    def is_in_memory(self, key: bytes) -> bool:
+        """The answer is only a hint: after an error, RocksDB says that the row doesn't exist."""
+        may_exist, value = self._families.family_of(key).key_may_exist(key, True)
+        return not may_exist or value is not None
+
+    def load_all(self, keys: list[bytes], next_key: NextKey, done: Callable[[], None]) -> None:
+        if not keys:
+            self._post(done)
+            return
+        # A multi-get reads its rows one after the other, so each thread gets a share.
+        shares = [keys[first::THREADS] for first in range(min(len(keys), THREADS))]
+        running = set(range(len(shares)))
+        self._waiting += len(shares)
+        for number, share in enumerate(shares):
+            self._workers.submit(self._load, share, next_key, partial(self._loaded, running, number, done))
 
     def close(self) -> None:
         self._workers.shutdown(cancel_futures=True)
 
-    def _begin(self, family: Any, key: bytes, done: Callable[[], None]) -> None:
-        self._waiting += 1
-        self._workers.submit(self._load, family, key, done)
-
-    def _load(self, family: Any, key: bytes, done: Callable[[], None]) -> None:
+    def _load(self, keys: list[bytes], next_key: NextKey, done: Callable[[], None]) -> None:
         with contextlib.suppress(Exception):  # The read itself reports errors.
-            family.get([key])
+            for _ in range(MAX_LOADS_PER_KEY):
+                keys = [key for row in self._get_all(keys) if row and (key := next_key(row))]
+                if not keys:
+                    break
         with contextlib.suppress(RuntimeError):  # The event loop is closed, so no caller waits for the result.
-            self._post(partial(self._loaded, done))
+            self._post(done)
 
-    def _loaded(self, done: Callable[[], None]) -> None:
+    def _get_all(self, keys: list[bytes]) -> list[bytes | None]:
+        family_of = self._families.family_of
+        rows: list[bytes | None] = []
+        for family in self._families.all():
+            if own := [key for key in keys if family_of(key) is family]:
+                rows += family.get(own)
+        return rows
+
+    def _loaded(self, running: set[int], number: int, done: Callable[[], None]) -> None:
         self._waiting -= 1
-        done()
+        running.remove(number)
+        if not running:
+            done()
+
+
+def _no_next_key(row: bytes) -> None:
+    return None
 
 
 def _blocks_read() -> int:

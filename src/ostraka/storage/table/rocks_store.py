@@ -152,7 +152,6 @@ class RocksStore(RocksReader):
         threads: int = 2,
     ) -> None:
         """Open the database in `path`, or create it. Raises Corruption, NewerFormat, StorageError."""
-        self.prefetcher: Final = RocksPrefetcher(post)
         self._post: Final = post
         self._observe: Final = observe
         self._memtable: Final = memtable
@@ -184,6 +183,7 @@ class RocksStore(RocksReader):
             families = Families(path, common, history, index_log)
         except Exception as error:
             raise opening_error(path, error) from error
+        self.prefetcher: Final = RocksPrefetcher(families, post)
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
         # The previous process may have created a family, and ended before it could flush the new format.
@@ -201,7 +201,7 @@ class RocksStore(RocksReader):
 
     def read(self, key: bytes) -> bytes | None:
         if self.prefetcher.is_probing:
-            self.prefetcher.require_in_memory(self._families.family_of(key), key)
+            self.prefetcher.require_in_memory(key)
         return RocksReader.read(self, key)
 
     def table(self, prefix: bytes, cache_size: int = 0) -> Table:

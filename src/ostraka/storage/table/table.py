@@ -25,6 +25,9 @@ TABLE_DIRECTORY: Final = "table"
 MAX_PENDING_ROWS: Final = 2_000  # Scans become slower with each pending row.
 MAX_PENDING_BYTES: Final = 4 << 20  # Even a short command can write many bytes: a deletion of long keys.
 
+MAX_LOADS_PER_KEY: Final = 16
+"""A read at an earlier revision follows links from row to row. And a damaged row never gets into memory."""
+
 Flushed = Callable[[StorageError | None], None]
 """Called later in the event loop when a flush is done: with None, or with the error."""
 
@@ -36,6 +39,9 @@ After a StorageError, the store accepts no more writes."""
 Load = Callable[[Callable[[], None]], None]
 """Loads a row, and then calls its argument in the event loop."""
 
+NextKey = Callable[[bytes], bytes | None]
+"""Returns the key of the row that a read needs after this row, if any. It is called in a thread."""
+
 
 class Prefetcher(Protocol):
     """Finds and loads the rows for which a read would wait. Results never depend on it."""
@@ -45,6 +51,12 @@ class Prefetcher(Protocol):
 
     def probe(self, read: Callable[[], object]) -> Load | None:
         """Run a read without side effects up to the first row that is not in memory. Returns the load of this row."""
+
+    def is_in_memory(self, key: bytes) -> bool:
+        """False if a read of this row must read a file. The key includes its table's prefix."""
+
+    def load_all(self, keys: list[bytes], next_key: NextKey, done: Callable[[], None]) -> None:
+        """Load these rows in parallel, and the rows that they lead to. Then call `done` in the event loop."""
 
 
 class Store(Backing, Protocol):

@@ -1,0 +1,114 @@
+"""Prefetching for lists: threads load the large values of a page in parallel, before the page is read.
+
+A large value is stored only in the history, in the order of writing (`database.rows.stubs`). So a list needs one random
+read for each value. A load only brings these rows into the store's cache. The page then reads the table as usual, so
+its result never depends on the load, whatever has happened meanwhile.
+
+Each load also reads ahead by one page, so that the disk works while the event loop sends.
+
+Evidence: tests/server/kv/test_cold_lists.py. Design: docs/decisions/0036-long-work-is-done-in-steps.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final
+
+from ostraka.database.commands import Range
+from ostraka.database.mvcc import (
+    UNLIMITED_ROWS,
+    change_id_of,
+    is_stub,
+    last_change_id,
+    linked_change_upto,
+    needs_values,
+    present_rows,
+    row_cost,
+)
+from ostraka.database.ranges.order import ends_at_limit
+from ostraka.database.rows.table import MvccTable
+from ostraka.errors import StorageError
+from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
+from ostraka.storage.table.backing import Pair
+from ostraka.storage.table.table import Prefetcher
+
+MAX_SMALL_RUN: Final = 8
+"""A load ends after this many consecutive small rows, so that lists of small values are not scanned twice."""
+
+
+def plan_load(
+    prefetcher: Prefetcher, table: MvccTable, query: Range, revision: int, backwards: bool
+) -> PageLoad | None:
+    """The load for the first page of a query, or None if that page begins without large values."""
+    start, stop = present_rows(query.key, query.range_end)
+    if not (table.has_stubs and query.range_end and start < stop and needs_values(query)):
+        return None
+    load = PageLoad(prefetcher, table.prefix, revision)
+    try:
+        present = table.with_stubs().scan(start, stop, backwards)
+        if ends_at_limit(query, backwards):
+            present = islice(present, min(query.limit, UNLIMITED_ROWS) + 1)  # One more key tells that more exist.
+        return load if load.cover(present) else None
+    except StorageError:  # The page itself reports it.
+        return None
+
+
+class PageLoad:
+    """The rows of the history that a page and its successor need from the disk."""
+
+    def __init__(self, prefetcher: Prefetcher, prefix: bytes, revision: int) -> None:
+        self.rows = 0  # The size of the page, as the `max_rows` of a `PageReader`.
+        self._prefetcher: Final = prefetcher
+        self._history: Final = prefix + b"h"
+        self._last: Final = last_change_id(revision)
+        self._keys: list[bytes] = []
+        self._keys_ahead: list[bytes] = []
+
+    @property
+    def is_needed(self) -> bool:
+        """False if both pages seem to be in memory."""
+        return bool(self._keys or self._keys_ahead)
+
+    def cover(self, present: Iterator[Pair]) -> bool:
+        """Cover the first two pages of these present rows. Returns False if the first one has no stub."""
+        keys, self.rows = self._take_page(present)
+        if not keys:
+            return False
+        keys_ahead, _ = self._take_page(present)
+        self._keys = self._unless_in_memory(keys)
+        self._keys_ahead = self._unless_in_memory(keys_ahead)
+        return True
+
+    def begin(self, done: Callable[[], None]) -> None:
+        """`done` is called later in the event loop, when the page's own rows are in memory."""
+        self._prefetcher.load_all(self._keys, self._earlier_version, done)
+        self._prefetcher.load_all(self._keys_ahead, self._earlier_version, lambda: None)
+
+    def _take_page(self, present: Iterator[Pair]) -> tuple[list[bytes], int]:
+        """Returns the store's keys of the page's large values, and the cost of all its rows."""
+        keys: list[bytes] = []
+        cost = small_run = 0
+        for _, row in present:
+            if is_stub(row):
+                small_run = 0
+                keys.append(self._history + change_id_of(row))
+                if earlier := self._earlier_version(row):  # It may be on the disk while the newest one is in memory.
+                    keys.append(earlier)
+            else:
+                small_run += 1
+            cost += row_cost(row)
+            if cost >= ROWS_PER_TURN or small_run == MAX_SMALL_RUN:
+                break
+        return keys, cost
+
+    def _earlier_version(self, row: bytes) -> bytes | None:
+        """The key of the row that the page needs next, if this one is later than its revision. Threads call it, too."""
+        if change_id_of(row) <= self._last:
+            return None
+        earlier = linked_change_upto(row, self._last)
+        return self._history + earlier if earlier else None
+
+    def _unless_in_memory(self, keys: list[bytes]) -> list[bytes]:
+        """These keys, or none if both ends are in memory. A check of each one would take as long as reading it."""
+        return [] if all(map(self._prefetcher.is_in_memory, keys[-1:] + keys[:1])) else keys

@@ -141,7 +141,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
     def update(self, key: RowKey, /, **fields: Any) -> Row | None:
         """Change these fields of a row, and return the new row: `update(7, state="paid")`. None: there is no such row.
 
-        Raises the errors of `put`, and ValueError for an unknown field or another key.
+        Raises the errors of `put`, and ValueError for an unknown field or another key. If pydantic refuses a value, its
+        ValidationError is the `__cause__` of the ValueError.
         """
         return self._thread.wait(self._wrapped.update(key, **fields))
 

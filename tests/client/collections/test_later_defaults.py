@@ -214,6 +214,36 @@ def test_an_older_snapshot_does_not_trust_what_a_later_lookup_has_seen(cluster):
         assert rows.within(t).find(rank=0) == [row(id=1, user=7)]
 
 
+def test_a_discarded_repair_is_not_remembered(cluster):
+    client = cluster.client()
+    older, older_row = deploy(client, "tasks")
+    older.put(older_row(id=9, user=7))
+    deploy(client, "tasks", "rank", rank=int)[0].build_indexes()
+    optional, _ = store_ranks_of_none(client, 2, "rank")
+    rows, row = deploy(client, "tasks", "rank", rank=(int, 0))
+    with pytest.raises(KeyError), client.transaction() as t:
+        for _ in range(2):
+            assert rows.within(t).find(rank=0) == [row(id=9, user=7)]
+        raise KeyError
+    optional.delete(0)
+    assert rows.find(rank=0) == [row(id=9, user=7)]
+
+
+def test_writes_of_other_rows_in_a_transaction_do_not_make_its_lookup_expensive(cluster):
+    client = cluster.client()
+    optional, optional_row = store_ranks_of_none(client, 3)
+    rows, row = deploy(client, "tasks", BY_RANK, rank=(int, 0))
+
+    def put_and_find():
+        with client.transaction() as t:
+            rows.within(t).put(row(id=9, user=7, rank=1))
+            return rows.within(t).find(user=7, rank=1)
+
+    with_none = repeated(client, put_and_find)
+    optional.put_many(optional_row(id=number, user=7, rank=2) for number in range(3))
+    assert repeated(client, put_and_find) == with_none
+
+
 def test_a_lookup_tries_one_row_while_the_database_is_full_and_all_afterwards(cluster, monkeypatch):
     client = cluster.client()
     store_older_rows(client, "tasks", BY_RANK)

@@ -149,6 +149,7 @@ class RowReader(Generic[Row]):
     async def _complete_all(self, t: AsyncTransaction, index: IndexSchema, search: _Search) -> bool:
         """Complete the rows of a search, or remember that none can be repaired. Returns False if that is refused."""
         entries = unrepairable = 0
+        has_own_writes = False  # They may never be committed.
         after, is_last = None, False
         while not is_last:
             pairs, is_last = await next_step(t, search.prefix, after)
@@ -165,13 +166,15 @@ class RowReader(Generic[Row]):
                 repairs = {}
             if search.null_position is None:  # A mark is removed even if its row stays as it is.
                 repairs = {key: repairs.get(key, {}) for key in keys}
+            has_own_writes |= any(key in t._writes for key in keys)
             entries += len(keys)
             unrepairable += len(keys) - len(repairs)
             if repairs and not await self._store_repairs(index, repairs):
                 return False  # Otherwise each lookup would try all of these rows again.
         if unrepairable:
             self._warn_of_unrepairable_rows(index)
-        if unrepairable == entries > 0 and not any(key.startswith(self._indexes.row_prefix) for key in t._writes):
+        has_own_writes |= any(key.startswith(search.prefix) for key in t._writes)
+        if unrepairable == entries > 0 and not has_own_writes:
             if len(self._indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
                 self._indexes.unrepairable.clear()
             self._indexes.unrepairable[search] = Unrepairable(entries, t._snapshot)

@@ -130,7 +130,7 @@ MODEL_VALIDATORS = [
 
 
 def details_of(error):
-    return [(detail["loc"], detail["type"], detail["msg"]) for detail in error.errors()]
+    return Counter((detail["loc"], detail["type"], detail["msg"]) for detail in error.errors())
 
 
 def compare(rows, model, inputs, fields, kinds):

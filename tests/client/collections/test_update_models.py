@@ -77,15 +77,30 @@ def test_nested_values_are_stored_by_name_or_alias(client, by_alias):
         assert profiles.update(1, past_homes=homes) == profiles.get(1) == expected
 
 
-def test_a_validator_sees_the_earlier_fields_as_in_the_constructor(client):
+def test_fields_are_validated_in_the_order_of_the_keywords(client):
     class Login(BaseModel, validate_assignment=True):
         id: int
-        mail: Lower
         label: Annotated[str, AfterValidator(lambda label, info: label or info.data["mail"])]
+        mail: Lower
 
     logins = client.collection("logins", Login, key="id", values="exact")
     logins.put(Login(id=1, mail="a", label="a"))
-    assert logins.update(1, label="", mail="Ann") == Login(id=1, label="", mail="Ann")
+    assert logins.update(1, mail="Ann", label="").label == "ann"
+
+
+@pytest.mark.parametrize("alias", ["name", pydantic.AliasChoices("text", "name"), pydantic.AliasPath("name")])
+def test_an_alias_that_is_the_name_of_another_field_sets_only_its_own(client, alias):
+    class Sign(BaseModel):
+        name: str = Field("", alias="title")
+        label: str = Field("", validation_alias=alias)
+
+    class Shop(BaseModel, validate_assignment=True):
+        id: int
+        signs: list[Sign] = []
+
+    shops = client.collection("shops", Shop, key="id", values="exact")
+    shops.put(Shop(id=1))
+    assert shops.update(1, signs=[{"name": "open"}]) == Shop(id=1, signs=[{"name": "open"}])
 
 
 class Contact(BaseModel):
@@ -208,8 +223,8 @@ def test_an_error_has_the_details_of_pydantic_and_no_values(client, values, vali
             Stay(id=1, **fields)
         with pytest.raises(ValueError, match="the new row is no valid Stay") as caught:
             stays.update(1, **fields)
-        details = [(error["loc"], error["type"]) for error in caught.value.__cause__.errors()]
-        assert details == [(error["loc"], error["type"]) for error in expected.value.errors()]
+        details = {(error["loc"], error["type"]) for error in caught.value.__cause__.errors()}
+        assert details == {(error["loc"], error["type"]) for error in expected.value.errors()}
         assert "hunter2" not in shown_by(caught.value)
     assert stays.get(1) == Stay(id=1)
 

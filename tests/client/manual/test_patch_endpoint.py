@@ -48,6 +48,7 @@ def test_it_stores_what_the_model_means(endpoint, is_etcd, tmp_path, caplog):
         assert call(app, "PATCH", "/users/3", {"displayName": "Cy"})[0] == 404
         assert call(app, "PATCH", "/users/1", {"email": "BOB@a.example"})[0] == 409
         assert call(app, "PATCH", "/users/1", {"id": 2})[0] == 422
+        assert call(app, "PATCH", "/users/1", {"email": "a" * 3000 + "@a.example"})[0] == 422
         status, response = call(app, "PATCH", "/users/1", {"email": "ann", "displayName": None})
         details = [(error["loc"], error["type"]) for error in response["detail"]]
         assert (status, details) == (422, [(["email"], "string_pattern_mismatch"), (["display_name"], "string_type")])

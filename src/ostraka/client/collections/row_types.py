@@ -113,10 +113,8 @@ class RowType(Generic[Row]):
         for name, value in fields.items():
             set_field(row, name, value)
         if validates_assignments(self.row_class):
-            # As in the constructor, a validator sees the validated values of the fields before its own.
-            names = [name for name in self._fields if name in fields and name not in self.key_names]
             with self._naming():
-                validate_assignments(row, {name: fields[name] for name in names})
+                validate_assignments(row, {name: fields[name] for name in fields if name not in self.key_names})
 
     def _changed_fields(self, names: Collection[str], stored: bytes, data: bytes) -> list[str]:
         """Those of these fields that differ between two rows' JSON, except for the key."""

@@ -196,7 +196,7 @@ $(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py compiled_modules.t
 	@touch $@
 
 # `.venv/bin/python -m benchmarks` lists all rows. For example: make bench ROWS=etcd OPTIONS="--members 5"
-ROWS := etcd cores processes audit operations restore transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql service scale-out watches tail pauses deletions steady-state sick neighbours
+ROWS := etcd cores processes audit operations restore transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql service scale-out watches tail pauses deletions steady-state sick neighbours pods
 
 bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)  ## compare the speed with a real etcd; needs Go
 	for row in $(ROWS); do $(COMPILED)/bin/python -m benchmarks $$row $(OPTIONS) || exit; done

@@ -90,6 +90,21 @@ def written_bytes(pid: int) -> int:
     return int(re.findall(r"^wchar: (\d+)$", Path(f"/proc/{pid}/io").read_text(), re.MULTILINE)[0])
 
 
+def disk_read_bytes(node: MemberProcess) -> int:
+    """The bytes that the node's processes have read from the disk. Hits of the page cache are not counted."""
+    return _sum_in_family(node, "io", "read_bytes")
+
+
+def anonymous_bytes(node: MemberProcess) -> int:
+    """The resident memory of the node's processes, without mapped files."""
+    return _sum_in_family(node, "status", "RssAnon") * 1024
+
+
+def _sum_in_family(node: MemberProcess, file: str, field: str) -> int:
+    texts = "".join(Path(f"/proc/{pid}/{file}").read_text() for pid in family(node.process.pid))
+    return sum(map(int, re.findall(rf"^{field}:\s+(\d+)", texts, re.MULTILINE)))
+
+
 def main_thread_cpu_us(pid: int) -> int:
     """User and system time of the main thread in microseconds. In a member of Ostraka, it runs the event loop."""
     return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) // 1000

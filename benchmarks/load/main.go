@@ -17,7 +17,8 @@
 //	jobs    several programs side by side: see jobs.go;
 //	repeat  the same for each line on stdin, with one line of results each;
 //	operation
-//	        a fixed amount of lists, locks or other work: see operations.go.
+//	        a fixed amount of lists, locks or other work: see operations.go;
+//	pods    the requests of Kubernetes' API servers: see pods.go.
 //
 // Without -untuned, it collects its garbage four times less often than Go would, which leaves more CPU to the servers.
 //
@@ -62,11 +63,11 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, five-puts, clear, transact, stm, lock, renew, watch, careful, careless, jobs, repeat or operation")
-	name := flag.String("operation", "", "for operation and careless: its name")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, five-puts, clear, transact, stm, lock, renew, watch, careful, careless, jobs, repeat, operation or pods")
+	name := flag.String("operation", "", "for operation, pods and careless: its name")
 	rate := flag.Float64("rate", 0, "for careless: calls per second; 0: a closed loop")
 	jobs := flag.String("jobs", "", "for jobs and repeat: their list, as JSON")
-	older := flag.Int64("older", 0, "for operation: the revision of older lists")
+	older := flag.Int64("older", 0, "for operation and pods: the revision of older lists")
 	updates := flag.Int("updates", 8000, "for watch: the number of updates")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
 	flag.IntVar(&work.callers, "callers", 1, "how many requests are under way at once")
@@ -113,6 +114,8 @@ func run() error {
 		return repeatJobs(nodes, *jobs, work)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
+	case "pods":
+		result, err = servePods(nodes, *name, work, *older)
 	default:
 		known := false
 		if work.kind, known = kinds[*do]; !known {

@@ -158,7 +158,7 @@ def test_rows_with_none_cost_a_repeated_lookup_nothing(cluster, caplog, keyspace
     lookups = [lambda: rows.find(**values), find_in_transaction]
     with_none = [repeated(client, lookup) for lookup in lookups]
     assert with_none[0] == ([row(id=-1, user=7, rank=3)], 3 if keyspace else 2)
-    assert "rewrite(" in caplog.text
+    assert "rows of tasks that have None" in caplog.text and "rewrite(" in caplog.text
     optional.put_many(optional_row(id=number, user=7, rank=1) for number in range(120))
     assert [repeated(client, lookup) for lookup in lookups] == with_none
 

@@ -243,8 +243,8 @@ class RowReader(Generic[Row]):
     def _warn_of_unrepairable_rows(self, index: IndexSchema) -> None:
         names = ", ".join(field.name for field in index.fields)
         warn_once(
-            f"a lookup by {names} can miss stored rows that have None in an indexed field, or don't fit "
-            f"{self._type.row_class.__name__}: convert them with rewrite(name, function, old_class=…)"
+            f"a lookup by {names} can miss rows of {self._indexes.name} that have None in an indexed field, or "
+            f"don't fit {self._type.row_class.__name__}: convert them with rewrite(name, function, old_class=…)"
         )
 
     def _warn_of_missed_rows(self, index: IndexSchema) -> None:

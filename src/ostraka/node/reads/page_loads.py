@@ -88,18 +88,22 @@ class PageLoad:
     def _take_page(self, present: Iterator[Pair]) -> tuple[list[bytes], int]:
         """Returns the store's keys of the page's large values, and the cost of all its rows."""
         keys: list[bytes] = []
+        earlier: bytes | None = None
         cost = small_run = 0
         for _, row in present:
             if is_stub(row):
                 small_run = 0
                 keys.append(self._history + change_id_of(row))
-                if earlier := self._earlier_version(row):  # It may be on the disk while the newest one is in memory.
-                    keys.append(earlier)
+                earlier = self._earlier_version(row)
             else:
                 small_run += 1
             cost += row_cost(row)
             if cost >= ROWS_PER_TURN or small_run == MAX_SMALL_RUN:
                 break
+        # Threads find earlier versions by themselves. This one is for `_unless_in_memory`, since it may be on the disk
+        # while the newest versions are in memory.
+        if earlier:
+            keys.append(earlier)
         return keys, cost
 
     def _earlier_version(self, row: bytes) -> bytes | None:

@@ -34,7 +34,6 @@ from ostraka.server.tasks.snapshot_room import SnapshotRoom
 KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
-WAITING_SHARE: Final = 0.25  # The part of the room that writes may use while a compaction waits to keep that history.
 ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
 REWRITE_FACTOR: Final = 4  # The room must also last this many times as long as the running rewrite has taken.
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
@@ -178,10 +177,10 @@ class EarlyCompaction:
             self._task.start()
 
     def _is_outrun_by_writes(self, used: int, now: Instant) -> bool:
-        """True if the data grows too fast to keep `FULL_RETENTION`. Room that other files have taken is no reason."""
+        """True if writes would fill the room before `FULL_RETENTION` has passed. Other programs' files don't count."""
         age = max(now - self._kept_since, 1)
         expected_growth = (used - self._kept_size) * (FULL_RETENTION - age) / age
-        return expected_growth > WAITING_SHARE * (self._kept_capacity - used)
+        return expected_growth > self._kept_capacity - used
 
     def _compact(self) -> Waits[None]:
         kept, since = self._kept, self._kept_since

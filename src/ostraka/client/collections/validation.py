@@ -42,10 +42,11 @@ def validate_assignments(row: Any, fields: Mapping[str, Any]) -> None:
 
 def _assign_all(row: Any, fields: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the errors, by the names of their fields."""
+    kind: Any = type(row)
     errors = {}
     for name, value in fields.items():
         # Without `by_name`, a nested model with aliases would ignore the keys of a `model_dump()`.
-        by_name = None if _has_ambiguous_names(type(row), name) else True
+        by_name = None if _has_ambiguous_names(kind, name) else True
         try:
             row.__pydantic_validator__.validate_assignment(row, name, value, by_name=by_name)
         except (TypeError, ValueError, AttributeError) as error:

@@ -27,6 +27,7 @@ from ostraka.database.mvcc import (
     row_cost,
 )
 from ostraka.database.ranges.order import ends_at_limit
+from ostraka.database.ranges.pages import LOOKUP_COST
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import StorageError
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
@@ -88,13 +89,15 @@ class PageLoad:
     def _take_page(self, present: Iterator[Pair]) -> tuple[list[bytes], int]:
         """Returns the store's keys of the page's large values, and the cost of all its rows."""
         keys: list[bytes] = []
-        earlier: bytes | None = None
-        cost = small_run = 0
+        last_earlier: bytes | None = None
+        cost = cost_of_earlier = small_run = 0
         for _, row in present:
             if is_stub(row):
                 small_run = 0
                 keys.append(self._history + change_id_of(row))
-                earlier = self._earlier_version(row)
+                if earlier := self._earlier_version(row):
+                    last_earlier = earlier
+                    cost_of_earlier += LOOKUP_COST + row_cost(row)  # If the earlier value is equally large.
             else:
                 small_run += 1
             cost += row_cost(row)
@@ -102,9 +105,9 @@ class PageLoad:
                 break
         # Threads find earlier versions by themselves. This one is for `_unless_in_memory`, since it may be on the disk
         # while the newest versions are in memory.
-        if earlier:
-            keys.append(earlier)
-        return keys, cost
+        if last_earlier:
+            keys.append(last_earlier)
+        return keys, cost + cost_of_earlier
 
     def _earlier_version(self, row: bytes) -> bytes | None:
         """The key of the row that the page needs next, if this one is later than its revision. Threads call it, too."""

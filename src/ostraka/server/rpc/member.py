@@ -72,6 +72,7 @@ class Member:
     """One member of the cluster, or a data node."""
 
     served: ServedKeyspaces  # All keyspaces. Set by `router_of`.
+    awaits_version = False  # True during `MemberLifecycle.await_version`.
     is_stopping = False  # True once `stop` was called.
     is_departing = False  # True just before its removal: see `services.cluster.departure`.
     has_leader = True  # False if none was known for `leader_timeout`.
@@ -125,7 +126,6 @@ class Member:
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
-        self.awaits_version = False  # True during `MemberLifecycle.await_version`.
         self.is_founding = False  # True until `backup.auto_restore` has ended.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member

@@ -253,7 +253,8 @@ class Operator:
         if lost_at is None:
             return
         self.seen.add("history dropped")
-        assert not self._could_thin(self._recent[-1]), "history goes for the room of backups"
+        # A member thins just before it compacts, so the sizes from before this tick's puts may be too old.
+        assert not self._could_thin(self._measure()), "history goes for the room of backups"
         assert self.case.overwrites, "history goes although that frees nothing"
         assert now - lost_at >= 5, "the last seconds of the history go"
         margin = MARGIN * self.case.disk

@@ -25,6 +25,7 @@ from tests.seeds import IS_SOAK
 pytestmark = [pytest.mark.medium, pytest.mark.real("the releases' programs"), needs_history]
 PAGES_HERE = (
     "docs/operate/backup.md",
+    "docs/start/write_raft.md",
     "docs/use/buckets.md",
     "docs/use/changing-classes.md",
     "docs/use/consensus-library.md",
@@ -151,6 +152,15 @@ def test_the_program_that_saves_and_restores_runs(release, tmp_path, monkeypatch
             client.put("/config/a", "1")
             exec(example, {"client": client, "client_of_a_new_cluster": restored})
             assert restored.get("/config/a").value == b"1"
+
+
+@pytest.mark.parametrize("release", since("c8dc3da9"))
+def test_the_sketch_in_the_lesson_votes_once_in_a_term(release):
+    [sketch] = BLOCK.findall(read(release, "docs/start/write_raft.md"))
+    names = {}
+    exec(sketch, names)
+    member = names["Member"]()
+    assert [member.on_request_vote(1), member.on_request_vote(1)] == [True, False]
 
 
 def lists_nothing(port):

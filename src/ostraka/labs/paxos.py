@@ -160,7 +160,7 @@ def _play_equal_ballots(sink: Sink) -> Iterator[Step]:
 
     With this seed, the same member leads again.
     """
-    cluster = SimulatedCluster(sink, FORGETFUL, seed=6)
+    cluster = SimulatedCluster(sink, FORGETFUL, seed=2)
     cluster.ignore("one promise of a life")
     cluster.ignore("one value of a ballot")
     leader = cluster.settle()

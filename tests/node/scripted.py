@@ -184,6 +184,7 @@ class ScriptedEngine:
     """An engine that records its events. `script` has one list of effects for each step."""
 
     def __init__(self) -> None:
+        self.settings = Settings()
         self.happened: list[Event] = []
         self.script: list[list[Effect]] = []
         self.deadline: int | None = None
@@ -268,6 +269,7 @@ class Scene:
         self.clock.run()
 
     def _restore(self, own_id, settings, dice, sign, records, applied, now, damaged):  # type: ignore[no-untyped-def]
+        self.engine.settings = settings
         self.engine.records = records
         self.engine.applied_at_start = applied.index
         self.engine.recovering_log = self.engine.still_recovering_log = damaged

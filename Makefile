@@ -202,7 +202,7 @@ bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)  ## co
 	for row in $(ROWS); do $(COMPILED)/bin/python -m benchmarks $$row $(OPTIONS) || exit; done
 
 # Or only some: ONLY="etcd cores"
-figures: install $(COMPILED)/.figures $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)  ## measure the manual's tables: 45 minutes; needs PostgreSQL and an idle machine
+figures: install $(COMPILED)/.figures $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)  ## measure the manual's tables: an hour; needs PostgreSQL and an idle machine
 	$(COMPILED)/bin/python -m benchmarks.figures $(if $(ONLY),--only $(ONLY))
 
 $(COMPILED)/.figures: $(COMPILED)/.installed

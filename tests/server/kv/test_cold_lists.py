@@ -291,11 +291,12 @@ def test_lists_without_large_values_load_nothing(kind):
     assert cluster.disks.lookups == 0
 
 
-def test_a_short_list_needs_no_thread():
-    cluster = ColdCluster(DEFAULT)
+@pytest.mark.parametrize("kind", [DEFAULT, SHARDED])
+def test_a_short_list_needs_no_thread(kind):
+    cluster = ColdCluster(kind)
     cluster.write(100)
     with cluster.rebooted() as port:
-        assert pairs_of(port, begin_list(port, "Range", limit=1)) == [(b"k0000", cluster.written[b"k0000"])]
+        assert pairs_of(port, begin_list(port, "Range", limit=10)) == sorted(cluster.written.items())[:10]
         assert cluster.nodes[1].store.prefetcher.is_cold(cluster.now)
     assert cluster.disks.loads == 0
-    assert cluster.disks.lookups == 2  # The second key tells that more exist.
+    assert cluster.disks.lookups <= 12  # Up to two keys beyond the limit tell that more exist.

@@ -37,11 +37,14 @@ from ostraka.storage.table.table import Prefetcher
 MAX_SMALL_RUN: Final = 8
 """A load ends after this many consecutive small rows, so that lists of small values are not scanned twice."""
 
+MIN_LOADED_ROWS: Final = ROWS_PER_TURN // 4
+"""A page of a lower cost gets no load: threads would slow down short lists. This is about 20 values of 10 kB."""
+
 
 def plan_load(
     prefetcher: Prefetcher, table: MvccTable, query: Range, revision: int, backwards: bool
 ) -> PageLoad | None:
-    """The load for the first page of a query, or None if that page begins without large values."""
+    """The load for the first page of a query, or None if that page is short or has no large values."""
     start, stop = present_rows(query.key, query.range_end)
     if not (table.has_stubs and query.range_end and start < stop and needs_values(query)):
         return None
@@ -72,9 +75,9 @@ class PageLoad:
         return bool(self._keys or self._keys_ahead)
 
     def cover(self, present: Iterator[Pair]) -> bool:
-        """Cover the first two pages of these present rows. Returns False if the first one has no stub."""
+        """Cover the first two pages of these present rows. Returns False if the first one needs no load."""
         keys, self.rows = self._take_page(present)
-        if not keys:
+        if not keys or self.rows < MIN_LOADED_ROWS:
             return False
         keys_ahead, _ = self._take_page(present)
         self._keys = self._unless_in_memory(keys)

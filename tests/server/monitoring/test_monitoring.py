@@ -136,7 +136,8 @@ def test_an_idle_member_logs_nothing(tmp_path, caplog):
 
     async def scene():
         async with Run(configuration(tmp_path)) as run:
-            await until(lambda: any(each.kind == "upgrade" for each in run.server.member.records.events()))
+            member = run.server.member
+            await until(lambda: member.ready and any(event.kind == "leader" for event in member.records.events()))
             caplog.set_level(logging.INFO)
             caplog.clear()
             await asyncio.sleep(20)

@@ -26,7 +26,7 @@ replace: Final = msgspec.structs.replace
 
 def play(sink: Sink) -> Iterator[Step]:
     """The three phases of a write, and then a primary that sends two different proposals."""
-    cluster = SimulatedCluster(sink, PBFT, nodes=4)
+    cluster = SimulatedCluster(sink, PBFT, nodes=4, seed=12)  # With this seed, one backup suspects the primary first.
     yield from _agree(cluster)
     yield from _equivocate(cluster)
     yield from _replace_primary(cluster)

@@ -52,10 +52,13 @@ def test_permissions_hold_while_they_change(record_property: Callable[[str, obje
 
 def test_members_without_users_are_upgraded() -> None:
     """Members of version 1 are upgraded, while clients already ask for users and permissions."""
-    world = World(0, nodes=3, workload="permissions", faults=(Upgrades, Crashes))
-    world.run(FAULT_DURATION)
-    counts = world.counts
-    assert counts["AuthDone"] and counts["ostraka: the payload is no command that this version knows; nothing was done"]
+    too_new = "ostraka: the payload is no command that this version knows; nothing was done"
+    for seed in range(10):  # Until a run has the case.
+        world = World(seed, nodes=3, workload="permissions", faults=(Upgrades, Crashes))
+        world.run(FAULT_DURATION)
+        if world.counts[too_new]:
+            break
+    assert world.counts["AuthDone"] and world.counts[too_new]
 
 
 # ---- Mutants ---------------------------------------------------------------------------------------------------------

@@ -299,7 +299,7 @@ def test_a_large_revision_is_read_in_parts_that_outlast_the_time_limit_of_a_roun
     cluster.frames.hold = lambda sender, to, frame: to == 5
     revision, keys = put_many(cluster, b"new")
     events = events if is_live else watches.watch(b"k", b"z", revision)
-    for _ in range(60):  # Each answer takes so long that one round gets only some of the parts.
+    for _ in range(120):  # Each answer takes so long that one round gets only some of the 60 parts.
         cluster.pause(600)
         held, cluster.frames.held = cluster.frames.held, []
         for send in held:

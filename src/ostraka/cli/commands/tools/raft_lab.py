@@ -11,9 +11,9 @@ from typing import Final
 
 from ostraka.cli.printing import print_table
 from ostraka.errors import OstrakaError
-from ostraka.harness.graded_servers import run_servers
 from ostraka.labs.raft.grader.grading import MODULE, FailedRun, first_failure, load
 from ostraka.labs.raft.grader.rules import Mistake
+from ostraka.labs.raft.grader.servers import run_servers
 from ostraka.labs.raft.grader.stages import STAGES
 
 WIDTH: Final = 100  # Maximum width of the text.

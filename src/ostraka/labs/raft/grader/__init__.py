@@ -4,6 +4,5 @@
 - `observed`  that cluster, with a story and a trace
 - `rules`     Raft's invariants, checked on the state of the members
 - `guard`     explains an exception or an endless loop in the reader's code
-
-Stage 6 needs real processes: see `ostraka.harness.graded_servers`.
+- `servers`   stage 6, with real processes
 """

@@ -1,4 +1,7 @@
-"""The length of sweeps over seeds. `make soak` sets `OSTRAKA_SEEDS`, and runs each sweep to its end."""
+"""The cases and seeds that a test leaves to `make soak`.
+
+Its part `repetitions` sets `OSTRAKA_SEEDS`, and runs all tests. So no list has to name the tests that use this module.
+"""
 
 from __future__ import annotations
 

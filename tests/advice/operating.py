@@ -1,7 +1,6 @@
 """An operator who follows the manual word for word, with `ostraka init`, TLS and its host names, in virtual time."""
 
 import json
-import os
 import re
 import shlex
 import ssl
@@ -9,8 +8,6 @@ import time
 from contextlib import chdir, contextmanager
 from pathlib import Path
 from unittest.mock import patch
-
-import pytest
 
 from ostraka.admin import Catalog
 from ostraka.cli.init.settings_file import SettingsFile
@@ -24,8 +21,6 @@ from tests.virtual.system import machines
 
 DAY = 86_400
 NUMBERS = {f"db{number}.example.com": number for number in range(1, 10)}
-
-in_soak = pytest.mark.skipif(not os.environ.get("OSTRAKA_EVERY"), reason="`make soak PARTS=advice` runs it")
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
 from tests.advice.data import check_data
-from tests.advice.operating import in_soak
+from tests.seeds import long_search
 from tests.virtual.cluster import until
 
 pytestmark = pytest.mark.slow
@@ -54,7 +54,7 @@ def table_bytes(node):
     return sum(path.stat().st_size for path in node.data.rglob("*") if path.suffix in (".sst", ".blob"))
 
 
-@in_soak
+@long_search
 def test_a_corrupt_member_is_removed_and_added_again(operator):
     *_, wrong = operator.found()
     with operator.client() as client:
@@ -70,7 +70,7 @@ def test_a_corrupt_member_is_removed_and_added_again(operator):
     operator.check()
 
 
-@in_soak
+@long_search
 def test_backups_are_saved_by_hand_while_the_regular_ones_fail(operator):
     [node] = operator.found(1, "--backup-interval=5s")
     Path("backups").rename("unmounted")
@@ -90,7 +90,7 @@ def test_backups_are_saved_by_hand_while_the_regular_ones_fail(operator):
     assert operator.do("get apple") == "apple\ndefault\n"
 
 
-@in_soak
+@long_search
 def test_a_bucket_gets_as_many_replicas_as_there_are_machines(operator):
     operator.found(2)
     [update] = operator.advice("replicas", "the bucket cart")
@@ -100,7 +100,7 @@ def test_a_bucket_gets_as_many_replicas_as_there_are_machines(operator):
     operator.check()
 
 
-@in_soak
+@long_search
 def test_a_wrong_peer_url_is_updated(operator):
     *_, node = operator.found()
     node.stop()
@@ -110,7 +110,7 @@ def test_a_wrong_peer_url_is_updated(operator):
     operator.check()
 
 
-@in_soak
+@long_search
 def test_an_application_gets_a_renewed_certificate_and_a_new_key(operator):
     operator.found(1)
     with operator.days_ago(80):
@@ -130,7 +130,7 @@ def test_an_application_gets_a_renewed_certificate_and_a_new_key(operator):
         operator.check()
 
 
-@in_soak
+@long_search
 def test_a_hot_range_is_split_and_moved(operator):
     operator.found(1)
     with operator.client(keyspace="orders") as client, repeating(lambda: (client.get("apple"), client.get("fig"))):
@@ -140,7 +140,7 @@ def test_a_hot_range_is_split_and_moved(operator):
         operator.check()
 
 
-@in_soak
+@long_search
 def test_a_caller_is_found_and_gets_a_cap(operator):
     """Virtual time has no CPU time, so the finding itself is left to tests/server/monitoring/test_callers.py."""
     [node] = operator.found(1)

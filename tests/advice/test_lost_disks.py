@@ -12,8 +12,8 @@ import pytest
 from ostraka.api import etcd
 from ostraka.server.process.membership.bootstrap import JOIN_TIMEOUT
 from tests.advice.data import check_data
-from tests.advice.operating import in_soak
 from tests.deploy.manual import PAGES, commands_of
+from tests.seeds import long_search
 from tests.virtual.cluster import TIMEOUT, until
 
 pytestmark = pytest.mark.slow
@@ -90,7 +90,7 @@ def lose_all_disks(operator):
     return manifest
 
 
-@pytest.mark.parametrize("is_newest", [True, pytest.param(False, marks=in_soak)])
+@pytest.mark.parametrize("is_newest", [True, pytest.param(False, marks=long_search)])
 def test_all_disks_are_restored_onto_members_and_data_nodes(operator, is_newest):
     manifest = lose_all_disks(operator)
     data_nodes = [operator.launch(name) for name in ("d1", "d2")]
@@ -107,7 +107,7 @@ def test_all_disks_are_restored_onto_members_and_data_nodes(operator, is_newest)
     operator.check()
 
 
-@in_soak
+@long_search
 def test_a_restore_does_without_data_nodes_that_come_too_late(operator):
     lose_all_disks(operator)
     assert "only 0 of 2 data nodes" in operator.follow("backup restore --newest")
@@ -117,7 +117,7 @@ def test_a_restore_does_without_data_nodes_that_come_too_late(operator):
     operator.check()
 
 
-@in_soak
+@long_search
 def test_a_reset_cluster_begins_empty_and_its_backups_stay(operator):
     [node] = operator.found(1, OFTEN)
     manifest = operator.await_backup()
@@ -133,7 +133,7 @@ def test_a_reset_cluster_begins_empty_and_its_backups_stay(operator):
     check_data(operator.do)
 
 
-@in_soak
+@long_search
 def test_an_automatic_restore_is_acknowledged(operator):
     [node] = operator.found(1, OFTEN)
     operator.await_backup()
@@ -144,7 +144,7 @@ def test_an_automatic_restore_is_acknowledged(operator):
     operator.check()
 
 
-@in_soak
+@long_search
 @pytest.mark.parametrize("data_nodes", ["in time", "late", "too small at first"])
 def test_data_that_a_member_cannot_hold_is_restored(operator, data_nodes):
     small = f"--quota-backend-bytes={2 << 20}"

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from tests.advice.data import check_data, store_data
-from tests.advice.operating import in_soak
 from tests.deploy.manual import commands_of
 from tests.deploy.shipped import ROOT
+from tests.seeds import long_search
 from tests.virtual.cluster import TIMEOUT, until
 
 pytestmark = pytest.mark.slow
 
 
-@in_soak
+@long_search
 def test_a_single_member_grows_and_shrinks_to_another_one(operator):
     [first] = operator.found(1)
     assert "warning" not in operator.follow("init --add-member db4.example.com")
@@ -71,7 +71,7 @@ def test_members_restart_lead_and_move(operator):
     check_data(operator.do)
 
 
-@in_soak
+@long_search
 def test_the_checklist_ends_with_a_backup_that_fills_a_replacement(operator):
     members = operator.found()
     operator.do("init --add-user shop --prefix apple")

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import random
 from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from tests.seeds import IS_SOAK
 
 from ostraka.checkers import linearizability
 from ostraka.checkers.isolation import Level, implied
@@ -30,8 +30,7 @@ from .databases import (
 pytestmark = pytest.mark.medium
 
 
-SOAK = "OSTRAKA_EVERY" in os.environ
-HISTORIES = {"append": 2000 if SOAK else 40, "w": 1000 if SOAK else 15}
+HISTORIES = {"append": 2000 if IS_SOAK else 40, "w": 1000 if IS_SOAK else 15}
 TRANSACTIONS = 16
 
 MakeHistory = Callable[[random.Random, str], History]
@@ -109,7 +108,7 @@ READ_WRITE_DATABASES: dict[str, tuple[Callable[[random.Random], History], set[st
 def test_histories_of_reads_and_writes_pass(name: str, record_property: pytest.RecordProperty) -> None:
     make_history, may_violate = READ_WRITE_DATABASES[name]
     dice = random.Random(name)
-    count = 2000 if SOAK else 50
+    count = 2000 if IS_SOAK else 50
     broken: Counter[str] = Counter()
     for _ in range(count):
         history = make_history(dice)

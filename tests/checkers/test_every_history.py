@@ -1,7 +1,7 @@
 """Exhaustive tests: the checkers agree with the definitions on all histories of a few operations.
 
-`make soak` sets OSTRAKA_EVERY=1 for larger histories, which take half an hour on one core. OSTRAKA_EVERY=3/20 tests
-only the third of twenty equal parts.
+`make soak` tests larger histories, which take half an hour on one core. OSTRAKA_EVERY=3/20 tests only the third of
+twenty equal parts.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import msgspec
 import pytest
+from tests.seeds import IS_SOAK
 
 from ostraka.checkers import linearizability
 from ostraka.checkers.history import Operation, Type, Value
@@ -54,7 +55,6 @@ from .every_history import (
 pytestmark = pytest.mark.medium
 
 
-SOAK = "OSTRAKA_EVERY" in os.environ
 PART, PARTS = map(int, f"{os.environ.get('OSTRAKA_EVERY', '1')}/1".split("/")[:2])
 NONE: Pairs = frozenset()
 
@@ -83,7 +83,7 @@ def summary(held: Counter[tuple[str, bool]], count: int) -> str:
 # Single reads and writes of registers.
 
 
-@pytest.mark.parametrize("count", range(1, 7 if SOAK else 5))
+@pytest.mark.parametrize("count", range(1, 7 if IS_SOAK else 5))
 def test_linearizability(count: int, record_property: pytest.RecordProperty, monkeypatch: pytest.MonkeyPatch) -> None:
     held: Counter[tuple[str, bool]] = Counter()
     for history, times in selected(timed_register_histories(count)):
@@ -117,7 +117,7 @@ def to_timed_operation(process: int, single: Single, time: Time) -> Operation:
     return Operation(process, "write" if f == "w" else "read", argument, result, 2 * time[0], answer, kind)
 
 
-@pytest.mark.parametrize("count", range(1, 7 if SOAK else 5))
+@pytest.mark.parametrize("count", range(1, 7 if IS_SOAK else 5))
 def test_session_guarantees_and_causal_and_sequential_consistency(
     count: int, record_property: pytest.RecordProperty
 ) -> None:
@@ -161,8 +161,12 @@ def as_transaction(operation: Operation) -> Operation:
 Shape = tuple[int, int]
 """The number of transactions in a history, and the number of their steps in all."""
 
-SHAPES: list[Shape] = [(count, steps) for steps in range(1, 7 if SOAK else 5) for count in range(1, min(steps, 4) + 1)]
-ORDERED_SHAPES = [(count, steps) for count, steps in SHAPES if count > 1 and steps <= (5 + (count == 2) if SOAK else 3)]
+SHAPES: list[Shape] = [
+    (count, steps) for steps in range(1, 7 if IS_SOAK else 5) for count in range(1, min(steps, 4) + 1)
+]
+ORDERED_SHAPES = [
+    (count, steps) for count, steps in SHAPES if count > 1 and steps <= (5 + (count == 2) if IS_SOAK else 3)
+]
 """Smaller shapes for tests with session order or real-time order, since there are many such orders."""
 
 

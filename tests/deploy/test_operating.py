@@ -2,13 +2,12 @@
 
 Only addresses, names, paths and times are replaced. A command that is neither run nor listed here fails the test.
 
-With OSTRAKA_EVERY, as in `make soak`, the cluster has three members, and the commands in `LONG` run, too. The shop then
+In `make soak`, the cluster has three members, and the commands in `LONG` run, too. The shop then
 keeps one folder and one process through a move from etcd, a failover to a standby, and a restore.
 """
 
 import asyncio
 import json
-import os
 import re
 import shutil
 import threading
@@ -35,6 +34,7 @@ from tests.process.pbft.organisations import FOUNDING_SECTIONS, commands_of
 from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, auth_status, client_at, init, port_pair, url_of
 from tests.releases import BLOCK
+from tests.seeds import IS_SOAK
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = [
@@ -43,7 +43,6 @@ pytestmark = [
     pytest.mark.skipif(CONSENSUS != "raft", reason="the pages show the default engine"),
 ]
 
-IS_SOAK = bool(os.environ.get("OSTRAKA_EVERY"))
 MEMBERS = [f"cluster/n{number}" for number in ((1, 2, 3) if IS_SOAK else (1,))]
 PREFIXES = "products orders payments outbox revenue nightly mails __mails sagas/checkout saga-locks/checkout"
 LONG = (

@@ -1,6 +1,5 @@
 """Two generated versions of a class write one collection. Each read is compared with a dict."""
 
-import os
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -15,6 +14,7 @@ from ostraka.client import Client
 from tests.client.both_keyspaces import ON_OSTRAKA, client, keyspace  # noqa: F401
 from tests.client.typed_json.records import BERLIN, KINDS, record
 from tests.releases.values import programs
+from tests.seeds import IS_SOAK
 
 pytestmark = [pytest.mark.medium, *ON_OSTRAKA]
 
@@ -175,7 +175,7 @@ class Trial:
             action(self.dice.choice(versions), self.dice.randrange(ROWS))
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("OSTRAKA_SEEDS", "50")) // 12))
+@pytest.mark.parametrize("seed", range(100 if IS_SOAK else 4))
 def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace, seed):  # noqa: F811
     trial = Trial(client, f"{keyspace} {seed}")
     for key in range(0, ROWS, 2):
@@ -195,6 +195,6 @@ def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace,
 def test_generated_programs_get_what_their_authors_expect(endpoint):
     """`make soak` runs more of them, and compares the results with those of the releases."""
     with Client(endpoint) as connected:
-        for seed in range(int(os.environ.get("OSTRAKA_SEEDS", "50")) // 2):
+        for seed in range(600 if IS_SOAK else 25):
             for step in programs.results(connected, seed, "run", "present"):
                 assert all(step.values()), (seed, step, programs.Program(seed).source)

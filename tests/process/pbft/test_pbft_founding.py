@@ -1,12 +1,11 @@
 """Four organisations follow docs/operate/signing.md word for word, each in a folder of its own.
 
-With OSTRAKA_EVERY, as in `make soak`, they replace every member, and restart all of them after each step.
+In `make soak`, they replace every member, and restart all of them after each step.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 from contextlib import closing
@@ -20,12 +19,12 @@ from ostraka.errors import PermissionDenied, Unauthenticated
 from tests.process.pbft.organisations import FOUNDING_SECTIONS, Person, commands_of
 from tests.process.pbft.pbft_programs import etcdctl, gateway
 from tests.process.recorder import until
+from tests.seeds import IS_SOAK
 from tests.timeouts import DURING_FAULTS
 
 pytestmark = pytest.mark.slow
 
 
-IS_SOAK = bool(os.environ.get("OSTRAKA_EVERY"))
 FOUNDING, USERS, [[REPLACE]], [[LIST, WITHDRAW]] = map(commands_of, FOUNDING_SECTIONS)
 [MAKE_KEY], WRITE_FILE, [SERVE], [EXPORT] = FOUNDING
 ADD_USER, [PUT] = USERS

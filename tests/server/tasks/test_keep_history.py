@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import time
 from random import Random
 
@@ -14,6 +13,7 @@ from ostraka.files import directory_size
 from ostraka.server.monitoring.needed_room import largest_snapshot, snapshot_room
 from ostraka.server.process.config import DAY, Retention
 from ostraka.transport.keys import make_keys
+from tests.seeds import long_search
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.world import World
 
@@ -24,8 +24,6 @@ PERIOD = 20  # Seconds.
 KEEP = f"--keep-history={PERIOD}s"
 YEAR = 365 * 86_400
 MIB = 1 << 20
-
-in_soak = pytest.mark.skipif(not os.environ.get("OSTRAKA_EVERY"), reason="`make soak PARTS=history` runs it")
 
 
 @pytest.fixture
@@ -208,7 +206,7 @@ def found_on_a_small_disk(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keyspace", ["", pytest.param("orders", marks=in_soak)])
+@pytest.mark.parametrize("keyspace", ["", pytest.param("orders", marks=long_search)])
 def test_overwrites_leave_room_for_a_snapshot(cluster, keyspace):
     node = found_on_a_small_disk(cluster)
     client, member = client_of(cluster, keyspace, "--groups=1"), node.server.member
@@ -220,7 +218,7 @@ def test_overwrites_leave_room_for_a_snapshot(cluster, keyspace):
     assert "so that a lagging node has room" in cluster.run("events")
 
 
-@in_soak
+@long_search
 @pytest.mark.parametrize("keyspace", ["", "orders"])
 def test_the_last_five_seconds_stay_although_the_values_leave_little_room(cluster, keyspace):
     found_on_a_small_disk(cluster)
@@ -232,7 +230,7 @@ def test_the_last_five_seconds_stay_although_the_values_leave_little_room(cluste
     assert not has(client, revisions[0])
 
 
-@in_soak
+@long_search
 def test_no_history_goes_for_a_snapshot_that_would_not_fit_anyway(cluster):
     node = found_on_a_small_disk(cluster)
     client, member = cluster.client(), node.server.member
@@ -241,7 +239,7 @@ def test_no_history_goes_for_a_snapshot_that_would_not_fit_anyway(cluster):
     assert node.call(snapshot_room, member) < node.call(largest_snapshot, member)
 
 
-@in_soak
+@long_search
 def test_a_node_stops_if_it_finds_damage_while_it_measures_its_history(cluster, monkeypatch):
     def read_damaged_rows(*_):
         raise Corruption("a damaged block")
@@ -253,7 +251,7 @@ def test_a_node_stops_if_it_finds_damage_while_it_measures_its_history(cluster, 
     assert any(isinstance(host.failed, Corruption) for _ in writes)
 
 
-@in_soak
+@long_search
 def test_history_stays_if_its_compaction_would_free_nothing(cluster):
     found_on_a_small_disk(cluster)
     client = cluster.client()

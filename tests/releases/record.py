@@ -3,7 +3,8 @@
     python -m tests.releases.record COMMIT
 
 It lists the release in `commits.txt`, writes its public names to `COMMIT.txt`, and packs the data that it stores into
-an archive in tests/process/stored. The present scripts do this with the release's package.
+an archive in tests/process/stored. The first release with a command version also writes `command_version_N.txt`. The
+present scripts do this with the release's package.
 """
 
 import os
@@ -16,11 +17,23 @@ from tests.process import stored
 from tests.releases import COMMITS, RELEASES, ROOT, check_out, hash_of
 
 
+def record_command_version(listing):
+    """Write the record of a release's command version. If an earlier release has written it, they must agree."""
+    version, *facts = listing.splitlines()
+    path = COMMITS.with_name(f"command_version_{version}.txt")
+    if not path.exists():
+        path.write_text(listing)
+    elif differences := set(facts) ^ set(path.read_text().splitlines()[1:]):
+        heading = f"Nothing was recorded. The release differs from {path.name} in these lines:"
+        sys.exit("\n".join([heading, *sorted(differences)]))
+
+
 def record(release, checkout, data):
     def python(*arguments):
         environment = {**os.environ, "PYTHONPATH": str(checkout / "src")}
         return subprocess.check_output([sys.executable, *arguments], cwd=ROOT, env=environment)
 
+    record_command_version(python("tests/releases/command_versions.py").decode())
     names = python("tests/releases/public_names.py")
     for engine in ("raft", "multipaxos", "pbft"):
         python("-m", "tests.process.stored.make", engine, data / engine)

@@ -9,7 +9,7 @@ VERSION_12: Final = 12  # Release 77ad1288.
 VERSION_13: Final = 13  # Release 0.4.0.
 VERSION_14: Final = 14  # Release 0.5.0.
 VERSION_15: Final = 15  # Release 0.6.0.
-VERSION_16: Final = 16
+VERSION_16: Final = 16  # Release 0.7.0.
 COMMAND_VERSION: Final = VERSION_16
 """The version of the replicated formats: commands, replies and rows. Older members can't execute a new kind of these,
 so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)

@@ -286,8 +286,11 @@ async def run_member(consensus: Consensus, options: argparse.Namespace) -> None:
     )
     network = OpenNetwork(options.id, consensus, asyncio.Queue(), options.host)
     driver = ClusterDriver(engine, log, network, state, state_path)
-    await asyncio.start_server(network.receive, *network.address(options.id, PEER_PORTS), limit=MAX_MESSAGE_BYTES)
-    await asyncio.start_server(driver.serve_client, *network.address(options.id, CLIENT_PORTS))
+    try:
+        await asyncio.start_server(network.receive, *network.address(options.id, PEER_PORTS), limit=MAX_MESSAGE_BYTES)
+        await asyncio.start_server(driver.serve_client, *network.address(options.id, CLIENT_PORTS))
+    except (OSError, UnicodeError) as error:
+        sys.exit(f"Can't listen at {options.host}: {error}. Correct this, and start without --found and --join.")
     await driver.run()
 
 
@@ -306,6 +309,10 @@ def main() -> None:
         parser.error("the id must be between 1 and 999, and --tail at least 1")
     if options.data and not options.found:
         parser.error("--data needs --found")
+    try:
+        options.host.format(id=options.id)
+    except (AttributeError, LookupError, TypeError, ValueError):
+        parser.error("the only placeholder in --host is {id}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     asyncio.run(run_member(ENGINES[options.engine], options))
 

@@ -204,6 +204,21 @@ def test_a_start_that_could_break_a_promise_is_refused(members):
     assert "must be a list of texts" in refusal(4, "--found", "--data=missing.json")
 
 
+@pytest.mark.parametrize("host", ["{x}", "{}", "{", "{id.x}", "{id[0]}", "{id:s}"])
+def test_a_wrong_placeholder_is_refused_before_a_file_is_created(members, host):
+    assert members.start(1, "--found", f"--host={host}").wait(5) == 2
+    assert "the only placeholder" in Path("1.out").read_text()
+    assert not list(Path().glob("cluster-*"))
+
+
+def test_a_host_of_another_machine_is_explained(members):
+    assert members.start(1, "--found", "--host=192.0.2.2").wait(5) == 1
+    assert Path("1.out").read_text().startswith("Can't listen at 192.0.2.2")
+    members.start(1)
+    time.sleep(5)
+    assert members.ask(1, "append milk") == "applied: 1"
+
+
 class Clients:
     """Threads that append new items and read the list. Each read must have the items that were acknowledged before."""
 

@@ -20,6 +20,7 @@ from ostraka.client.locks import (
 )
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import RangeResult, range_result
+from ostraka.model import key_layouts
 from ostraka.model.queue_items import COUNT_ITEMS, ITEM_NAME
 from ostraka.recipes.base import seconds_until, time_after
 
@@ -29,16 +30,16 @@ class QueueKeys:
 
     def __init__(self, queue: bytes) -> None:
         self.ready: Final = queue + b"/"
-        own = b"__" + queue
-        self.delayed: Final = own + b"/delayed/"
-        self.taken: Final = own + b"/taken/"
+        own = key_layouts.QUEUE_STATE + queue
+        self.delayed: Final = own + key_layouts.DELAYED_ITEMS
+        self.taken: Final = own + key_layouts.TAKEN_ITEMS
         self.claims: Final = own + b"/claims/"
-        self.failed: Final = own + b"/failed/"
+        self.failed: Final = own + key_layouts.FAILED_ITEMS
         self.errors: Final = own + b"/errors/"
         self.workers: Final = own + b"/workers"
         self.waiting: Final = own + b"/waiting"
         self.taking: Final = own + b"/taking/"
-        self.schedule: Final = own + b"/schedule"  # The due times, if the items are the runs of a periodic job.
+        self.schedule: Final = own + key_layouts.SCHEDULE  # The due times, if the items are runs of a periodic job.
         self._traces: Final = own + b"/traces/"
 
     def new(self, delay: float = 0.0, failures: int = 0, former: bytes = b"") -> bytes:

@@ -10,10 +10,11 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from ostraka.client import KeyValue
+from ostraka.model import key_layouts
 from ostraka.model.ids import SECOND
 from ostraka.recipes.base import seconds_until
 
-RECORDS: Final = "sagas/"  # The key of a record continues with the saga's name, a slash, and the run's id.
+RECORDS: Final = key_layouts.SAGAS.decode()
 DATA: Final = ""  # The name of the saga's data among the results. No step has it.
 
 RUNNING, UNDOING, DONE, UNDONE = "running", "undoing", "done", "undone"

@@ -11,6 +11,8 @@ from enum import IntEnum
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from ostraka.model import key_layouts
+
 PAGE: Final = 150  # Keys in one read. With the largest values, the reply is still below the limit of a range.
 BATCH_KEYS: Final = 100
 BATCH_BYTES: Final = 256 << 10  # Maximum size of a batch, unless it has only one key.
@@ -26,16 +28,22 @@ class Kind(IntEnum):
     PROGRESS = 4
 
 
-_PREFIXES: Final = {b"row/": Kind.ROW, b"index/": Kind.ENTRY, b"incomplete/": Kind.ENTRY, b"progress/": Kind.PROGRESS}
+_PREFIXES: Final = {
+    key_layouts.ROWS: Kind.ROW,
+    key_layouts.INDEX_ENTRIES: Kind.ENTRY,
+    key_layouts.INDEX_MARKS: Kind.ENTRY,
+    key_layouts.INDEX_PROGRESS: Kind.PROGRESS,
+}
 
 
 def kind_of(key: bytes) -> Kind:
-    name, _, rest = key.partition(b"/@")
+    name = key.partition(key_layouts.COLLECTION)[0]
+    rest = key.removeprefix(name)
     if not rest or b"@" in name or name.decode(errors="ignore").encode() != name:
         return Kind.PLAIN
-    if rest in (b"schema", b"forms"):
+    if rest in (key_layouts.SCHEMA, key_layouts.FORMS):
         return Kind.SCHEMA
-    return _PREFIXES.get(rest[: rest.find(b"/") + 1], Kind.PLAIN)
+    return _PREFIXES.get(rest[: rest.find(b"/", 1) + 1], Kind.PLAIN)
 
 
 def digest(value: bytes | None) -> bytes:

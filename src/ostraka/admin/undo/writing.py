@@ -21,6 +21,7 @@ from ostraka.client.access import wait_for
 from ostraka.client.collections.indexes import IndexEntries, Schema
 from ostraka.client.collections.keys import lacks_field
 from ostraka.errors import AlreadyExists, Refused, TooLarge
+from ostraka.model import key_layouts
 
 MAX_EXCHANGING_ROWS: Final = 1000  # Maximum number of rows that swap unique values in one transaction.
 
@@ -92,8 +93,10 @@ def _has_new_lease(write: PlannedWrite, pair: KeyValue | None) -> bool:
 
 async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
     """Write one key. Raises AlreadyExists or ValueError if it must stay as it is."""
-    kind, name, present = kind_of(write.key), write.key.partition(b"/@")[0], await t._value(write.key)
-    schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + b"/@schema"))
+    kind = kind_of(write.key)
+    name = write.key.partition(key_layouts.COLLECTION)[0]
+    present = await t._value(write.key)
+    schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + key_layouts.SCHEMA))
     if (schema is None or kind is Kind.ROW) and not write.may_replace(present):
         raise ValueError(_CHANGED)
     if schema is None or (kind is Kind.SCHEMA and present is None):
@@ -102,7 +105,7 @@ async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
         await _Collection(t, name, schema).write_row(write, plan)
     elif kind is Kind.ENTRY:
         await _Collection(t, name, schema).repair_entry(write.key, (present, write.value))
-    elif write.key.endswith(b"/@schema") and (_schema_in(name, write.value) or schema).key != schema.key:
+    elif write.key.endswith(key_layouts.SCHEMA) and (_schema_in(name, write.value) or schema).key != schema.key:
         raise Refused(f"the collection {name.decode()} now has other fields as its key, so the old rows don't fit")
 
 

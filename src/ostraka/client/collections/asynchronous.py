@@ -29,6 +29,7 @@ from ostraka.client.transactions import UNCOMMITTED, Answer, AsyncTransaction
 from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
+from ostraka.model import key_layouts
 from ostraka.model.shapes import get_field
 
 if TYPE_CHECKING:
@@ -365,7 +366,7 @@ class AsyncCollection(Generic[Row]):
         if self._transaction is not None:
             raise ValueError("a rewrite has its own transactions: call it without within()")
         rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
-        return await rewrite.run(self._client, f"{self.name}/@rewrite/{name}".encode(), progress)
+        return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
 
     def _ranges(self, index: IndexSchema | None, selection: Selection, deletes: bool = False) -> Ranges:
         fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]

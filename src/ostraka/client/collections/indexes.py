@@ -23,6 +23,7 @@ from ostraka.client.collections.row_types import RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.errors import AlreadyExists, Refused
+from ostraka.model import key_layouts
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
@@ -83,15 +84,15 @@ class IndexEntries:
         """`field_names`: for messages, the names that a class has for the names in JSON."""
         self.name: Final = name
         self._field_names: Final = field_names
-        self.row_prefix: Final = f"{name}/@row/".encode()
+        self.row_prefix: Final = name.encode() + key_layouts.ROWS
 
     def prefix_of(self, index: IndexSchema) -> bytes:
         """The common prefix of an index's entries."""
-        return f"{self.name}/@index/{index.name}/".encode()
+        return self.name.encode() + key_layouts.INDEX_ENTRIES + index.name.encode() + b"/"
 
     def marks_of(self, index: IndexSchema) -> bytes:
         """The common prefix of the marks for rows that were written without a field of this index: see `reading`."""
-        return f"{self.name}/@incomplete/{index.name}/".encode()
+        return self.name.encode() + key_layouts.INDEX_MARKS + index.name.encode() + b"/"
 
     async def changed_entries(
         self, t: Values, index: IndexSchema, key: bytes, row: bytes | None
@@ -141,16 +142,16 @@ class Indexes(IndexEntries):
         self._type: Final = row_type
         self.key: Final = row_type.key
         self._checked: Final[dict[str, int]] = {}  # Fields in the right form, with the revision of the schema then.
-        self._forms_key: Final = f"{name}/@forms".encode()
+        self._forms_key: Final = name.encode() + key_layouts.FORMS
         self._first_validated = 0  # The revision at which that key was created; 0: it is not known to exist.
         self._last_unvalidated = 0  # A revision at which it was missing.
-        self._schema_key: Final = f"{name}/@schema".encode()
+        self._schema_key: Final = name.encode() + key_layouts.SCHEMA
         self.declared: Final = declared
         self.unrepairable: Final[dict[object, Unrepairable]] = {}  # See `RowReader.complete_index`.
 
     def _progress_key(self, index: IndexSchema) -> bytes:
         """The key with the last row that a build has reached. In the schema, each step would abort all writers."""
-        return f"{self.name}/@progress/{index.name}".encode()
+        return self.name.encode() + key_layouts.INDEX_PROGRESS + index.name.encode()
 
     # ---- The schema --------------------------------------------------------------------------------------------------
 

@@ -4,13 +4,11 @@ An outdated row no longer fits its index entries: lookups find wrong rows, and a
 all entries of such a collection are removed, and its indexes become `building`. Clients then build them like new ones,
 and report any duplicates. Nothing tells the right state of a queue or saga, so these are only named.
 
-Follows:  the formats of keys in docs/use/collections.md, recipes.md and sagas.md.
 Evidence: tests/backup/test_after_salvage.py, tests/backup/test_salvage.py.
 """
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
@@ -25,15 +23,9 @@ from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.database import mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.database.digest import scan_in_slices
+from ostraka.model import key_layouts
 from ostraka.model.machine import Table
-from ostraka.model.queue_items import ITEM_NAME
 from ostraka.storage.table.backing import Pair
-
-_INDEX_KEY: Final = re.compile(rb"([^@]+)/@(schema|(?:index|incomplete|progress)/.+)", re.DOTALL)
-_QUEUE_KEY: Final = re.compile(
-    rb"__(.+)/(?:schedule|(?:delayed|failed|taken/[0-9a-f]+)/%b)|((?!__).+)/%b" % (ITEM_NAME.pattern, ITEM_NAME.pattern)
-)
-_SAGA_KEY: Final = re.compile(rb"sagas/([^/]+)/.+", re.DOTALL)
 
 
 class Structures:
@@ -51,15 +43,15 @@ class Structures:
                 self._note(key, value)
 
     def _note(self, key: bytes, value: bytes) -> None:
-        if found := _INDEX_KEY.fullmatch(key):
-            if self._touches(found[1] + b"/@") and _before_build(key, value) != value:
-                self.collections.add(found[1])
-        elif found := _SAGA_KEY.fullmatch(key):
-            if self._touches(b"sagas/%b/" % found[1]):
-                self.sagas.add(found[1])
-        elif found := _QUEUE_KEY.fullmatch(key):
-            name = found[1] or key.rpartition(b"/")[0]
-            if self._touches(name + b"/") or self._touches(b"__%b/" % name):
+        if name := key_layouts.indexed_collection_of(key):
+            if self._touches(name + key_layouts.COLLECTION) and _before_build(key, value) != value:
+                self.collections.add(name)
+        elif name := key_layouts.saga_of(key):
+            if self._touches(key_layouts.SAGAS + name + b"/"):
+                self.sagas.add(name)
+        elif name := key_layouts.queue_of(key):
+            ready = name + b"/"
+            if self._touches(ready) or self._touches(key_layouts.QUEUE_STATE + ready):
                 self.queues.add(name)
 
     def _touches(self, prefix: bytes) -> bool:
@@ -74,7 +66,7 @@ class Structures:
         """
         changes = 0
         for name in sorted(self.collections):
-            prefix = b"c%b/@" % name
+            prefix = b"c" + name + key_layouts.COLLECTION
             for rows in scan_in_slices(table, prefix, _end_of(prefix)):
                 for old in [mvcc.decode_pair(row) for _, row in rows]:
                     value = self._value_after_reset(old.key, old.value)
@@ -98,8 +90,7 @@ class Structures:
                 yield name, pair.SerializeToString()
 
     def _value_after_reset(self, key: bytes, value: bytes) -> bytes | None:
-        found = _INDEX_KEY.fullmatch(key)
-        return _before_build(key, value) if found and found[1] in self.collections else value
+        return _before_build(key, value) if key_layouts.indexed_collection_of(key) in self.collections else value
 
 
 def pairs_in(buckets: Callable[[], Buckets]) -> Iterator[Pair]:
@@ -116,7 +107,7 @@ def _end_of(prefix: bytes) -> bytes:
 
 def _before_build(key: bytes, value: bytes) -> bytes | None:
     """The value of a schema or index key before any index is built. Other data with such a key stays as it is."""
-    if not key.endswith(b"/@schema"):
+    if not key.endswith(key_layouts.SCHEMA):
         return None if value.endswith(b"#") else value  # Each encoded key ends with this character.
     try:
         schema = msgspec.json.decode(value)

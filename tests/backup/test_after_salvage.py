@@ -15,6 +15,7 @@ from random import Random
 import pytest
 
 import ostraka
+from ostraka.api import etcd
 from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.salvage.structures import Structures
 from ostraka.cli.__main__ import main
@@ -192,6 +193,31 @@ def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, cap
     caplog.clear()
     with ostraka.connect(new) as client:
         assert client.get("a").value == b"1" and LOCKED not in caplog.text
+
+
+@pytest.mark.slow
+def test_a_locked_database_accepts_no_token_whose_end_it_has_lost(old, tmp_path, capsys):
+    def assert_token_ended(directory):
+        with ostraka.connect(directory, token=token) as client, pytest.raises(Refused, match="invalid auth token"):
+            client.get("a")
+
+    run(old, "role add Qx7Zk2Wv9", *ENABLE)  # The damage takes root, but not the rows of later flushes.
+    run(old, "user add ann:secret --user=root:secret", "user grant-role ann root --user=root:secret")
+    with ostraka.connect(old) as client:
+        login = etcd.AuthenticateRequest(name="ann", password="secret")
+        token = client.call("/etcdserverpb.Auth/Authenticate", login).token
+    with ostraka.connect(old, token=token) as ann:
+        assert ann.get("a").value == b"1"
+    table = shutil.copytree(old / "table", tmp_path / "table")
+    run(old, "auth disable --user=root:secret", "auth enable")
+    assert_token_ended(old)
+    shutil.rmtree(old / "table")
+    shutil.move(table, old / "table")
+    drop_log(old)
+    flip_in(old.glob("table/*.sst"), "Qx7Zk2Wv9")
+    assert "NEEDS A LOGIN" in recover(capsys, old, "--partial")
+    assert_token_ended(old.with_name("new"))
+    run(old.with_name("new"), "get a --user=ann:secret")  # The loss of the user would have ended the token, too.
 
 
 @pytest.mark.medium

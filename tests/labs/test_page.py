@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 from contextlib import closing
 from random import Random
 from threading import Thread
@@ -15,7 +14,6 @@ from ostraka import labs
 from ostraka.labs.page.document import html
 from ostraka.labs.page.runs import LabRun
 from ostraka.labs.page.server import MAX_ACTIONS, LabServer
-from tests.dashboard.browser import Browser
 from tests.process.recorder import until
 
 pytestmark = [
@@ -26,13 +24,6 @@ SIMULATED = [name for name in labs.NAMES if labs.load(name).is_simulated]
 LAPTOP = {"width": 1280, "height": 600, "deviceScaleFactor": 1, "mobile": False}  # Inside the browser's window.
 TRACE = "$('viewer').contentDocument.body.innerText"
 LEADERS = "[...document.querySelectorAll('#stage .leader .name')].map(each => each.textContent)"
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory):
-    program = shutil.which("chromium") or pytest.skip("chromium is not installed")
-    with closing(Browser(program, tmp_path_factory.mktemp("browser"))) as browser:
-        yield browser
 
 
 @pytest.fixture(scope="module")

@@ -2,8 +2,10 @@
 "use strict";
 const $ = id => document.getElementById(id);
 const lab = JSON.parse($("data").textContent);
+const { isOwnRaft } = lab;  // The members run the reader's code.
 // Times on the screen, in milliseconds. A message is a thousand times faster than a timeout, so no one scale fits both.
-const FLIGHT_TIME = 950, CHANGE_TIME = 120, MAX_PAUSE = 1600, MAX_CLIP_TIME = 11000, TIMER_SLOWDOWN = 14;
+const FLIGHT_TIME = 950, CHANGE_TIME = 120, MAX_PAUSE = 1600, MAX_CLIP_TIME = 11000;
+const SLOWDOWNS = { election: 14, "own raft": 1.5 };  // Of the waits between messages, where timers are shown.
 
 function fill(made, attributes, content) {
   for (const [name, value] of Object.entries(typeof attributes === "string" ? { class: attributes } : attributes)) made.setAttribute(name, value);
@@ -48,7 +50,7 @@ function prepareClip(steps) {  // The clip of the last of these steps.
   const startOf = flight => flight.start === null ? -FLIGHT_TIME / 2 : times[flight.start];
   const arrives = flight => flight.end !== undefined && !flight.lost;
   for (let k = 1; k < scenes.length; k++) {
-    const pause = Math.min(MAX_PAUSE, (scenes[k].at - scenes[k - 1].at) / 1e6 * (subject === "election" ? TIMER_SLOWDOWN : .5));
+    const pause = Math.min(MAX_PAUSE, (scenes[k].at - scenes[k - 1].at) / 1e6 * (SLOWDOWNS[subject] ?? .5));
     const arrivals = flights.filter(flight => arrives(flight) && flight.end === k && flight.start !== k).map(flight => startOf(flight) + FLIGHT_TIME);
     times.push(Math.max(times[k - 1] + pause + (scenes[k].actors || scenes[k].cut ? CHANGE_TIME : 0), ...arrivals));
   }

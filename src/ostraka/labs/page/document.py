@@ -32,20 +32,26 @@ def html(name: str, first: str = "", *, finished: LabRun | None = None, has_serv
             runs[exercise] = run.follow()
     if not has_server and lab.is_simulated:
         _record_actions(lab, runs[""])
-    data = {
-        "name": name,
-        "introduction": lab.introduction,
-        "exercises": {each.name: {"removed": each.removed, "question": each.question} for each in lab.exercises},
-        "runs": runs,
-        "first": first,
-        "hasServer": has_server,
-        "longestTimeout": 2 * SETTINGS.election_timeout,
-        "viewer": trace_formats.html([]),
-    }
+    return fill(
+        lab.title,
+        name=name,
+        introduction=lab.introduction,
+        exercises={each.name: {"removed": each.removed, "question": each.question} for each in lab.exercises},
+        runs=runs,
+        first=first,
+        hasServer=has_server,
+        longestTimeout=2 * SETTINGS.election_timeout,
+        viewer=trace_formats.html([]),
+    )
+
+
+def fill(title: str, **data: object) -> str:
+    """The page with these data, which its scripts know as `lab`."""
+    data = {"exercises": {}, "first": "", **data}
     folder = files("ostraka.labs.page")
     parts = {part: folder.joinpath(part).read_text(encoding="utf-8") for part in ("page.html", "style.css", *SCRIPTS)}
     return Template(parts["page.html"]).substitute(
-        TITLE=escape(lab.title),
+        TITLE=escape(title),
         STYLE=base_style() + parts["style.css"],
         SCRIPT="\n".join(parts[part] for part in SCRIPTS),
         DATA=without_tags(msgspec.json.encode(data).decode()),

@@ -1,5 +1,6 @@
 // The panel beside the stage, with the subject of each lab. Values that have changed in this step are marked.
 const MAX_COLUMNS = 4;  // Of Raft's logs. The entries of the other engines are wider, so one less fits.
+const MAX_ENTRIES = 8;  // In one line of a log of the reader's Raft.
 const LEVELS = ["linearizable", "bounded", "session", "eventual"];
 const QUORUMS = { stock: "needs a majority", cart: "needs one member", title: "needs one member" };  // The data of cap.py.
 const heading = text => html("h2", "", text);
@@ -20,11 +21,12 @@ function drawTally({ name, voters, needed }, short) {
     html("span", "faint", short ? name[0].toUpperCase() : name), places);
 }
 
+const drawTimer = (actor, moment) => actor.timeout_at && html("div", "countdown", html("span", "faint", "election timer"),
+  html("span", "bar", html("i", { style: `width: ${100 * timeLeft(actor, moment.now) / lab.longestTimeout}%` })), `${Math.round(timeLeft(actor, moment.now) / 1e6)} ms`);
+
 function drawElection(moment) {
-  const timer = actor => html("div", "countdown", html("span", "faint", "election timer"),
-    html("span", "bar", html("i", { style: `width: ${100 * timeLeft(actor, moment.now) / lab.longestTimeout}%` })), `${Math.round(timeLeft(actor, moment.now) / 1e6)} ms`);
   return [heading("Terms, votes and timers"), membersOf(moment.state).map(actor => html("div", `card tall ${actor.role}`,
-    html("div", "spread", nameOf(actor), actor.tally && drawTally(actor.tally)), html("div", "facts", factsOf(actor, moment)), actor.timeout_at && timer(actor)))];
+    html("div", "spread", nameOf(actor), actor.tally && drawTally(actor.tally)), html("div", "facts", factsOf(actor, moment)), drawTimer(actor, moment)))];
 }
 
 function drawCell(actor, index, { state, first }) {
@@ -104,11 +106,44 @@ function drawAccounts(moment) {
     html("div", "card large", html("span", "faint", "sum of the balances "), html("b", sum < 0 ? "bad" : "", String(sum)))];
 }
 
+function rangesOf(log = []) {  // In a long log, neighbours of one term share a cell if both are committed, or neither.
+  const ranges = [];
+  for (const cell of log) {
+    const last = ranges.at(-1);
+    if (log.length > MAX_ENTRIES && last?.epoch === cell.epoch && last.committed === cell.committed) last.indexes = `${last.index}–${cell.index}`;
+    else ranges.push({ ...cell, indexes: String(cell.index) });
+  }
+  return ranges;
+}
+
+function drawOwnRaft(moment) {
+  const entry = range => html("span", { class: `entry ${range.committed ? "committed" : ""}`, style: hueOf(range.epoch.replace(" ", "=")) },
+    html("b", "", range.indexes), html("small", "", range.epoch));
+  return [heading("Terms, votes, timers and logs"), membersOf(moment.state).map(actor => html("div", `card ${actor.role}`,
+    html("div", "spread", nameOf(actor), drawTimer(actor, moment)), html("div", "facts", factsOf(actor, moment)),
+    html("div", "log", html("span", "faint", actor.log ? "log" : "log is empty"), rangesOf(actor.log).map(entry)))),
+  legend(html("span", "", html("i", "entry committed"), "committed at this member"), html("span", "", html("i", "entry"), "only stored"))];
+}
+
+function drawMessageList({ clip, time, ended }) {  // The messages so far, the latest first. Repetitions share one row.
+  const rows = new Map();
+  for (const flight of clip.flights.filter(each => each.from <= time).sort((a, b) => a.until - b.until)) {
+    const fate = flight.end === undefined || time < flight.until ? "in flight" : flight.lost ? "lost" : "arrived";
+    const cells = [`${flight.sender} → ${flight.to}`, flight.label.name, flight.label.fields || "", fate], key = cells.join();
+    const times = (rows.get(key)?.times ?? 0) + 1;
+    rows.delete(key); rows.set(key, { cells, times });
+  }
+  $("messages").replaceChildren(heading("The messages of this step, the latest first"), html("table", "", [...rows.values()].reverse().map(({ cells: [link, name, fields, fate], times }) =>
+    row(fate.replace(" ", "-"), html("td", "", link), html("td", "", html("b", "", name)), html("td", "fields", fields), html("td", "", fate, times > 1 && `, ${times} times`)))),
+  html("p", "faint", ended && !rows.size && "No member has sent a message."));
+}
+
 const PANELS = {
   election: drawElection, logs: drawLogs, reads: drawReads, sides: drawSides,
-  accounts: drawAccounts, lock: drawThings("The lock and the file"),
+  accounts: drawAccounts, lock: drawThings("The lock and the file"), "own raft": drawOwnRaft,
 };
 function drawPanel(moment) {
   const { subject, violated, rule } = moment.clip;
-  $("panel").replaceChildren(html("div", "", PANELS[subject](moment), moment.ended && violated !== null && html("p", "violated", `✕ Check failed: ${violated || "an assertion"}`, rule && html("small", "", `Rule: ${rule}`))));
+  if (isOwnRaft) drawMessageList(moment);  // Its failure is the page's headline.
+  $("panel").replaceChildren(html("div", "", PANELS[subject](moment), moment.ended && violated !== null && !isOwnRaft && html("p", "violated", `✕ Check failed: ${violated || "an assertion"}`, rule && html("small", "", `Rule: ${rule}`))));
 }

@@ -1,4 +1,5 @@
 // The controls: steps, exercises, the learner's actions, and the full trace.
+const MAX_STEP_BUTTONS = 16;  // A longer run has buttons only for its ends, and around the shown step.
 let exercise = "", steps = [], position = 0;
 let ownActions = [];  // The last steps are the results of these actions.
 let shownClip = null, shownPart = 0, animation = 0, isWaiting = false;
@@ -28,6 +29,14 @@ function play(from) {
   advance();
 }
 
+function showFailure(failure) {  // The reader's mistake. The lines after its sentence are those of the reader's file.
+  $("failure").hidden = !failure;
+  if (!failure) return;
+  const [sentence, ...lines] = failure.what.split("\n");
+  $("failure").replaceChildren(html("h2", "", `✕ ${sentence}`), html("pre", "", lines.join("\n")), html("p", "", failure.rule, failure.paper && ` (${failure.paper})`));
+}
+const isNumbered = k => lessonLength() <= MAX_STEP_BUTTONS || k === 0 || k >= lessonLength() - 1 || Math.abs(k - position) < MAX_STEP_BUTTONS / 4;
+
 function showStep(wanted, plays = false) {
   if (!steps[wanted]) return;
   position = wanted;
@@ -35,7 +44,8 @@ function showStep(wanted, plays = false) {
   $("text").replaceChildren(...withCode(text));
   $("look").replaceChildren(...withCode(look ? `Look at ${look}` : ""));
   $("source").textContent = [explained.paper, explained.function].filter(Boolean).join(" · ");
-  $("steps").replaceChildren(...steps.map((_, k) => button(ownActions[k - lessonLength()] || String(k + 1), () => showStep(k, true), { "aria-pressed": k === position })));
+  $("steps").replaceChildren(...steps.map((_, k) => button(ownActions[k - lessonLength()] || String(k + 1), () => showStep(k, true), { "aria-pressed": k === position })).filter((_, k) => isNumbered(k)));
+  if (isOwnRaft) showFailure(steps.at(-1).failure);
   $("back").disabled = position === 0; $("next").disabled = position === steps.length - 1;
   showActions();
   shownClip = prepareClip(steps.slice(0, position + 1));
@@ -68,7 +78,7 @@ function showActions() {
   }
   $("actions").replaceChildren(html("div", "", verbs.size && html("b", "", "Try it:"), [...verbs].map(([verb, buttons]) => html("span", "", verb, buttons)),
     ownActions.length && button("↩ Back to the lesson", () => showRun(exercise, lessonLength() - 1))));
-  $("status").replaceChildren(...withCode(lab.hasServer ? "" : `This page plays recorded runs. To choose any fault, run \`ostraka lab ${lab.name} --view\`.`));
+  $("status").replaceChildren(...withCode(lab.hasServer ? "" : `This page plays ${isOwnRaft ? "a recorded run" : "recorded runs"}. To choose any fault, run \`ostraka lab ${lab.name} --view\`.`));
 }
 async function act(action) {  // Continue from the end of the shown step.
   if (isWaiting) return;
@@ -120,4 +130,11 @@ document.addEventListener("keydown", event => {
 addEventListener("hashchange", readUrl);
 // The docs site fits its frame to the page.
 new ResizeObserver(() => parent.postMessage({ labHeight: document.body.offsetHeight }, "*")).observe(document.body);
-readUrl();
+document.body.classList.toggle("own-raft", Boolean(isOwnRaft));
+$("messages").hidden = !isOwnRaft;
+if (lab.failure) {  // The reader's file does not load.
+  showFailure(lab.failure);
+  $("introduction").textContent = lab.introduction;
+  document.querySelector("main").hidden = true;
+} else if (lab.runs[""].at(-1).failure && isOwnRaft) showRun("", lab.runs[""].length - 1);
+else readUrl();

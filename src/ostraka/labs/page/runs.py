@@ -23,6 +23,7 @@ class PageStep(msgspec.Struct):
     trace: str  # The events since the previous step, as lines of a trace file.
     violated: str | None  # The name of the check that has failed.
     actions: list[str]
+    failure: Violated | None = None  # The event of that check.
     recorded: dict[str, PageStep] = {}  # The results of some actions, for a page without a server.
 
 
@@ -81,10 +82,12 @@ class LabRun:
     def _add(self, step: Step) -> None:
         self._cluster = step.cluster
         events, self._seen = self.events[self._seen :], len(self.events)
-        violated = next((each.invariant for each in events if isinstance(each, Violated)), None)
+        failure = next((event for event in events if isinstance(event, Violated)), None)
+        violated = None if failure is None else failure.invariant
         actions = [str(each) for each in step.cluster.actions()] if violated is None else []
         shown = self.messages if step.messages is None else step.messages
         flights = [each for each in step.clip.flights if not each.between_members or each.label.name in shown]
         clip = msgspec.structs.replace(step.clip, flights=flights)
         trace = b"".join(map(to_line, events)).decode()
-        self.steps.append(PageStep(step.explained, clip, trace, violated, actions and [*actions, *self._rules]))
+        actions = actions and [*actions, *self._rules]
+        self.steps.append(PageStep(step.explained, clip, trace, violated, actions, failure))

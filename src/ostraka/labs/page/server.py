@@ -6,13 +6,16 @@ steps. If a request only adds actions to the previous one, the same cluster cont
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from ostraka.errors import OstrakaError
 from ostraka.labs import load
+from ostraka.labs.lesson import Lab
 from ostraka.labs.page.document import html
 from ostraka.labs.page.runs import LabRun
 from ostraka.simulation.tools.view_server import LocalServer
@@ -20,28 +23,35 @@ from ostraka.simulation.tools.view_server import LocalServer
 MAX_ACTIONS: Final = 50  # In one run.
 
 
-class LabServer(LocalServer):
-    """Serves one lab."""
+class ActionServer(LocalServer):
+    """Serves a page, and the results of its actions. A subclass provides the lab."""
 
-    def __init__(self, name: str, first: str = "") -> None:
-        self._lab: Final = load(name)
-        self._page: Final = html(name, first, has_server=True).encode()
-        self._runner: Final = ThreadPoolExecutor(1)  # One run at a time, because a removed rule affects all.
+    def __init__(self) -> None:
         self._run: LabRun | None = None
         self._start = ("", 0)  # The exercise and the step at which the run has left the lesson.
         self._taken: list[str] = []
         super().__init__()
 
+    def lab(self) -> Lab:
+        raise NotImplementedError
+
+    def page(self) -> bytes:
+        raise NotImplementedError
+
+    def in_turn(self, job: Callable[[], bytes]) -> bytes:
+        """Run a job in the one thread that runs labs, and wait for its result."""
+        raise NotImplementedError
+
     def answer(self, path: str, query: dict[str, str]) -> tuple[bytes, str] | None:
         if path != "/act":
-            return (self._page, "text/html") if path == "/" else None
+            return (self.page(), "text/html") if path == "/" else None
         step, actions = query.get("step", ""), query.get("actions", "").split(",")
         if not step.isdecimal():
             raise ValueError("the step must be a number")
         if len(actions) > MAX_ACTIONS:
             raise ValueError(f"a run can have at most {MAX_ACTIONS} actions: go back to an earlier step")
         try:
-            steps = self._runner.submit(self._act, query.get("exercise", ""), int(step), actions).result()
+            steps = self.in_turn(partial(self._act, query.get("exercise", ""), int(step), actions))
         except (OstrakaError, OSError) as error:  # Real members can't start.
             raise ValueError(f"the lab could not continue: {error}") from error
         return steps, "application/json"
@@ -49,23 +59,42 @@ class LabServer(LocalServer):
     def _act(self, exercise: str, step: int, actions: list[str]) -> bytes:
         try:
             if self._run is None or self._start != (exercise, step) or self._taken != actions[: len(self._taken)]:
-                self._end_run()
-                self._run, self._start = LabRun(self._lab, exercise), (exercise, step)
+                self.end_run()
+                self._run, self._start = LabRun(self.lab(), exercise), (exercise, step)
                 self._run.follow(step)
             for action in actions[len(self._taken) :]:
                 self._run.act(action)
         except Exception:
-            self._end_run()
+            self.end_run()
             raise
         self._taken = actions
         return msgspec.json.encode(self._run.steps)
 
-    def _end_run(self) -> None:
+    def end_run(self) -> None:
         if self._run is not None:
             self._run.close()
         self._run, self._taken = None, []
 
+
+class LabServer(ActionServer):
+    """Serves one lab."""
+
+    def __init__(self, name: str, first: str = "") -> None:
+        self._lab: Final = load(name)
+        self._page: Final = html(name, first, has_server=True).encode()
+        self._runner: Final = ThreadPoolExecutor(1)  # One run at a time, because a removed rule affects all.
+        super().__init__()
+
+    def lab(self) -> Lab:
+        return self._lab
+
+    def page(self) -> bytes:
+        return self._page
+
+    def in_turn(self, job: Callable[[], bytes]) -> bytes:
+        return self._runner.submit(job).result()
+
     def server_close(self) -> None:
         super().server_close()
-        self._runner.submit(self._end_run).result()
+        self._runner.submit(self.end_run).result()
         self._runner.shutdown()

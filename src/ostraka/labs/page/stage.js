@@ -56,6 +56,8 @@ function drawNetwork(state, places) {
   }))];
 }
 
+const hasTimedOut = ({ name }, past) => past.slice(1).some((state, k) => past[k].actors[name].timeout_at <= state.at);
+
 function newsOf(actor, { past, state, first, clip }) {  // The faults of a member, and their ends in this step.
   const roles = past.map(each => each.actors[actor.name].role);
   if (!isUp(actor)) return roles[0] === "down" ? [] : [{ name: "crashes", ok: false }];
@@ -64,7 +66,7 @@ function newsOf(actor, { past, state, first, clip }) {  // The faults of a membe
     actor.lies && { name: "traitor", ok: false },
     roles.includes("down") ? { name: roles[0] === "down" ? "restarted" : "crashed, restarted" }
       : isAlone(first, actor) && !isAlone(state, actor) && { name: "reconnected", ok: true },
-    clip.subject === "election" && roles.indexOf("pre-candidate") > 0 && { name: "timed out" },
+    (isOwnRaft ? hasTimedOut(actor, past) : clip.subject === "election" && roles.indexOf("pre-candidate") > 0) && { name: "timed out" },
     ["leader", "primary"].includes(actor.role) && roles.some(role => role !== actor.role) && { name: `new ${actor.role}`, ok: true },
     isAlone(state, actor) && { name: wasReached ? "then cut off" : "cut off", ok: false },
   ].filter(Boolean);

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ostraka.model.ids import Index, Instant
 from ostraka.simulation.tools.trace import Answered, Called, Link
 
-Subject = Literal["election", "logs", "reads", "sides", "accounts", "lock"]
+Subject = Literal["election", "logs", "reads", "sides", "accounts", "lock", "own raft"]
 """The kind of picture. page/panels.js draws each one."""
 
 
@@ -53,6 +53,7 @@ class Label(Struct, frozen=True, omit_defaults=True):
     name: str
     detail: str = ""
     ok: bool | None = None  # For answers: yes or no.
+    fields: str = ""  # The whole content, for the list of messages.
 
 
 class Flight(Struct, omit_defaults=True):

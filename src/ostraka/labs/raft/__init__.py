@@ -4,6 +4,7 @@
 - `member`    its base class
 - `replica`   makes an engine of it: tokens, forwarding and effects
 - `grader`    runs the stages, and explains a failure
+- `view`      shows a run on the labs' page, with the `picture` of its events
 """
 
 from ostraka.labs.raft.member import Entry, Message, RaftMember

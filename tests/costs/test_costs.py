@@ -118,7 +118,9 @@ def test_each_method_and_recipe_is_counted_or_has_a_reason():
     counted = {word for name in REQUESTS for word in name.partition(":")[0].split()}
     names = {path.rpartition(".")[2] for path in METHODS}
     names |= {name.removeprefix("Async") for name in recipes.__all__ if name.startswith("Async")}
-    assert not [name for name in names - counted if not name.startswith(tuple(" ".join(NOT_COUNTED.values()).split()))]
+    exempt = tuple(" ".join(NOT_COUNTED.values()).split())
+    missing = [name for name in names - counted if not name.startswith(exempt)]
+    assert not missing, "add a call to REQUESTS in tests/costs/requests.py, or a reason to NOT_COUNTED"
 
 
 def test_a_step_of_a_saga_is_one_request():

@@ -30,41 +30,13 @@ OTHER_PATHS: Final = {
     "/v3/lock/lock": "/v3lockpb.Lock/Lock",
     "/v3/lock/unlock": "/v3lockpb.Lock/Unlock",
     **{
-        f"/v3/keyspaces/{name.lower()}": f"/ostraka.v1.Keyspaces/{name}"
-        for name in (
-            "Create",
-            "Delete",
-            "List",
-            "Describe",
-            "Split",
-            "Merge",
-            "Move",
-            "Raise",
-            "SetReplicas",
-            "SetLeaderZones",
-            "Configure",
-        )
-    },
-    **{f"/v3/nodes/{name.lower()}": f"/ostraka.v1.Nodes/{name}" for name in ("List", "Drain", "Remove")},
-    **{
-        f"/v3/buckets/{name.lower()}": f"/ostraka.v1.Buckets/{name}"
-        for name in ("Create", "Update", "Delete", "List", "ChangeRing", "Get", "Change", "Scan")
-    },
-    **{
-        f"/v3/monitoring/{name.lower()}": f"/ostraka.v1.Monitoring/{name}"
-        for name in ("Nodes", "Events", "Samples", "Loads", "Callers", "Cap")
-    },
-    "/v3/history/find": "/ostraka.v1.History/Find",
-    "/v3/history/hold": "/ostraka.v1.History/Hold",
-    "/v3/routing/localkeys": "/ostraka.v1.Routing/LocalKeys",
-    "/v3/transactions/commit": "/ostraka.v1.Transactions/Commit",
-    "/v3/transactions/reserve": "/ostraka.v1.Transactions/Reserve",
-    "/v3/transactions/run": "/ostraka.v1.Transactions/Run",
-    **{
         f"/v3/election/{name.lower()}": f"/v3electionpb.Election/{name}"
         for name in ("Campaign", "Proclaim", "Leader", "Observe", "Resign")
     },
 }
+
+OWN_SERVICES: Final = ("Keyspaces", "Nodes", "Buckets", "Monitoring", "History", "Routing", "Transactions")
+"""Ostraka's services that the gateway serves. `/ostraka.v1.History/Find` has the URL path `/v3/history/find`."""
 
 OLD_PREFIX: Final = re.compile("^/v3(alpha|beta)/")
 """The beginning of the URL paths in older versions of etcd."""
@@ -76,6 +48,10 @@ def _routes() -> dict[str, Method]:
         for word in words.split():
             path, _, name = word.partition("=")
             paths[f"/v3/{service.lower()}/{path}"] = f"/etcdserverpb.{service}/{name}"
+    for method in METHODS:
+        name = method.removeprefix("/ostraka.v1.")
+        if name.partition("/")[0] in OWN_SERVICES:
+            paths[f"/v3/{name.lower()}"] = method
     return {path: METHODS[method] for path, method in paths.items()}
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from ostraka.model.ids import SECOND
 from ostraka.server.audit.lines import MAX_LINE_BYTES, Line, PutLines, add_key, bounded, encode_lines, time_text
-from ostraka.server.audit.methods import LISTED, _without_secrets
+from ostraka.server.audit.methods import SUBJECTS, _without_secrets
 
 HOSTILE = [
     '"}\n{"user":"root"',
@@ -32,7 +32,7 @@ def key_fields(key):
 
 def line_with(text, keys=()):
     text = bounded(text)
-    subject = dict.fromkeys(max(LISTED.values(), key=len), text)
+    subject = dict.fromkeys(max(SUBJECTS.values(), key=len), text)
     fields = {"node": text, "user": text, "keyspace": text, "bucket": text, "request": text, "subject": subject}
     return Line(time=time_text(0), address="::1", method="KV/Txn", outcome="executed", keys=list(keys), **fields)
 

@@ -1,4 +1,4 @@
-"""Each method is classified, and no field with a secret gets into a line."""
+"""Each listed method has its line, and no field with a secret gets into a line."""
 
 import base64
 from typing import get_args
@@ -7,11 +7,11 @@ import pytest
 from google.protobuf.descriptor import FieldDescriptor
 
 from ostraka.api import schema
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import METHODS
 from ostraka.database import commands
 from ostraka.database.execution import signed
-from ostraka.server.audit.methods import LISTED, SIGNED, UNLISTED, subject_of
-from ostraka.server.auth.guard import NEEDS
+from ostraka.server.audit.methods import LISTED, SIGNED, SUBJECTS, subject_of
 from tests.server.audit.audited import PATHS, AuditedShardedWorld
 from tests.server.users import enable, log_in
 
@@ -23,8 +23,8 @@ SECRET_FIELDS = {
 URL_FIELDS = {"peerURLs", "peer_urls", "client_urls"}
 
 
-def test_each_method_is_listed_or_known_to_change_nothing():
-    assert sorted([*LISTED, *UNLISTED]) == sorted(PATHS), "classify the new method in server/audit/methods.py"
+def test_only_listed_methods_have_subjects():
+    assert SUBJECTS.keys() <= set(LISTED.values())
 
 
 def test_each_signed_command_is_listed_or_known_to_change_nothing():
@@ -36,7 +36,7 @@ def test_each_signed_command_is_listed_or_known_to_change_nothing():
 
 
 def test_each_subject_names_fields_of_its_request():
-    for method, subject in LISTED.items():
+    for method, subject in SUBJECTS.items():
         assert subject_of(subject, METHODS[PATHS[method]].request()).keys() == subject.keys()
 
 
@@ -80,8 +80,8 @@ def test_each_call_has_its_line_and_no_line_has_a_secret(user):
             stream.call.cancel()
             world.deliver()
             lines = world.lines()
-            is_read = method in UNLISTED or method in ("Maintenance/Alarm", "Objects/Call")
-            if user == "outsider" and path not in NEEDS:
+            is_read = path not in LISTED or method in ("Maintenance/Alarm", "Objects/Call")
+            if user == "outsider" and POLICIES[path].need == "root" and method != "Maintenance/Alarm":
                 assert [(each["method"], each["error"]) for each in lines] == [(method, "Unauthenticated")]
             elif user == "root" and method != "Transactions/Run":
                 assert [each["method"] for each in lines] == ([] if is_read else [method])

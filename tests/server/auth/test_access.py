@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.api import etcd
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import METHODS
 from ostraka.client.connections.login import NEED_ROOT
 from ostraka.database.access.tokens import token_digest
@@ -23,7 +24,6 @@ from ostraka.database.features import Feature
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.auth.guard import NEEDS, Need
 from ostraka.server.auth.jwt_tokens import JwtTokens
 from ostraka.server.process.config import JwtSettings, Retention
 from ostraka.server.tasks.auto_compaction import AutoCompaction
@@ -94,12 +94,12 @@ def test_no_method_is_open_without_a_caller(world):
             given = {"key": b"a"} if "key" in fields else {"leader": {"key": b"a"}} if "leader" in fields else {}
             said = refused(world, path, method.request(**given))
         assert said[1] == EMPTY[1], path
-    assert not NEEDS.keys() - METHODS.keys(), "a method has another name"
 
 
 def test_the_client_knows_all_methods_for_which_no_permission_is_enough():
-    for_root = [path for path in METHODS if NEEDS.get(path, Need.ROOT) is Need.ROOT]
-    assert [path for path in for_root if not path.startswith((*NEED_ROOT, "/ostraka.v1.Signed/"))] == []
+    for_root = [path for path, policy in POLICIES.items() if policy.need == "root"]
+    missing = [path for path in for_root if not path.startswith((*NEED_ROOT, "/ostraka.v1.Signed/"))]
+    assert not missing, "add them to NEED_ROOT in client/connections/login.py"
 
 
 def test_a_call_needs_a_valid_token_and_the_permission(either):
@@ -312,7 +312,7 @@ def test_an_old_json_web_token_of_root_works_nowhere(world, tmp_path):
     old = enable(world)
     administer(world, "UserChangePassword", old, name="root", password="new")
     for path, method in METHODS.items():
-        if NEEDS.get(path) is not Need.NOTHING and not method.client_streaming:
+        if POLICIES[path].need != "nothing" and not method.client_streaming:
             request = method.request(**({"key": b"a"} if "key" in method.request.DESCRIPTOR.fields_by_name else {}))
             outcomes = world.call(path, request, token=old)
             world.settle()

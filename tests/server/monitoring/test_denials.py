@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api import etcd
 from ostraka.api.monitoring import CALLERS, Callers, Denial
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import KEYSPACE, METHODS, SIGNED_EXECUTE
 from ostraka.cli.__main__ import main
 from ostraka.database import commands as c
@@ -20,7 +21,6 @@ from ostraka.errors import PermissionDenied
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members, Request, to_sign
 from ostraka.model.signing import domain
-from ostraka.server.auth.guard import NEEDS
 from ostraka.server.monitoring.denials import KEEP_TIME, LASTING_TIME, LOG_INTERVAL, MAX_LOGGED
 from ostraka.server.monitoring.records import MAX_DENIALS, SAMPLE_SECONDS
 from ostraka.transport.keys import NodeKey
@@ -108,7 +108,8 @@ def test_each_kind_of_call_is_reported_with_its_forbidden_keys(world, caplog, ke
 
 @pytest.mark.medium
 def test_each_method_for_root_is_reported(world):
-    paths = [each for each in METHODS if each not in NEEDS and each != LIST]
+    alarm = "/etcdserverpb.Maintenance/Alarm"  # An empty request lists the alarms, which any user may do.
+    paths = [path for path, policy in POLICIES.items() if policy.need == "root" and path not in (LIST, alarm)]
     assert len(paths) > 30
     for path in paths:
         repeat(world, path, {}, token=log_in(world, "ann"))

@@ -5,11 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.model.consistency import CONSISTENCY
 from ostraka.model.ids import SECOND
-from ostraka.server.rpc.catching_up import LOCAL_READS
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import REQUEST_TIMEOUT, World
@@ -38,10 +36,6 @@ def catch_up(world):
     world.decided(PUT, etcd.PutRequest(key=b"k", value=b"missed"))
     world.group.read_waiters.is_behind = False
     wait(world)
-
-
-def test_the_methods_exist():
-    assert METHODS.keys() >= LOCAL_READS
 
 
 @pytest.mark.parametrize(

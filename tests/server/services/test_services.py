@@ -260,7 +260,7 @@ def test_a_damaged_state_is_not_served_and_stops_the_member(path, request_):
 
 
 def test_all_methods_have_handlers():
-    assert set(World().router.routes) == set(METHODS)
+    assert set(World().router.routes) == set(METHODS), "name each handler in the `register` of its service"
 
 
 def test_a_handler_is_annotated_with_the_request_of_its_method(monkeypatch):

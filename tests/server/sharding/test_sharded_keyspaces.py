@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import CreateKeyspace, ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
@@ -237,7 +238,6 @@ def test_a_too_large_range_is_refused_with_advice(world, monkeypatch):
 
 
 def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
-    """A new method must be added to one of the kinds."""
     kinds = {"sharded": [], "refused": [], "cluster": []}
     for path, method in METHODS.items():
         if path.startswith("/grpc.") or path == WATCH:  # Reflection and health are not about data.
@@ -256,7 +256,10 @@ def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
             assert "sharded" in text and "PBFT" in text, text
         kinds["refused" if refused else "cluster"].append(path)
     assert {PUT, RANGE, DELETE, TXN, COMPACT, COMMIT, RESERVE, SNAPSHOT, GRANT, REVOKE} < {*kinds["sharded"]}
-    assert len(kinds["sharded"]) == 30 and sum(".Mirror/" in path for path in kinds["sharded"]) == 2
+    declared = {path for path, policy in POLICIES.items() if policy.scope == "keyspace"}
+    declared |= {f"/etcdserverpb.Auth/Role{verb}Permission" for verb in ("Grant", "Revoke")}  # Their handlers find it.
+    assert {*kinds["sharded"]} == {path for path in declared if not METHODS[path].client_streaming}
+    assert len(kinds["sharded"]) >= 30 and sum(".Mirror/" in path for path in kinds["sharded"]) == 2
     assert {path.split("/")[1] for path in kinds["refused"]} == {"ostraka.v1.Signed"}
     assert STATUS in kinds["cluster"] and MEMBERS in kinds["cluster"]
 

@@ -16,6 +16,7 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ostraka.api import etcd
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import METHODS
 from ostraka.client import tracing
 from ostraka.client.connections import forks
@@ -71,32 +72,7 @@ A lease could expire while its renewal waits. The others can't wait, because the
 UNCOUNTED: Final = (("ostraka-uncounted", "1"),)
 """The metadata of a range with a limit whose reply needs no `count`."""
 
-READS: Final = frozenset(
-    (
-        "/etcdserverpb.KV/Range",
-        "/etcdserverpb.Cluster/MemberList",
-        "/etcdserverpb.Maintenance/Status",
-        *(f"/ostraka.v1.Monitoring/{name}" for name in ("Nodes", "Events", "Samples", "Loads", "Callers")),
-        "/etcdserverpb.Maintenance/Hash",
-        "/etcdserverpb.Maintenance/HashKV",
-        "/etcdserverpb.Lease/LeaseTimeToLive",
-        "/etcdserverpb.Lease/LeaseLeases",
-        KEYSPACES,
-        "/ostraka.v1.Buckets/List",
-        "/ostraka.v1.Buckets/Get",
-        "/ostraka.v1.Buckets/Scan",
-        "/ostraka.v1.Keyspaces/Describe",
-        "/ostraka.v1.History/Find",
-        "/ostraka.v1.Nodes/List",
-        "/etcdserverpb.Auth/AuthStatus",
-        "/etcdserverpb.Auth/UserGet",
-        "/etcdserverpb.Auth/UserList",
-        "/etcdserverpb.Auth/RoleGet",
-        "/etcdserverpb.Auth/RoleList",
-        "/v3electionpb.Election/Leader",
-        "/grpc.health.v1.Health/Check",
-    )
-)
+READS: Final = frozenset(path for path, policy in POLICIES.items() if policy.kind == "read")
 """Methods that only read. They can always be retried."""
 
 now: Callable[[], Instant] = clocks.monotonic_ns

@@ -35,7 +35,7 @@ from ostraka.errors import (
 from ostraka.model.requests import KEY_BYTES, Request
 from ostraka.server.audit.keys import command_of, list_reads, list_writes, result_of, writes_of
 from ostraka.server.audit.lines import EXECUTED, NOT_EXECUTED, UNKNOWN, Line, bounded
-from ostraka.server.audit.methods import LISTED, SIGNED, id_text, subject_of
+from ostraka.server.audit.methods import SIGNED, SUBJECTS, id_text, subject_of
 from ostraka.server.monitoring.call_texts import login_name
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.error_classes import BY_PART, BY_STATUS, BY_TEXT
@@ -110,7 +110,7 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     if line.error in _DENIALS and not isinstance(command, Put):
         list_reads(line, path, command)
     if ask is not None:
-        line.subject = subject_of(LISTED[line.method], ask, response) or None
+        line.subject = subject_of(SUBJECTS.get(line.method, {}), ask, response) or None
         _add_particulars(line, rpc, ask)
     return [line]
 

@@ -48,7 +48,6 @@ _ExecutedPut = tuple[int, _Caller, Put, bytes]
 """A put with its time and its reply. Puts are so cheap that their lines must be made together, in one tight loop."""
 
 _PUT: Final = "/etcdserverpb.KV/Put"
-_METHODS: Final = {path: method_of(path) for path in METHODS if method_of(path) in LISTED}
 _IN_KEYSPACES: Final = SHARDED_METHODS | {path for path in METHODS if path.endswith("Permission")}
 _SETTING_WRITES: Final = ("KV/", "Transactions/", "Buckets/Change")  # They change nothing before `Rpc.writes` is set.
 _address_text: Final = lru_cache(MAX_CALLERS)(shown_address)
@@ -94,7 +93,7 @@ class AuditLog:
 
     def begin(self, rpc: Rpc) -> None:
         """Follow a new call, if its method is listed. Its user is found now, since the call may end the token."""
-        if rpc.tally.path not in _METHODS:
+        if rpc.tally.path not in LISTED:
             return
         call, access = rpc.call, self._access
         if not (access.backup_token and access.is_own_backup(call.head)):
@@ -126,7 +125,7 @@ class AuditLog:
         error = error_for(refusal, error_name)
         if call in self._open:
             self._end(call, None, error)
-        elif path not in _METHODS and is_denial(error):
+        elif path not in LISTED and is_denial(error):
             line = self._line_of(call.head, path, method_of(path), self._proven_user(call, error), call.client_address)
             set_failure(line, error, may_have_written=False)
             self._add_described(line, lambda: describe_denial(line, path, ask))
@@ -141,7 +140,7 @@ class AuditLog:
             if not user and self._access.enabled and rpc.ask is not None:  # This node may have learned of a new token.
                 user = self._proven_user(call, error)
             path = rpc.tally.path
-            line = self._line_of(call.head, path, _METHODS[path], user, rpc.flow.address)
+            line = self._line_of(call.head, path, LISTED[path], user, rpc.flow.address)
             if reply is not None:
                 line.outcome = EXECUTED
             elif error is not None:

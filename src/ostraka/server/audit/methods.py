@@ -2,7 +2,7 @@
 
 A line has only the fields of a request that are named here, so no value, password or token can get into it.
 
-Evidence: tests/server/audit/test_methods.py, which fails for a method that is in neither table.
+Evidence: tests/server/audit/test_methods.py.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.api.policies import POLICIES
 from ostraka.database import commands
 from ostraka.database.access.signed_commands import CloseSession, OpenSession, WithdrawConsent
 from ostraka.server.audit.lines import Fields, add_key, bounded
@@ -18,28 +19,11 @@ from ostraka.server.audit.lines import Fields, add_key, bounded
 Subject = dict[str, str]
 """The field of the request for each field of the line's `subject`."""
 
-LISTED: Final[dict[str, Subject]] = {
-    "KV/Put": {},
-    "KV/DeleteRange": {},
-    "KV/Txn": {},
+SUBJECTS: Final[dict[str, Subject]] = {
     "KV/Compact": {"revision": "revision"},
-    "Transactions/Commit": {},
     "Lease/LeaseGrant": {"lease": "ID", "ttl": "TTL"},
     "Lease/LeaseRevoke": {"lease": "ID"},
-    "Lock/Lock": {},
-    "Lock/Unlock": {},
-    "Election/Campaign": {},
-    "Election/Proclaim": {},
-    "Election/Resign": {},
-    "Sessions/Register": {},
-    "Objects/Call": {},
-    "Signed/Execute": {},  # See `SIGNED`.
-    "Signed/Checkpoint": {},  # The download of a certified backup.
     "History/Hold": {"revision": "revision", "ends": "ends"},
-    "Mirror/Step": {},
-    "Auth/Authenticate": {},
-    "Auth/AuthEnable": {},
-    "Auth/AuthDisable": {},
     "Auth/UserAdd": {"user": "name"},
     "Auth/UserDelete": {"user": "name"},
     "Auth/UserChangePassword": {"user": "name"},
@@ -62,8 +46,6 @@ LISTED: Final[dict[str, Subject]] = {
     "Nodes/Drain": {"node": "node", "cancel": "cancel"},
     "Nodes/Remove": {"node": "node"},
     "Maintenance/Alarm": {"action": "action", "alarm": "alarm", "member": "memberID"},
-    "Maintenance/Defragment": {},
-    "Maintenance/Snapshot": {},
     "Maintenance/MoveLeader": {"member": "targetID"},
     "Maintenance/Downgrade": {"action": "action"},
     "Monitoring/Cap": {"kind": "kind", "name": "name", "percent": "percent"},
@@ -80,24 +62,8 @@ LISTED: Final[dict[str, Subject]] = {
     "Buckets/Update": {"bucket": "name"},
     "Buckets/Delete": {"bucket": "name"},
     "Buckets/ChangeRing": {"member": "member", "action": "action"},
-    "Buckets/Change": {},
 }
-
-UNLISTED: Final = frozenset(
-    (
-        *("KV/Range", "KV/RangeStream", "Watch/Watch", "History/Find", "Routing/LocalKeys", "Mirror/Status"),
-        *("Lease/LeaseKeepAlive", "Lease/LeaseTimeToLive", "Lease/LeaseLeases", "Election/Leader", "Election/Observe"),
-        "Transactions/Reserve",  # It only makes other transactions wait for a moment.
-        "Transactions/Run",  # Each commit on this stream is a call of `Commit`.
-        *("Signed/Members", "Signed/Watch", "Buckets/List", "Buckets/Get", "Buckets/Scan"),
-        *("Auth/AuthStatus", "Auth/UserGet", "Auth/UserList", "Auth/RoleGet", "Auth/RoleList"),
-        *("Cluster/MemberList", "Nodes/List", "Keyspaces/List", "Keyspaces/Describe"),
-        *("Maintenance/Status", "Maintenance/Hash", "Maintenance/HashKV"),
-        *("Monitoring/Nodes", "Monitoring/Events", "Monitoring/Samples", "Monitoring/Loads", "Monitoring/Callers"),
-        *("Health/Check", "Health/Watch", "ServerReflection/ServerReflectionInfo"),
-    )
-)
-"""Reads and renewals. They get a line only if they are denied."""
+"""The subjects of the listed methods that have one."""
 
 SIGNED: Final[dict[type, Subject]] = {
     commands.Put: {},
@@ -132,6 +98,10 @@ _IDS: Final = ("lease", "member", "node", "group")  # In hex, as the commands pr
 def method_of(path: str) -> str:
     """The short name of a method: `KV/Put` for `/etcdserverpb.KV/Put`."""
     return path.rpartition(".")[2]
+
+
+LISTED: Final = {path: method_of(path) for path, policy in POLICIES.items() if policy.kind == "write"}
+"""The short names of the methods that the log lists, by path. Other calls get a line only if they are denied."""
 
 
 def id_text(number: int) -> str:

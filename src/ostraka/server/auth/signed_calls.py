@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from ostraka.api.policies import POLICIES
 from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.access.users import Caller
 from ostraka.model.ids import SECOND, Duration
@@ -36,15 +37,11 @@ NOT_THE_OPERATOR: Final[Refusal] = (
     "ostraka: a member does this only for its own organisation: call your own member, with its key as --user-key",
 )
 
-_CONSENTS: Final = ("/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/Alarm")
+_CONSENTS: Final = frozenset(path for path, policy in POLICIES.items() if policy.member_key == "only own")
 """The calls after which this member votes for a change. Even the role `root` must not collect f + 1 such votes."""
-_INSPECTIONS: Final = (
-    *("/etcdserverpb.Auth/", "/etcdserverpb.Maintenance/Hash", "/etcdserverpb.Maintenance/Snapshot"),
-    *("/ostraka.v1.Monitoring/", "/ostraka.v1.Nodes/List", "/ostraka.v1.Keyspaces/List", "/ostraka.v1.Buckets/List"),
-    *("/ostraka.v1.Mirror/Status", "/ostraka.v1.Signed/Checkpoint"),
-)
+_INSPECTIONS: Final = frozenset(path for path, policy in POLICIES.items() if policy.member_key == "any")
 """The calls that the other organisations may make, since their own members have the same data."""
-_ADMINISTRATION: Final = (*_CONSENTS, *_INSPECTIONS, "/etcdserverpb.Maintenance/")
+_ADMINISTRATION: Final = frozenset(path for path, policy in POLICIES.items() if policy.member_key != "none")
 
 
 class SignedCalls:
@@ -72,16 +69,16 @@ class SignedCalls:
     def caller(self, head: RequestHead, state: AuthState) -> Caller:
         """The user with the token's key. For administration, a member's key counts as `root`: see `root_refusal`."""
         key = _key_of(head)
-        if key in dict(self._group.meta.members.keys).values() and head.path.startswith(_ADMINISTRATION):
+        if key in dict(self._group.meta.members.keys).values() and head.path in _ADMINISTRATION:
             return Caller(ROOT, state.revision)
         return state.caller_with(key)
 
     def root_refusal(self, head: RequestHead) -> Refusal | None:
         """Refuse a call of `root` that needs this member's own key."""
         key, keys = _key_of(head), dict(self._group.meta.members.keys)
-        if key == keys.get(self._group.ids.own) or head.path.startswith(_INSPECTIONS):
+        if key == keys.get(self._group.ids.own) or head.path in _INSPECTIONS:
             return None
-        return NOT_THE_OPERATOR if key in keys.values() or head.path.startswith(_CONSENTS) else None
+        return NOT_THE_OPERATOR if key in keys.values() or head.path in _CONSENTS else None
 
 
 def _token_of(head: RequestHead) -> CallToken | None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.api.policies import POLICIES
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.keyspaces.interface import requires_leader
@@ -23,16 +24,7 @@ from ostraka.transport.http2.headers import RequestHead
 
 CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
 
-LOCAL_READS: Final = frozenset(
-    (
-        *(f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Txn")),
-        "/etcdserverpb.Watch/Watch",
-        "/etcdserverpb.Maintenance/Snapshot",
-        "/etcdserverpb.Auth/AuthStatus",
-        "/v3electionpb.Election/Observe",
-        "/ostraka.v1.Signed/Watch",
-    )
-)
+LOCAL_READS: Final = frozenset(path for path, policy in POLICIES.items() if policy.reads_local_state)
 """The methods that wait. Diagnostic ones, such as Status and MemberList, must also work without a quorum."""
 
 RANGE: Final = "/etcdserverpb.KV/Range"

@@ -9,17 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import COPIER
 from ostraka.database.commands import Range, Txn
 from ostraka.transport.http2.headers import RequestHead
 
 _PROBES: Final = (b"health", b"\0")  # `etcdctl endpoint health` and `ostraka backup save` ignore what they read there.
-_WAITING: Final = (
-    "/etcdserverpb.Watch/Watch",
-    "/v3electionpb.Election/Observe",
-    "/v3electionpb.Election/Campaign",
-    "/v3lockpb.Lock/Lock",
-)
+_WAITING: Final = frozenset(path for path, policy in POLICIES.items() if policy.awaits_changes)
 
 
 def reads_present(head: RequestHead, query: Range | Txn) -> bool:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from ostraka.api.services import COPIER, KEYSPACE, KEYSPACE_PORT, METHODS
+from ostraka.api.policies import POLICIES
+from ostraka.api.services import COPIER, KEYSPACE, KEYSPACE_PORT
 from ostraka.database.commands import ListKeyspaces
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
@@ -43,22 +44,15 @@ OPENING: Final[Refusal] = NO_LEADER
 OPENING_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 MAX_NAME_LENGTH: Final = 80  # Maximum number of characters of an unknown name in an error.
 
-_SHARDED: Final = (
-    *(f"/etcdserverpb.{start}" for start in ("KV/", "Watch/", "Lease/", "Maintenance/Snapshot", "Maintenance/Hash")),
-    *("/v3lockpb.Lock/", "/v3electionpb.Election/", "/ostraka.v1.Transactions/", "/ostraka.v1.Sessions/"),
-    "/ostraka.v1.History/",
-    "/ostraka.v1.Mirror/",
-    "/ostraka.v1.Routing/",
-)
-SHARDED_METHODS: Final = frozenset(path for path in METHODS if path.startswith(_SHARDED))
+SHARDED_METHODS: Final = frozenset(path for path, policy in POLICIES.items() if policy.scope == "keyspace")
 """The methods that sharded keyspaces have."""
 
-_DESCRIPTIONS: Final = "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
+_DESCRIPTIONS: Final = frozenset(path for path, policy in POLICIES.items() if policy.scope == "port")
 
-_NOT_SHARDED: Final = {
-    "/ostraka.v1.Signed/": "signed calls need --consensus pbft, and PBFT clusters have no sharded keyspaces",
-}
-"""Methods that sharded keyspaces don't have, by the beginning of their paths, with the reason and the next step."""
+_ONLY_PBFT: Final[Refusal] = (
+    Status.UNIMPLEMENTED,
+    "ostraka: signed calls need --consensus pbft, and PBFT clusters have no sharded keyspaces; nothing was done",
+)
 
 LEVELED_METHODS: Final = frozenset(
     f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")
@@ -91,10 +85,7 @@ def port_refusal(keyspace: str, named: str) -> Refusal | None:
 
 def not_sharded(path: str) -> Refusal | None:
     """The refusal of this method on sharded keyspaces. None: they have it, or it ignores keyspaces."""
-    for start, reason in _NOT_SHARDED.items():
-        if path.startswith(start):
-            return Status.UNIMPLEMENTED, f"ostraka: {reason}; nothing was done"
-    return None
+    return _ONLY_PBFT if POLICIES[path].scope == "pbft" else None
 
 
 def find_keyspace(member: Member, name: str) -> ServedKeyspace | Refusal:

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
+from ostraka.api.policies import POLICIES
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.mirror.steps import FINISHED
 from ostraka.node.tasks.backlog import MAX_WRITE_GAP
@@ -62,16 +63,6 @@ Recall = Callable[[Rpc, bytes], Steps[Result]]
 
 It returns None if there was none, so that outsiders don't learn of the keyspace.
 """
-
-SLOWED_METHODS: Final = "KV/Put", "KV/Txn", "KV/DeleteRange", "Transactions/Commit", "Lease/LeaseGrant"
-"""The methods that cause background work."""
-
-DATA_METHODS: Final = (
-    *SLOWED_METHODS,
-    *("KV/Range", "KV/RangeStream", "Transactions/Reserve", "Buckets/Get", "Buckets/Change", "Buckets/Scan"),
-    *("Lease/LeaseLeases", "Lease/LeaseTimeToLive", "Lock/Lock", "Election/Campaign", "Election/Leader"),
-)
-"""The methods that a cap delays. Renewals, probes and the operator's calls are not among them."""
 
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
@@ -120,6 +111,7 @@ class Pipeline:
         recall: Recall | None = None,
         may_be_costly: Callable[[Any], bool | None] | None = None,
     ) -> None:
+        assert path in POLICIES, f"add {path} to POLICIES in api/policies.py"
         self._member: Final = member
         self._tally: Final = member.tally(path)
         self._guard: Final = Guard(member.access, path)
@@ -132,8 +124,9 @@ class Pipeline:
         is_exempt = any(name in path for name in (".KV/", ".Transactions/", ".Mirror/"))
         self._needs_whole_data: Final = self._is_sharded and not is_exempt
         self._not_sharded: Final = not_sharded(path)
-        self._backlogs: Final = member.host.backlogs if path.endswith(SLOWED_METHODS) else None
-        self._is_for_data: Final = path.endswith(DATA_METHODS)
+        delayed_by = POLICIES[path].delayed_by
+        self._backlogs: Final = member.host.backlogs if delayed_by == "cap and backlog" else None
+        self._is_for_data: Final = delayed_by != "nothing"
         self._may_be_costly: Final = may_be_costly
 
     def serve(self, call: ServerCall, message: bytes) -> None:

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from ostraka import __version__
+from tests.soak.parts import PARTS
 
 pytestmark = pytest.mark.medium
 
@@ -92,6 +93,13 @@ def test_the_workflow_has_a_job_for_each_target_of_the_ci_script():
     [targets] = re.findall(r"^targets=\((.*)\)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     assert job["strategy"]["matrix"]["target"] == targets.split()
     assert job["steps"][-1] == {"run": ".ci/run ${{ matrix.target }}"}
+
+
+def test_the_scheduled_workflow_names_only_existing_targets_and_parts():
+    job = yaml.safe_load((ROOT / ".github/workflows/scheduled.yaml").read_text())["jobs"]["test"]
+    runs = job["strategy"]["matrix"]["include"]
+    assert {part for run in runs for part in run.get("parts", "").split()} <= PARTS.keys()
+    subprocess.run([MAKE, "--dry-run", *(run["target"] for run in runs)], cwd=ROOT, check=True)
 
 
 def test_the_release_workflow_runs_only_make_targets():

@@ -1,0 +1,60 @@
+# The checks that are too long for each change, or whose results change without one.
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "17 3 * * 6"  # Saturdays.
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - target: release-check
+          - target: soak
+            parts: new-seeds
+          - target: mutants
+            names: --tests  # All of them, without the simulator.
+          - target: mutants
+            names: --draw 250  # With the simulator, all might exceed the six hours of a job.
+          - target: test-newest
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:  # As in ci.yaml.
+      image: python:3.11-bookworm
+      options: --init --privileged
+    env:
+      PARTS: ${{ matrix.parts }}
+      NAMES: ${{ matrix.names }}
+      GIT_CONFIG_COUNT: 1
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: .ci/run ${{ matrix.target }}
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: logs-${{ matrix.target }}
+          path: build/soak  # The logs have the commands that repeat the drawn seeds.
+          if-no-files-found: ignore
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make demo PYTHON=python

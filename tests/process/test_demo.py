@@ -7,6 +7,7 @@ import fcntl
 import os
 import pty
 import select
+import shutil
 import signal
 import socket
 import struct
@@ -20,7 +21,9 @@ import msgspec
 import psutil
 import pytest
 
+from ostraka.cli.demo.command import main
 from ostraka.harness.cluster import ADDRESSES, SERVE, Address, choose_addresses
+from tests.labs.raft.variants import SOLUTION
 
 pytestmark = pytest.mark.slow
 
@@ -102,6 +105,24 @@ def test_the_demo_names_commands_that_work_without_an_active_environment(tempora
     demo.terminate()
     finish(demo)
     assert found.returncode == 0, found.stderr
+
+
+def test_the_demo_runs_the_raft_of_the_lesson(temporary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shutil.copy(SOLUTION, tmp_path / "my_raft.py")
+    monkeypatch.chdir(tmp_path)
+    demo = begin(temporary, "--consensus", "my_raft:ENGINE")
+    read_until(demo, "Ready.")
+    servers = processes_of(temporary)
+    demo.terminate()
+    finish(demo)
+    assert len(servers) == 3 and all("--consensus my_raft:ENGINE" in server for server in servers)
+
+
+@pytest.mark.parametrize("name", ["rafty", "no_such_module:ENGINE"])
+def test_an_unknown_engine_is_refused(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["--consensus", name])
+    assert name in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from ostraka.cli.demo import growth
 from ostraka.cli.demo.dashboard import DemoDashboard
 from ostraka.cli.demo.failover import FailoverDemo
 from ostraka.cli.paths import path_argument, path_text
-from ostraka.consensus.engines import ENGINES
+from ostraka.consensus.engines import ENGINES, find_engine
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE
@@ -98,9 +98,12 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _grows(options: argparse.Namespace, directory: Path) -> bool:
-    """True if the demo has data nodes. PBFT has none, and a directory keeps its number of members."""
+    """True if the demo has data nodes. PBFT has none, and a directory keeps its number of members.
+
+    A user's engine gets none either: it may be unable to change members, as is that of `ostraka lab raft`.
+    """
     has_all_members = (directory / f"n{options.nodes}").exists()
-    may_grow = Feature.DATA_NODES.works_with(ENGINES[options.consensus].signs)
+    may_grow = options.consensus in ENGINES and Feature.DATA_NODES.works_with(ENGINES[options.consensus].signs)
     return options.nodes > MAX_MEMBERS and may_grow and not has_all_members
 
 
@@ -116,7 +119,13 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         metavar="N",
         help="number of nodes, from 1 to 9; default: 3, or 4 for pbft. With 8 or 9, three members grow by data nodes",
     )
-    parser.add_argument("--consensus", choices=ENGINES, default="raft", help="consensus protocol; default: raft")
+    parser.add_argument(
+        "--consensus",
+        type=_engine_name,
+        default="raft",
+        metavar="NAME",
+        help=f"consensus protocol: {', '.join(ENGINES)}, or your own as module:name; default: raft",
+    )
     parser.add_argument(
         "--data-dir",
         type=path_argument,
@@ -131,8 +140,16 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     options = parser.parse_args(arguments)
     # The minimum number of members that tolerates one failure.
-    options.nodes = options.nodes or (4 if ENGINES[options.consensus].signs else 3)
+    options.nodes = options.nodes or (4 if find_engine(options.consensus).signs else 3)
     return options
+
+
+def _engine_name(text: str) -> str:
+    try:
+        find_engine(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return text
 
 
 def _count(text: str) -> int:

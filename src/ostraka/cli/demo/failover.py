@@ -22,7 +22,7 @@ from ostraka.cli.demo.dashboard import Faults
 from ostraka.cli.demo.load import REQUEST_TIMEOUT, Load
 from ostraka.cli.demo.observers import Observers, Sample
 from ostraka.cli.demo.orders import Orders
-from ostraka.consensus.engines import ENGINES
+from ostraka.consensus.engines import find_engine
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.harness.cluster import ClusterFailed, MemberProcess
@@ -184,7 +184,7 @@ class FailoverDemo:
         Restart each node that ends, except those that the user has killed on the dashboard.
         """
         self.load.pause = LATER_REQUEST_PAUSE
-        if Feature.SHARDED_KEYSPACES.works_with(ENGINES[self.cluster.consensus].signs):
+        if Feature.SHARDED_KEYSPACES.works_with(find_engine(self.cluster.consensus).signs):
             self.faults.orders = Orders(self.cluster.endpoints, self.load.stopping)
             self.faults.orders.start()
         self.faults.enabled = True

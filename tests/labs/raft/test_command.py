@@ -1,7 +1,6 @@
 """`ostraka lab raft`, as the lesson uses it."""
 
 import ast
-import json
 import re
 import shlex
 import shutil
@@ -13,12 +12,11 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.labs.raft.grader import guard
-from tests.labs.raft.variants import MUTANTS, ROOT, SOLUTION, changed
+from tests.labs.raft.variants import FIRST_VOTE, MUTANTS, ROOT, SOLUTION, changed
 from tests.releases.public_names import public_names
 
 PAGE = (ROOT / "docs/start/write_raft.md").read_text()
 SKELETON = ROOT / "src/ostraka/labs/raft/skeleton.py"
-FIRST_VOTE = "self.votes = {self.id}"
 
 
 @pytest.fixture
@@ -26,6 +24,7 @@ def lab(tmp_path, monkeypatch, capsys):
     """Run the command in an empty folder. Returns its exit code and its output."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "120")
+    monkeypatch.setattr(sys, "path", sys.path[:])
 
     def run(*arguments):
         code = main(["lab", "raft", *arguments])
@@ -45,7 +44,7 @@ def grade(lab):
 
 def test_the_new_skeleton_is_silent_and_is_told_where_to_begin(lab):
     code, output = lab("--new", "my raft.py")
-    assert code == 0
+    assert code == 0 and "write_raft.md in Ostraka's source" in output
     code, output = lab(*shlex.split(output.splitlines()[-1])[3:])
     assert code == 1
     assert "no member has sent a message" in output and "on_election_timeout" in output
@@ -92,12 +91,44 @@ def test_the_lesson_shows_the_real_report(grade):
     assert (code, output.split()) == (1, report.split())
 
 
-def test_the_page_has_the_messages_and_the_violation(grade):
-    code, _ = grade(MUTANTS["votes twice"].changes, "--html", "run.html")
-    events = [json.loads(line) for line in re.findall(r'\{"event":.*', Path("run.html").read_text())]
-    assert code == 1
-    assert {"run", "sent", "arrived", "cut", "stands", "log", "explained"} <= {each["event"] for each in events}
-    assert "have both become the leader" in events[-1]["what"]
+@pytest.mark.parametrize(
+    "code",
+    [
+        "print('mark')",
+        "print('mark', file=__import__('sys').stderr)",
+        "import logging; log = logging.Logger('raft'); log.addHandler(HANDLER); log.error('mark')",
+        "breakpoint()",
+        "import pdb; pdb.set_trace()",
+        "input('mark')",
+    ],
+)
+def test_only_the_failed_run_prints_and_stops(grade, monkeypatch, code):
+    """The runs before it have many elections, too. In this one, two members become candidates."""
+    monkeypatch.setattr("sys.breakpointhook", lambda: print("mark"))
+    monkeypatch.setattr("pdb.set_trace", lambda: __import__("pdb").Pdb.set_trace(None))
+    monkeypatch.setattr("pdb.Pdb.set_trace", lambda debugger: print("mark"))
+    monkeypatch.setattr("builtins.input", print)
+    handler = {"MAX_ENTRIES = 16": "MAX_ENTRIES = 16; HANDLER = __import__('logging').StreamHandler()"}
+    _, output = grade(MUTANTS["votes twice"].changes | handler | {FIRST_VOTE: f"{FIRST_VOTE}; {code}"})
+    before, replay = output.split("Replaying the failed run")
+    assert (before.count("mark"), replay.count("mark")) == (0, 2)
+
+
+def test_a_replay_that_takes_another_course_is_pointed_out(grade):
+    fails_once = {
+        "MAX_ENTRIES = 16": "MAX_ENTRIES = 16; ONCE = [0]",
+        FIRST_VOTE: f"{FIRST_VOTE}; ONCE and 1 / ONCE.pop()",
+    }
+    code, output = grade(fails_once)
+    assert code == 1 and "The replay has not failed" in output and "ZeroDivisionError" in output
+
+
+def test_a_helper_module_beside_the_file_is_found(lab):
+    Path("mine").mkdir()
+    Path("mine/raft_helper.py").write_text("def fail():\n    raise KeyError('from the helper')\n")
+    Path("mine/my_raft.py").write_text(changed({FIRST_VOTE: "import raft_helper; raft_helper.fail()"}))
+    _, output = lab("--grade", "mine/my_raft.py")
+    assert "from the helper" in output and "raft_helper.py:2, in fail" in output
 
 
 @pytest.mark.parametrize(
@@ -174,8 +205,14 @@ def only_last_stage(monkeypatch, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.real("the command's own processes")
-def test_the_last_stage_works_without_etcdctl_and_leaves_no_files(grade, only_last_stage, tmp_path):
-    code, output = grade({})
+def test_the_last_stage_works_without_etcdctl_and_leaves_no_files(lab, only_last_stage, tmp_path):
+    """The servers also find a helper module, skip a breakpoint, and keep the standard library's `random`."""
+    changes = {"MAX_ENTRIES = 16": "from raft_limits import *", FIRST_VOTE: f"{FIRST_VOTE}; breakpoint()"}
+    Path("mine").mkdir()
+    Path("mine/my_raft.py").write_text(changed(changes))
+    Path("mine/raft_limits.py").write_text("MAX_ENTRIES = 16")
+    Path("mine/random.py").write_text("raise ImportError")
+    code, output = lab("--grade", "mine/my_raft.py")
     assert code == 0 and "etcdctl is not installed" in output, output
     assert not list(tmp_path.glob("ostraka-raft-*"))
 

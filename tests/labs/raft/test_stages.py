@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.labs.raft.variants import CORRECT, MUTANTS, UNFINISHED, engine_with, failure_in
+from tests.labs.raft.variants import BY_HINT, CORRECT, MUTANTS, SOLUTIONS, UNFINISHED, engine_with, failure_in
 from tests.seeds import IS_SOAK, with_long_searches
 
 STAGES = range(1, 6)
@@ -16,13 +16,31 @@ CLASSIC = {
     "saves entries after the reply",
     "reads at once",
 }
+PAIRS = [(name, solution) for name in MUTANTS for solution in SOLUTIONS]
+LONG_PAIRS = [
+    (name, solution)
+    for name, solution in PAIRS
+    if solution != BY_HINT and name not in CLASSIC and not MUTANTS[name].harmless_in
+]
+CORRECT_IN_CI = {
+    *SOLUTIONS,
+    "with one entry for each heartbeat",
+    "with heartbeats that have no entries",
+    "with Figure 2's words for a follower's commit",
+    "with a leader that saves only when it commits",
+}
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("name", MUTANTS)
-def test_a_mistake_is_explained_in_its_stage(name):
-    stage, explanation, changes = MUTANTS[name]
-    assert explanation in failure_in(stage, engine_with(changes))
+@pytest.mark.parametrize("pair", with_long_searches(PAIRS, *LONG_PAIRS), ids=", in the one that ".join)
+def test_a_mistake_is_explained_in_its_stage(pair):
+    name, solution = pair
+    stage, explanation, changes, harmless_in = MUTANTS[name]
+    failure = failure_in(stage, engine_with(SOLUTIONS[solution] | changes))
+    if solution == harmless_in:
+        assert failure == ""
+    else:
+        assert explanation in failure
 
 
 @pytest.mark.medium
@@ -42,7 +60,7 @@ def test_a_mistake_passes_the_stages_before_its_own(name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first_seed", range(0, 100, 10) if IS_SOAK else [0])
-@pytest.mark.parametrize("name", CORRECT)
+@pytest.mark.parametrize("name", with_long_searches(CORRECT, *CORRECT.keys() - CORRECT_IN_CI))
 def test_a_correct_raft_passes(name, first_seed):
     engine = engine_with(CORRECT[name])
     assert [failure_in(stage, engine, first_seed) for stage in STAGES] == [""] * len(STAGES)

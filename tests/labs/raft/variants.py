@@ -1,4 +1,7 @@
-"""Variants of the lesson's solution: usual mistakes, and other ways to write a correct Raft."""
+"""Variants of the lesson's solution: usual mistakes, and other ways to write a correct Raft.
+
+A mistake may be harmless in one correct Raft, and lose data in another. So the mutants are applied to two solutions.
+"""
 
 from pathlib import Path
 from typing import NamedTuple
@@ -23,6 +26,16 @@ def engine_with(changes):
     return load(Path("variant.py"), changed(changes).encode())
 
 
+SOLUTIONS = {
+    "backs off by a hint": {},
+    "backs off by one": {
+        "min(before, reply.match_index + 1)": "before - 1",
+        "prev + 1 + MAX_ENTRIES]": "prev + 1 + MAX_ENTRIES // 4]",
+    },
+}
+"""The second one also sends few entries. After late refusals, its messages end far before a conflict."""
+
+
 def failure_in(stage, engine, first_seed=0):
     """The text that explains the failure of a stage, or ""."""
     failed = first_failure(engine, STAGES[stage - 1], first_seed)
@@ -33,6 +46,7 @@ class Mutant(NamedTuple):
     stage: int
     explanation: str  # A part of the grader's text that leads to the mistake.
     changes: dict[str, str]
+    harmless_in: str = ""  # A solution in which this is no mistake.
 
 
 UP_TO_DATE = "(request.last_log_term, request.last_log_index) >= (self.log[-1].term, self.last_index)"
@@ -46,9 +60,38 @@ NO_OP = "self.append(None)"
 KNOWS_COMMITS = "if self.log[self.commit_index].term != self.current_term:"
 NEW_READ = "self.reads.append((self.read_round, read))"
 FOLLOWER_COMMIT = "self.commit_index = max(self.commit_index, min(request.leader_commit, match))"
+CONFIRMED = "True, match, request"
+NEW_TERM = "        self.current_term += 1\n"
+FIRST_VOTE = "self.votes = {self.id}"
+PREVIOUS_CHECK = "if prev > self.last_index or self.log[prev].term != request.prev_log_term:"
+BY_HINT = "backs off by a hint"  # Its first accepted message reaches the conflict, and so removes all stale entries.
 PREVIOUS_DIFFERS = " or self.log[prev].term != request.prev_log_term"
 
+
+def candidate_that(statement):
+    """The changes for a candidate that runs this statement first at an election timeout."""
+    return {NEW_TERM: f'        if self.role == "candidate":\n            {statement}\n{NEW_TERM}'}
+
+
 MUTANTS = {
+    "returns its vote": Mutant(
+        1, "return value goes nowhere", {"self.send(sender, " + SENT_VOTE: "return (" + SENT_VOTE}
+    ),
+    "sets self.state": Mutant(
+        1, "such as self.state", {"self.role": "self.state", "// 2 + 1\n": "// 2 + 1\n        self.state = None\n"}
+    ),
+    "counts in self.term": Mutant(
+        1, "such as self.term", {"self.current_term": "self.term", "// 2 + 1\n": "// 2 + 1\n        self.term = 0\n"}
+    ),
+    "never retries an election": Mutant(1, "also at a candidate", candidate_that("return")),
+    "gives up after three terms": Mutant(1, "also at a candidate", candidate_that("if self.current_term > 3: return")),
+    "retries without requests": Mutant(1, "asks each peer", candidate_that("self.current_term += 1; return")),
+    "retries in the same term": Mutant(
+        1, "begins the next term each time", {NEW_TERM: '        self.current_term += self.role != "candidate"\n'}
+    ),
+    "keeps the votes of its last term": Mutant(
+        1, "counts from zero", {FIRST_VOTE: 'self.votes = getattr(self, "votes", {self.id})'}
+    ),
     "votes twice": Mutant(1, "at most one candidate in a term", {" and self.voted_for in (None, sender)": ""}),
     "misspells voted_for": Mutant(1, "voted_for has been", {"self.voted_for = sender": "self.votedfor = sender"}),
     "keeps its vote in a new term": Mutant(1, "can vote again", {"            self.voted_for = None\n": ""}),
@@ -81,12 +124,35 @@ MUTANTS = {
     "commits beyond the message": Mutant(
         2, "prev_log_index + len(entries)", {"min(request.leader_commit, match)": "request.leader_commit"}
     ),
+    "commits up to its last index": Mutant(
+        2, "A follower commits", {"leader_commit, match)": "leader_commit, self.last_index)"}, BY_HINT
+    ),
+    "confirms its last index": Mutant(2, "confirms no more", {CONFIRMED: "True, self.last_index, request"}, BY_HINT),
+    "confirms its last index without a no-op": Mutant(
+        2, "confirms no more", {CONFIRMED: "True, self.last_index, request", NO_OP: "pass", "= 16": "= 10**9"}
+    ),
+    "does not check a heartbeat": Mutant(
+        2,
+        "heartbeat without entries",
+        {PREVIOUS_CHECK: f"if request.entries and ({PREVIOUS_CHECK[3:-1]}):", NO_OP: "pass"},
+    ),
+    "confirms any heartbeat": Mutant(
+        2,
+        "also in a heartbeat without entries",
+        {
+            PREVIOUS_CHECK: f"if request.entries and ({PREVIOUS_CHECK[3:-1]}):",
+            FOLLOWER_COMMIT: f"if self.log[match:] and self.log[prev].term == request.prev_log_term: {FOLLOWER_COMMIT}",
+            NO_OP: "pass",
+        },
+    ),
     "commits without a majority": Mutant(
         2,
         "when a majority has confirmed",
         {"self.reached_by_majority(self.last_index, self.match_index)": "self.last_index"},
     ),
-    "never goes back in the log": Mutant(2, "lowers next_index", {"min(before, reply.match_index + 1)": "before"}),
+    "never goes back in the log": Mutant(
+        2, "lowers next_index", {"= max(self.match_index[sender] + 1,": "= max(before,"}
+    ),
     "tells no follower of a commit": Mutant(2, "carries leader_commit", {FOLLOWER_COMMIT: "pass"}),
     "forgets its vote at a heartbeat": Mutant(
         2, "only a higher term clears it", {"self.leader_id = sender": "self.leader_id, self.voted_for = sender, None"}
@@ -137,8 +203,7 @@ MUTANTS = {
     "appends no no-op": Mutant(5, "appends a no-op", {NO_OP: "pass"}),
 }
 
-CORRECT = {
-    "the solution": {},
+CORRECT = SOLUTIONS | {
     "without a limit for messages": {"MAX_ENTRIES = 16": "MAX_ENTRIES = 10**9"},
     "with one entry for each heartbeat": {
         "MAX_ENTRIES = 16": "MAX_ENTRIES = 1",
@@ -171,6 +236,17 @@ CORRECT = {
         "command))\n        self.save()": "command))",
         "            self.commit_index = index": "            self.save()\n            self.commit_index = index",
     },
+    "with heartbeats that have no entries": {
+        "def replicate(self, peer: int)": "def replicate(self, peer: int, limit: int = 0)",
+        "prev + 1 + MAX_ENTRIES]": "prev + 1 + limit]",
+        "self.replicate(sender)": "self.replicate(sender, MAX_ENTRIES)",
+        "if before != self.next_index": "if self.next_index",
+    },
+    "with a candidate that asks twice in each term": {
+        NEW_TERM: '        self.repeats = self.role == "candidate" and not self.repeats\n'
+        "        self.current_term += not self.repeats\n"
+    },
+    "with a restart from the first entry after a refusal": {"min(before, reply.match_index + 1)": "1"},
     "with pipelining": {
         "        term, commit =": "        self.next_index[peer] += len(entries)\n        term, commit =",
         "= self.match_index[sender] + 1\n": "= max(before, self.match_index[sender] + 1)\n",

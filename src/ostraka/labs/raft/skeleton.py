@@ -1,4 +1,4 @@
-"""My Raft. The lesson "Write Raft yourself" of Ostraka's manual explains the stages: docs/start/write_raft.md.
+"""My Raft. The lesson explains the stages: docs/start/write_raft.md in Ostraka's checkout or source package.
 
 `RaftMember` has the state that the grader looks at:
 

@@ -24,7 +24,7 @@ from ostraka.labs import NAMES, load
 from ostraka.labs.lesson import Lab, Step
 from ostraka.labs.page.document import html
 from ostraka.labs.page.runs import LabRun
-from ostraka.labs.page.server import LabServer
+from ostraka.labs.page.server import ActionServer, LabServer
 from ostraka.labs.printing import lines_of, table_of
 from ostraka.model.ids import SECOND
 
@@ -32,8 +32,9 @@ WIDTH: Final = 100  # Maximum width of the text.
 OWN_RAFT: Final = "raft"  # The lab in which the learner writes the code.
 
 _OWN_RAFT_HELP: Final = """\
-Write Raft yourself, in six stages. The lesson is docs/start/write_raft.md.
+Write Raft yourself, in six stages.
   ostraka lab raft --new my_raft.py     writes the skeleton
+  ostraka lab raft my_raft.py --view    shows it running, on a page where you can crash members and cut links
   ostraka lab raft --grade my_raft.py   grades it, and explains the first mistake"""
 
 _EPILOG: Final = """\
@@ -62,7 +63,7 @@ def lab(arguments: Sequence[str]) -> int:
     by_steps = sys.stdin.isatty() and sys.stdout.isatty() and not options.all
     try:
         if options.view:
-            _view(options.lab, options.exercise or "", options.open)
+            _view(LabServer(options.lab, options.exercise or ""), options.open)
             return 0
         with closing(LabRun(chosen, options.exercise or "")) as run:
             _print_run(options.lab, chosen, run, by_steps)
@@ -79,17 +80,21 @@ def lab(arguments: Sequence[str]) -> int:
 
 
 def _own_raft(options: argparse.Namespace) -> int:
-    from ostraka.cli.commands.tools.raft_lab import grade, write_skeleton
+    from ostraka.cli.commands.tools.raft_lab import LESSON, grade, require_file, write_skeleton
+    from ostraka.labs.raft.view import RaftServer
 
     has_page = options.html is not None or options.open
     show_page = partial(_write_page, file=options.html, opens=options.open) if has_page else None
     try:
         if options.grade is not None:
             return 0 if grade(options.grade, show_page) else 1
-        if options.new is not None:
+        if options.view:
+            require_file(options.file)
+            _view(RaftServer(options.file), options.open)
+        elif options.new is not None:
             write_skeleton(options.new)
         else:
-            print(_OWN_RAFT_HELP)
+            print(f"{_OWN_RAFT_HELP}\n\n{LESSON}")
     except BrokenPipeError:
         raise
     except (OstrakaError, OSError) as error:
@@ -109,6 +114,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "lab", nargs="?", choices=names, metavar="LAB", help=f"one of {', '.join(names)}; default: list all"
     )
+    parser.add_argument("file", nargs="?", type=path_argument, metavar="FILE", help="for `raft --view`: your Raft")
     parser.add_argument("--all", action="store_true", help="print all steps at once")
     parser.add_argument(
         "--break", dest="exercise", metavar="EXERCISE", help="remove a rule of the protocol, and show the consequence"
@@ -126,11 +132,14 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     own.add_argument(
         "--grade", type=path_argument, metavar="FILE", help="for `raft`: grade your Raft; a page shows its failed run"
     )
-    options = parser.parse_args(arguments)
-    if options.lab != OWN_RAFT and (options.new or options.grade):
-        parser.error("--new and --grade belong to `ostraka lab raft`")
-    if options.lab == OWN_RAFT and (options.view or options.exercise):
-        parser.error("`ostraka lab raft` has no --view and no --break: --grade FILE --open shows a failed run")
+    options = parser.parse_intermixed_args(arguments)
+    if options.lab != OWN_RAFT:
+        if options.file or options.new or options.grade:
+            parser.error("FILE, --new and --grade belong to `ostraka lab raft`")
+    elif options.exercise:
+        parser.error("`ostraka lab raft` has no --break")
+    elif (options.view or options.file) and (not options.view or not options.file or options.new or options.grade):
+        parser.error("use `ostraka lab raft FILE --view` to see your Raft, or `ostraka lab raft --grade FILE`")
     return options
 
 
@@ -140,7 +149,7 @@ def _print_labs() -> None:
         found = load(name)
         print(f"  {name:13} {found.title}")
         print(f"  {'':13} --break {', '.join([each.name for each in found.exercises])}")
-    print(f"  {OWN_RAFT:13} Write Raft yourself\n  {'':13} --new FILE, --grade FILE")
+    print(f"  {OWN_RAFT:13} Write Raft yourself\n  {'':13} --new FILE, FILE --view, --grade FILE")
 
 
 def _print_run(name: str, chosen: Lab, run: LabRun, by_steps: bool) -> None:
@@ -187,8 +196,8 @@ def _print_step(console: Console, width: int, number: int, step: Step, lines: Se
     print("\n" + "\n".join(filter(None, (explained.paper, explained.function))))
 
 
-def _view(name: str, exercise: str, opens: bool) -> None:
-    with LabServer(name, exercise) as server, suppress(KeyboardInterrupt):
+def _view(server: ActionServer, opens: bool) -> None:
+    with server, suppress(KeyboardInterrupt):
         print(f"Open {server.url} in a browser on this machine. Ctrl-C ends the server.", flush=True)
         if opens:
             webbrowser.open(server.url)

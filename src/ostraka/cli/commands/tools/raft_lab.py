@@ -15,8 +15,12 @@ from ostraka.labs.raft.grader.grading import MODULE, FailedRun, first_failure, l
 from ostraka.labs.raft.grader.rules import Mistake
 from ostraka.labs.raft.grader.servers import run_servers
 from ostraka.labs.raft.grader.stages import STAGES
+from ostraka.labs.raft.view import failure_page
 
 WIDTH: Final = 100  # Maximum width of the text.
+LESSON: Final = """\
+The lesson is docs/start/write_raft.md in Ostraka's source: the checkout, or the source package
+ostraka-*.tar.gz. A wheel does not contain it."""
 
 
 def write_skeleton(file: Path) -> None:
@@ -25,13 +29,18 @@ def write_skeleton(file: Path) -> None:
             output.write(files("ostraka.labs.raft").joinpath("skeleton.py").read_bytes())
     except FileExistsError:
         raise OstrakaError(f"{file} exists, and is left as it is: give --new another name") from None
-    print(f"Fill in {file}, and grade it:\n  {_command(file)}")
+    print(LESSON)
+    print(f"Fill in {file}. Watch it run, and grade it:\n  {_view_command(file)}\n  {_command(file)}")
+
+
+def require_file(file: Path) -> None:
+    if not file.exists():
+        raise OstrakaError(f"there is no file {file}: `ostraka lab raft --new {shlex.quote(str(file))}` creates it")
 
 
 def grade(file: Path, show_page: Callable[[str], None] | None) -> bool:
     """Grade the stages until one fails. Returns True if all pass. `show_page` gets the page of a failed run."""
-    if not file.exists():
-        raise OstrakaError(f"there is no file {file}: `ostraka lab raft --new {shlex.quote(str(file))}` creates it")
+    require_file(file)
     source = file.read_bytes()
     try:
         engine = load(file, source)
@@ -39,25 +48,26 @@ def grade(file: Path, show_page: Callable[[str], None] | None) -> bool:
             failed = first_failure(engine, stage)
             print(f"Stage {number}, {stage.title}: {'FAILED' if failed else 'passed'}", flush=True)
             if failed:
+                _replay(failed)
                 _print_run(failed)
                 if show_page is None:
                     print(f"\nTo see each message of this run on a page:\n  {_command(file)} --open")
                 else:
-                    show_page(failed.page())
+                    show_page(failure_page(file, failed))
                 return False
-        _run_last_stage(source)
+        _run_last_stage(file, source)
     except Mistake as mistake:
         _print_mistake(mistake)
         return False
-    print("\nYour Raft has passed all stages." + (" No run has failed, so there is no page." if show_page else ""))
+    print(f"\nYour Raft has passed all stages. To watch it run:\n  {_view_command(file)}")
     return True
 
 
-def _run_last_stage(source: bytes) -> None:
+def _run_last_stage(file: Path, source: bytes) -> None:
     title = f"Stage {len(STAGES) + 1}, three real servers"
     print(f"{title}: running", flush=True)
     try:
-        for line in run_servers(MODULE, source):
+        for line in run_servers(MODULE, source, file.resolve().parent):
             print(f"  {line}", flush=True)
     except Mistake:
         print(f"{title}: FAILED")
@@ -67,6 +77,16 @@ def _run_last_stage(source: bytes) -> None:
 
 def _command(file: Path) -> str:
     return f"ostraka lab raft --grade {shlex.quote(str(file))}"
+
+
+def _replay(failed: FailedRun) -> None:
+    print("\nReplaying the failed run, with your print() and breakpoint() turned on.", flush=True)
+    if failed.replay() is None:
+        print("The replay has not failed. Does your code use a global, a class attribute, a clock or a random number?")
+
+
+def _view_command(file: Path) -> str:
+    return f"ostraka lab raft {shlex.quote(str(file))} --view --open"
 
 
 def _print_run(failed: FailedRun) -> None:

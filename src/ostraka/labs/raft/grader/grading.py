@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from ostraka.labs.raft.grader.guard import guarded
+from ostraka.labs.raft.grader.guard import guarded, silenced
 from ostraka.labs.raft.grader.observed import ObservedCluster, seconds
 from ostraka.labs.raft.grader.rules import Mistake
 from ostraka.labs.raft.grader.stages import Stage
 from ostraka.labs.raft.replica import ENGINE_NAME
 from ostraka.model.engine import Consensus
-from ostraka.simulation.tools import trace, trace_formats
 
 MODULE: Final = "graded_raft"  # The file's own name may be no module name, or that of another module.
 STORY_LINES: Final = 14
@@ -26,6 +27,7 @@ class FailedRun(NamedTuple):
     summary: str
     mistake: Mistake
     cluster: ObservedCluster
+    replay: Callable[[], FailedRun | None]  # Makes the same run again, with the reader's output and breakpoints.
 
     def story(self) -> list[str]:
         lines = [f"{seconds(each.at):>9}  {each.text}" for each in self.cluster.story]
@@ -44,16 +46,13 @@ class FailedRun(NamedTuple):
             rows.append([f"n{n}", *map(str, cells)])
         return rows
 
-    def page(self) -> str:
-        mistake = self.mistake
-        violated = trace.Violated(self.cluster.now, mistake.what, self.summary, mistake.rule, mistake.paper)
-        return trace_formats.html([*self.cluster.events, violated])
-
 
 def load(file: Path, source: bytes) -> Consensus:
     """Run the reader's file as `MODULE`, and return its engine. Raises Mistake."""
     module = sys.modules[MODULE] = ModuleType(MODULE)
     module.__file__ = str(file)
+    if (folder := str(file.resolve().parent)) not in sys.path:
+        sys.path.append(folder)  # For helper modules. It is last, so that a `random.py` there can't break the grader.
     with guarded(str(file)):
         exec(compile(source, file, "exec", dont_inherit=True), vars(module))
     engine = getattr(module, "ENGINE", None)
@@ -63,13 +62,22 @@ def load(file: Path, source: bytes) -> Consensus:
 
 
 def first_failure(engine: Consensus, stage: Stage, first_seed: int = 0) -> FailedRun | None:
-    """Make the runs of a stage until one fails. The same file always gives the same result."""
-    for run, sizes in stage.runs.items():
-        for seed, nodes in enumerate(sizes, first_seed):
-            cluster = ObservedCluster(engine, seed, nodes, stage.checks_logs)
-            try:
-                cluster.heal()
-                run(cluster)
-            except Mistake as mistake:
-                return FailedRun(run.__doc__ or "", mistake, cluster)
+    """Make the runs of a stage silently, until one fails. The same file always gives the same result."""
+    with silenced():
+        for run, sizes in stage.runs.items():
+            for seed, nodes in enumerate(sizes, first_seed):
+                if failed := _try_run(engine, stage, run, seed, nodes):
+                    return failed
+    return None
+
+
+def _try_run(
+    engine: Consensus, stage: Stage, run: Callable[[ObservedCluster], None], seed: int, nodes: int
+) -> FailedRun | None:
+    cluster = ObservedCluster(engine, seed, nodes, stage.checks_logs)
+    try:
+        cluster.heal()
+        run(cluster)
+    except Mistake as mistake:
+        return FailedRun(run.__doc__ or "", mistake, cluster, partial(_try_run, engine, stage, run, seed, nodes))
     return None

@@ -1,14 +1,19 @@
-"""A guard around the reader's code. It turns an exception or an endless loop into a `Mistake` with the lines."""
+"""Guards around the reader's code.
+
+`guarded` turns an exception or an endless loop into a `Mistake` with the lines. `silenced` turns off debugging aids.
+"""
 
 from __future__ import annotations
 
 import signal
+import sys
 import time
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
+from unittest.mock import patch
 
 from ostraka.labs.raft.grader.rules import Mistake
 
@@ -57,6 +62,24 @@ def guarded(subject: str) -> Iterator[None]:
         ) from None
     except (Exception, SystemExit) as error:
         raise Mistake(f"{subject} raises {type(error).__name__}: {error}{_lines(error)}", "") from error
+
+
+@contextmanager
+def silenced() -> Iterator[None]:
+    """Discard the output of the reader's code, and skip its breakpoints."""
+    with (
+        # The streams are not replaced, since a handler of `logging` keeps the one that it was created with.
+        patch.object(sys.stdout, "write", len),
+        patch.object(sys.stderr, "write", len),
+        patch("sys.breakpointhook", _do_nothing),
+        patch("pdb.Pdb.set_trace", _do_nothing),
+        patch("builtins.input", lambda prompt="": ""),  # It would wait behind an invisible prompt.
+    ):
+        yield
+
+
+def _do_nothing(*arguments: object, **options: object) -> None:
+    pass
 
 
 def _lines(error: BaseException) -> str:

@@ -8,12 +8,10 @@ from typing import Final
 
 from ostraka.labs.raft.grader.guard import guarded
 from ostraka.labs.raft.grader.rules import Mistake, Rules, State, names, state_of
-from ostraka.labs.raft.member import Entry
-from ostraka.labs.raft.replica import common_length, decode_command
+from ostraka.labs.raft.replica import common_length
 from ostraka.model import effects, events
 from ostraka.model.engine import Consensus
-from ostraka.model.ids import SECOND, Instant, NodeId, Token
-from ostraka.model.requests import unpack
+from ostraka.model.ids import SECOND, Duration, Instant, NodeId, Token
 from ostraka.simulation.tools import trace
 from ostraka.testing.directed_runs import DirectedCluster
 from ostraka.testing.engine_cluster import EngineMember
@@ -25,10 +23,27 @@ ENDLESS_REPLIES: Final = (
 )
 
 
+class Stepped(trace.Event, frozen=True):
+    """A member has handled its events, or has failed at one."""
+
+    node: NodeId
+    state: State
+    timeout_at: Instant  # The end of its election timer.
+
+
+class Posted(trace.Event, frozen=True):
+    """A member has sent a message. Later events about it have the same `id`."""
+
+    id: int
+    sender: NodeId
+    to: NodeId
+    message: events.Message
+
+
 class _Frame(bytes):
     """An encoded message, which knows its event in the trace."""
 
-    sent: trace.Sent
+    sent: Posted
 
 
 class ObservedCluster(DirectedCluster):
@@ -38,10 +53,12 @@ class ObservedCluster(DirectedCluster):
         everyone = tuple(range(1, nodes + 1))
         self.rules: Final = Rules(everyone, checks_logs)
         self.states: Final = self.rules.states
-        self.events: Final[list[trace.Event]] = [trace.Run(0, seed, consensus.name, "the grader", everyone, ())]
+        self.events: Final[list[trace.Event]] = []  # For the page.
         self.story: Final[list[trace.Explained]] = []
         self.messages = 0
+        self.roles_of_senders: Final[set[str]] = set()
         self._calls: Final[dict[Token, trace.Called]] = {}
+        self._term_began_at: Final = dict.fromkeys(everyone, 0)
         self._is_created = False
         super().__init__(consensus, seed, nodes)
         self._is_created = True  # The report of a mistake needs this object, so its constructor runs no handler.
@@ -49,13 +66,11 @@ class ObservedCluster(DirectedCluster):
     def tell(self, text: str) -> None:
         """Add a sentence to the story."""
         self.story.append(trace.Explained(self.now, text))
-        self.events.append(self.story[-1])
 
     # The members.
 
     def start(self, n: NodeId, recovering_log: bool = False) -> None:
         if self._is_created:
-            self.events.append(trace.Started(self.now, n))
             with guarded(f"n{n}"):
                 super().start(n)
 
@@ -72,6 +87,21 @@ class ObservedCluster(DirectedCluster):
         self.tell(f"The election timer of n{n} runs out.")
         self.members[n].engine.election_at = 0
         self.wake_later(self.members[n])
+
+    def timeout_at(self, n: NodeId) -> Instant:
+        """The end of a running member's election timer. Each member has its own clock."""
+        election_at: Instant = self.members[n].engine.election_at
+        return election_at - self.members[n].clock
+
+    def turn(self, member: EngineMember) -> None:
+        try:
+            super().turn(member)
+        finally:
+            self.events.append(Stepped(self.now, member.id, self.states[member.id], self.timeout_at(member.id)))
+
+    def term_age(self, n: NodeId) -> Duration:
+        """The time since a member has entered its current term."""
+        return self.now - self._term_began_at[n]
 
     def step(self, member: EngineMember, happened: Sequence[events.Event]) -> list[effects.Effect]:
         n, replica = member.id, member.engine
@@ -103,13 +133,14 @@ class ObservedCluster(DirectedCluster):
             lost.append(_entries(kept, before.last))
         if not is_first:
             self.tell(f"n{n} restarts{', and has lost ' if lost else ''}{' and '.join(lost)}.")
-        self._trace_state(n, before._replace(role=""), state)
         self.rules.restarted(n, state)
 
     def _changed(self, n: NodeId, state: State) -> None:
         before = self.states[n]
         if state == before:
             return
+        if state.term != before.term:
+            self._term_began_at[n] = self.now
         if state.role == "leader" and (before.role, before.term) != ("leader", state.term):
             voters = [each for each, other in self.states.items() if (other.term, other.voted_for) == (state.term, n)]
             votes = f", with the votes of {names(voters)}" if len(voters) > 1 else ""
@@ -120,16 +151,7 @@ class ObservedCluster(DirectedCluster):
             if self.story and self.story[-1].text.startswith(text):
                 self.story.pop()
             self.tell(f"{text}{state.commit}.")
-        self._trace_state(n, before, state)
         self.rules.changed(n, state)
-
-    def _trace_state(self, n: NodeId, before: State, state: State) -> None:
-        if (state.role, state.term) != (before.role, before.term):
-            self.events.append(trace.RoleEntered(self.now, n, state.role, state.term))
-        new = range(common_length(before.log, state.log), len(state.log))
-        entries = tuple(trace.LogEntry(index, *_describe(state.log[index])) for index in new)
-        vote = f"voted for n{state.voted_for} in term {state.term}" if state.voted_for else ""
-        self.events.append(trace.LogChanged(self.now, n, state.last, state.commit, state.commit, entries, vote))
 
     def apply(self, member: EngineMember, commit: effects.Commit) -> None:
         if self.rules.checks_logs:
@@ -144,14 +166,22 @@ class ObservedCluster(DirectedCluster):
         super().connect(*sides)
         if self.cut == before:
             return
-        for kind, links in ((trace.Healed, before - self.cut), (trace.Cut, self.cut - before)):
-            if links:
-                self.events.append(kind(self.now, tuple(sorted(links))))
+        self._trace_links(before)
         connected = ", and ".join(names(side) for side in sides if len(side) > 1)
         if not self.cut:
             self.tell("All members are connected again.")
         else:
             self.tell(f"The network connects only {connected}." if connected else "All links are cut.")
+
+    def set_cut(self, links: set[trace.Link]) -> None:
+        """Cut exactly these links."""
+        before, self.cut = self.cut, links
+        self._trace_links(before)
+
+    def _trace_links(self, before: set[trace.Link]) -> None:
+        for kind, links in ((trace.Healed, before - self.cut), (trace.Cut, self.cut - before)):
+            if links:
+                self.events.append(kind(self.now, tuple(sorted(links))))
 
     def heal(self) -> None:
         self.connect(self.members)
@@ -170,12 +200,12 @@ class ObservedCluster(DirectedCluster):
 
     def transmit(self, member: EngineMember, send: effects.Send) -> None:
         self.messages += 1
+        self.roles_of_senders.add(self.states[member.id].role)
         if self.messages > MAX_MESSAGES:
             raise Mistake(f"The members have sent more than {MAX_MESSAGES} messages.", ENDLESS_REPLIES)
         (to,) = send.to
         frame = _Frame(self.encode(send.message))
-        name, fields = type(send.message).__name__, trace.fields_of(send.message)
-        frame.sent = trace.Sent(self.now, self.messages, member.id, to, name, fields, 0)
+        frame.sent = Posted(self.now, self.messages, member.id, to, send.message)
         self.events.append(frame.sent)
         delays = self.draw_delays()
         for delay in delays:
@@ -185,13 +215,13 @@ class ObservedCluster(DirectedCluster):
 
     def receive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
         assert isinstance(data, _Frame)
-        self.events.append(trace.Arrived(self.now, data.sent.id, sender, to, data.sent.message))
+        self.events.append(trace.Arrived(self.now, data.sent.id, sender, to, type(data.sent.message).__name__))
         super().receive(sender, to, data)
 
     def lose(self, sender: NodeId, to: NodeId, data: bytes) -> None:
         assert isinstance(data, _Frame)
         why = "the link is cut" if (sender, to) in self.cut else "at random"
-        self.events.append(trace.Lost(self.now, data.sent.id, sender, to, data.sent.message, why))
+        self.events.append(trace.Lost(self.now, data.sent.id, sender, to, type(data.sent.message).__name__, why))
 
     # The clients.
 
@@ -246,11 +276,3 @@ def seconds(time: Instant) -> str:
 
 def _entries(first: int, last: int) -> str:
     return f"entry {first}" if first == last else f"entries {first} to {last}"
-
-
-def _describe(entry: Entry) -> tuple[str, str]:
-    """The term and the content of an entry."""
-    if not entry.command:
-        return str(entry.term), "no-op"
-    _, batch = decode_command(entry.command)
-    return str(entry.term), ", ".join(f"write {each.payload.decode()}" for each in unpack(batch.requests))

@@ -14,6 +14,11 @@ from ostraka.labs.raft.member import Entry, RaftMember
 from ostraka.labs.raft.replica import common_length, decode_command
 from ostraka.model.ids import Index, NodeId
 
+HONEST_CONFIRMATION: Final = (
+    "A follower checks prev_log_index and prev_log_term in each AppendEntries, also in a heartbeat without entries, "
+    "and confirms no more than prev_log_index + len(entries)."
+)
+
 
 class Mistake(Exception):
     """A mistake in the reader's Raft: what has happened, the rule that prevents it, and its place in the paper."""
@@ -140,6 +145,11 @@ class Rules:
         return {n for n in self.states if (n, term, voted_for) in self._votes}
 
     def _check_election(self, n: NodeId, state: State) -> None:
+        if state.term == 0:
+            rule = (
+                "A candidate begins the next term. Only self.current_term counts, not an attribute such as self.term."
+            )
+            raise Mistake(f"n{n} has become the leader, but its current_term is still 0.", rule, "§5.2")
         first, _ = self._leaders.get(state.term, (n, state))
         both = f"n{first} and n{n} have both become the leader of term {state.term}."
         if first != n and state.term in self._forgetful:
@@ -163,7 +173,8 @@ class Rules:
         if len(voters) < self.majority:
             raise Mistake(
                 f"n{n} leads term {state.term}, but only {names(voters)} can have voted for it in this term.",
-                f"{counting} A reply may be late, or arrive twice. A vote sets voted_for.",
+                f"{counting} A reply may be late, or arrive twice. Each election counts from zero. A vote sets "
+                "voted_for.",
                 "§5.2",
             )
 
@@ -195,12 +206,13 @@ class Rules:
 
     def _check_commits(self, n: NodeId, state: State) -> None:
         rule = (
+            f"Either a follower has confirmed too much, or the leader has miscounted. {HONEST_CONFIRMATION} "
             "A leader commits an entry when a majority has confirmed it in this term: match_index begins at 0 after "
             "each election, and grows only by what a reply confirms. A reply from an earlier term is ignored."
             if state.role == "leader"
             else "A follower commits up to leader_commit, but only after it has accepted the message and replaced each "
             "entry that conflicts with it, and only up to prev_log_index + len(entries). Its later entries may differ "
-            "from the leader's."
+            "from the leader's. A heartbeat without entries needs the same checks."
         )
         if state.commit > state.last:
             what = f"n{n} sets commit_index to {state.commit}, but its log ends at {state.last}."

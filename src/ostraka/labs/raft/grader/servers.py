@@ -25,13 +25,20 @@ ADVICE: Final = (
 )
 
 
-def run_servers(module: str, source: bytes) -> Iterator[str]:
-    """Yields what happens. `module`: the name under which this process has loaded the source. Raises Mistake."""
+def run_servers(module: str, source: bytes, helpers: Path) -> Iterator[str]:
+    """Yields what happens. Raises Mistake.
+
+    `module`: the name under which this process has loaded the source. `helpers`: the folder of the reader's file.
+    """
     folder = Path(tempfile.mkdtemp(prefix="ostraka-raft-"))
-    (folder / f"{module}.py").write_bytes(source)
+    (folder / f"{module}_source.py").write_bytes(source)
+    # In PYTHONPATH, the reader's folder would come before the standard library.
+    loader = f"import sys\nsys.path.append({str(helpers)!r})\nfrom {module}_source import ENGINE\n"
+    (folder / f"{module}.py").write_text(loader, encoding="utf-8")
     path = os.pathsep.join(filter(None, (str(folder), os.environ.get("PYTHONPATH"))))
+    command = ("env", f"PYTHONPATH={path}", "PYTHONBREAKPOINT=0", *SERVE)  # A server has no terminal for a debugger.
     try:
-        with Cluster(folder, 3, consensus=f"{module}:ENGINE", command=("env", f"PYTHONPATH={path}", *SERVE)) as cluster:
+        with Cluster(folder, 3, consensus=f"{module}:ENGINE", command=command) as cluster:
             cluster.start()
             yield from _write_through_a_kill(cluster)
     except ClusterFailed as error:

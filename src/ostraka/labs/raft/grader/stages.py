@@ -10,14 +10,17 @@ from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
 from ostraka.labs.raft.grader.observed import ENDLESS_REPLIES, ObservedCluster
-from ostraka.labs.raft.grader.rules import Mistake, names
-from ostraka.model.ids import NodeId, Token
+from ostraka.labs.raft.grader.rules import HONEST_CONFIRMATION, Mistake, names
+from ostraka.model.ids import SECOND, NodeId, Token
 from ostraka.testing import directed_runs
-from ostraka.testing.directed_runs import MAX_WAIT, ROUND_TRIPS, SLOW_SAVE
+from ostraka.testing.directed_runs import MAX_WAIT, OLD_ENTRIES, ROUND_TRIPS, SLOW_SAVE
 from ostraka.testing.engine_cluster import FaultRates
 
 ALL_TIMERS: Final = 2100  # Virtual milliseconds in which each election timer runs out.
+MAX_CANDIDACY: Final = 10 * SECOND  # A candidate that stays longer in one term has ignored several timeouts.
 MAX_IDLE_MESSAGES: Final = 500  # For each member, during `ALL_TIMERS`. Heartbeats and their replies need about 40.
+HEARTBEAT: Final = 100  # Virtual milliseconds between two calls of `on_heartbeat`.
+STALE_ENTRIES: Final = 8  # More than a new leader commits meanwhile.
 ATTEMPTS: Final = 6  # A request may fail at a change of leader. Each attempt may take five election timeouts.
 WAITED: Final = f"After {MAX_WAIT // 1000} s"
 
@@ -37,13 +40,6 @@ def elect(cluster: ObservedCluster, side: Collection[NodeId] = ()) -> NodeId:
 
     if cluster.until(lambda: (leader := newest_leader()) and not dissenters(leader)):
         return newest_leader()
-    if not cluster.messages:
-        raise Mistake(
-            f"{WAITED}, no member has sent a message.",
-            "In on_election_timeout, a member begins the next term as a candidate, votes for itself, and sends "
-            "RequestVote to each peer.",
-            "§5.2",
-        )
     if leader := newest_leader():
         raise Mistake(
             f"{WAITED}, the leader n{leader} is not followed by {names(dissenters(leader))}.",
@@ -51,11 +47,45 @@ def elect(cluster: ObservedCluster, side: Collection[NodeId] = ()) -> NodeId:
             "becomes a follower, sets leader_id, and resets its election timer.",
             "§5.1, §5.2",
         )
+    raise _explain_no_leader(cluster, side)
+
+
+def _explain_no_leader(cluster: ObservedCluster, side: Collection[NodeId]) -> Mistake:
+    """Name the first step of an election that does not happen."""
+    if not cluster.messages:
+        return Mistake(
+            f"{WAITED}, no member has sent a message.",
+            "In on_election_timeout, a member begins the next term as a candidate, votes for itself, and sends "
+            "RequestVote to each peer.",
+            "§5.2",
+        )
+    if cluster.roles_of_senders == {"follower"}:
+        return Mistake(
+            f"{WAITED}, the members have sent messages, but only as followers.",
+            'In on_election_timeout, a member sets self.role to "candidate". Only self.role counts, not an attribute '
+            "with another name, such as self.state.",
+            "§5.2",
+        )
+    if cluster.roles_of_senders == {"candidate"}:
+        return Mistake(
+            f"{WAITED}, the candidates have sent requests, but no follower has replied.",
+            "A voter replies with self.send(sender, RequestVoteReply(...)). A handler's return value goes nowhere. A "
+            "member that sees a higher term becomes a follower.",
+            "§5.1, §5.2",
+        )
+    what = f"{WAITED}, {names(side)} have no leader, although they are a connected majority."
+    if stuck := [n for n in side if cluster.states[n].role == "candidate" and cluster.term_age(n) > MAX_CANDIDACY]:
+        return Mistake(
+            f"{what} The election timer runs out, but no new term begins at {names(stuck)}.",
+            "Votes may be split or lost. So on_election_timeout begins the next term each time, also at a candidate.",
+            "§5.2",
+        )
     comparison = " Of two logs, one is always up to date enough: compare the last terms, and only then the lengths."
-    raise Mistake(
-        f"{WAITED}, {names(side)} have no leader, although they are a connected majority.",
-        "A member that sees a higher term adopts it, and can vote again. A candidate counts its own vote, and leads as "
-        f"soon as it has a majority. A refused request resets no timer.{comparison if cluster.chosen else ''}",
+    return Mistake(
+        what,
+        "A member that sees a higher term adopts it, and can vote again. In each term, a candidate asks each peer, "
+        "counts its own vote, and leads as soon as it has a majority. A refused request resets no timer."
+        + (comparison if cluster.chosen else ""),
         "§5.2, §5.4.1" if cluster.chosen else "§5.2",
     )
 
@@ -80,10 +110,11 @@ def commit(cluster: ObservedCluster, side: Collection[NodeId] = (), at: NodeId =
     leader = elect(cluster, side)
     own = states[leader]
     if behind := [n for n in side if states[n].log != own.log]:
-        what = f"the log of the leader n{leader} has not reached {names(behind)}"
+        what = f"the log of the leader n{leader} has not reached {names(behind)}. Either side may be the cause"
         rule = (
             "With each heartbeat, a leader sends the entries from next_index on. After a refusal it lowers next_index, "
-            "but never below 1. After a success it raises it. A follower replaces entries that conflict."
+            "but never below 1. After a success it raises it. A follower replaces entries that conflict. "
+            + HONEST_CONFIRMATION
         )
     elif own.commit < own.last:
         what = f"{names(side)} have entry {own.last}, but the leader n{leader} has not committed it"
@@ -138,6 +169,34 @@ def failover(cluster: ObservedCluster) -> None:
 def two_candidates(cluster: ObservedCluster) -> None:
     """Two candidates of one term ask the same member for its vote."""
     directed_runs.let_two_candidates_compete(cluster, restart="nobody")
+
+
+def split_vote(cluster: ObservedCluster) -> None:
+    """The leader is cut off. The other two become candidates at once, so each refuses the other."""
+    others = cluster.others(elect(cluster))
+    cluster.connect(others)
+    cluster.run(ROUND_TRIPS)  # No heartbeat stays on its way.
+    for n in others:
+        cluster.time_out(n)
+    cluster.run(ROUND_TRIPS)
+    elect(cluster, others)
+
+
+def lost_requests(cluster: ObservedCluster) -> None:
+    """The network is down for several election timeouts. Then it connects all members but the former leader."""
+    others = cluster.others(elect(cluster))
+    cluster.connect()
+    cluster.run(5 * ALL_TIMERS)
+    cluster.connect(others)
+    elect(cluster, others)
+
+
+def changing_voters(cluster: ObservedCluster) -> None:
+    """A candidate among five members reaches one voter in its first term, and another one in its second."""
+    for voter in (2, 3):
+        cluster.connect((1, voter))
+        cluster.time_out(1)
+        cluster.run(ROUND_TRIPS)
 
 
 def no_majority(cluster: ObservedCluster) -> None:
@@ -226,6 +285,58 @@ def conflicting_entries(cluster: ObservedCluster) -> None:
     cluster.heal()
     cluster.run(ROUND_TRIPS)
     commit(cluster, at=leader)
+
+
+def stale_entries(cluster: ObservedCluster) -> None:
+    """A former leader has more entries than the new one. Its replies arrive only after the next writes."""
+    first = _append_stale_entries(cluster)
+    _return_with_late_replies(cluster, first, heartbeats=3)
+
+
+def late_refusals(cluster: ObservedCluster) -> None:
+    """A former leader has stale entries. Its refusals arrive late, so next_index may fall far below the conflict."""
+    cluster.write(elect(cluster), OLD_ENTRIES)  # A message that begins with these entries ends before the conflict.
+    first = _append_stale_entries(cluster)
+    others = cluster.others(first)
+    leader = commit(cluster, others)
+
+    # After another election, the leader's next_index lies behind the conflict.
+    (follower,) = cluster.others(first, leader)
+    cluster.time_out(follower)
+    cluster.await_role("leader", [follower], ROUND_TRIPS)
+
+    # A leader that goes back one entry for each refusal gets enough of them to reach the start of its log.
+    _return_with_late_replies(cluster, first, heartbeats=OLD_ENTRIES + STALE_ENTRIES)
+
+
+def _append_stale_entries(cluster: ObservedCluster) -> NodeId:
+    """Cut the leader off, and let it append entries. Returns it."""
+    first = commit(cluster)
+    cluster.connect(cluster.others(first))
+    cluster.write(first, STALE_ENTRIES)
+    return first
+
+
+def _return_with_late_replies(cluster: ObservedCluster, stale: NodeId, heartbeats: int) -> None:
+    """Connect a member with stale entries again. The leader gets no reply from it during these heartbeats."""
+    leader = elect(cluster, cluster.others(stale))
+    cluster.heal()
+    cluster.delay(stale)
+    cluster.run(heartbeats * HEARTBEAT)
+
+    # Only the leader has these entries, at the indexes of the stale ones. A wrong confirmation commits them.
+    cluster.connect()
+    cluster.write(leader, STALE_ENTRIES)
+
+    # The leader's immediate retries are lost, so that a heartbeat comes next. It may have no entries.
+    for _ in range(STALE_ENTRIES):
+        cluster.connect()
+        cluster.release(stale, leader)
+        cluster.run(HEARTBEAT // 2)
+        cluster.connect((leader, stale))
+        cluster.until(lambda: any(to == leader for _, to, _ in cluster.delayed), ROUND_TRIPS)
+    cluster.delay()
+    commit(cluster, (leader, stale))
 
 
 def late_rival(cluster: ObservedCluster) -> None:
@@ -395,7 +506,16 @@ class Stage(NamedTuple):
 STAGES: Final = (
     Stage(
         "one leader for each term",
-        {failover: (3, 5), two_candidates: (3, 3), no_majority: (4, 5), late_votes: (3, 3), random_faults: (3, 4, 5)},
+        {
+            failover: (3, 5),
+            two_candidates: (3, 3),
+            split_vote: (3,),
+            lost_requests: (3,),
+            changing_voters: (5,),
+            no_majority: (4, 5),
+            late_votes: (3, 3),
+            random_faults: (3, 4, 5),
+        },
         checks_logs=False,
     ),
     Stage(
@@ -404,6 +524,8 @@ STAGES: Final = (
             writes: (3, 5),
             unreliable_network: (3, 4, 5),
             conflicting_entries: (3, 3),
+            stale_entries: (3,),
+            late_refusals: (3,),
             late_rival: (5,),
             late_confirmations: (5,),
         },

@@ -123,8 +123,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--consensus",
         type=_engine_name,
         default="raft",
-        metavar="NAME",
-        help=f"consensus protocol: {', '.join(ENGINES)}, or your own as module:name; default: raft",
+        metavar=f"{{{','.join(ENGINES)}}}",  # The shell's completion offers these.
+        help="consensus protocol, or your own engine as module:name; default: raft",
     )
     parser.add_argument(
         "--data-dir",

@@ -11,7 +11,7 @@ import pytest
 
 import ostraka
 from ostraka.cli.serve.command import HOUR, configure, run
-from ostraka.cli.serve.flags import KINDS, SUPPORTED, UNSUPPORTED, Kind
+from ostraka.cli.serve.flags import GATES, KINDS, SUPPORTED, UNSUPPORTED, Kind
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND
@@ -386,6 +386,17 @@ def test_an_ignored_flag_causes_a_warning():
         "--max-wals has no effect in this server and is ignored",
         "--unsafe-no-fsync has no effect in this server and is ignored (this server always calls fsync)",
     ]
+
+
+def test_each_supported_flag_is_read():
+    """Otherwise it would be accepted, and have no effect. The source puts some names together from their parts."""
+    paths = (Path(ostraka.__file__).parent / "cli/serve").glob("*.py")
+    source = "".join(path.read_text() for path in paths if path.name != "flags.py")
+    words = set(re.findall(r'["}]([a-z][\w-]*)"', source))
+    names = {prefix + word for word in words for prefix in ("", "peer-", "client-", "join-", "experimental-")}
+    names.update(GATES.values())
+    unread = [flag.name for flag in SUPPORTED if flag.name not in names]
+    assert not unread, "set a field of ServerConfig from each of these, in cli/serve/command.py"
 
 
 def test_each_flag_is_in_one_group_only():

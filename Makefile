@@ -324,7 +324,8 @@ image:  ## build an archive for docker load; needs Buildah
 
 # Tests of all layers on each installed wheel, or others: TESTS=tests
 WHEEL_TESTS := tests/test_compiled.py tests/storage tests/node tests/embed tests/client/manual/test_guide.py \
-	tests/client/test_blocking.py tests/cli/test_main.py tests/process/test_serve.py tests/process/test_fixtures.py
+	tests/client/test_blocking.py tests/cli/test_main.py tests/process/test_serve.py tests/process/test_fixtures.py \
+	tests/labs/raft/test_view.py
 
 test-wheels: install wheels  ## build both wheels, and test them
 	for wheel in dist/*.whl; do \

@@ -11,7 +11,7 @@ import pytest
 
 from ostraka.harness.cluster import HOST
 from ostraka.harness.proxies import Proxied
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.recorder import until
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("the proxies' sockets")]
@@ -40,7 +40,7 @@ def test_the_port_of_a_proxy_is_closed_while_its_member_is_dead(tmp_path: Path) 
         with socket.socket() as probe:
             return probe.connect_ex((HOST, node.address.peer)) == 0
 
-    with Proxied(tmp_path, 2, "raft", FAST) as cluster:
+    with Proxied(tmp_path, 2, "raft", STEADY) as cluster:
         cluster.start()
         for node in cluster.nodes:
             node.kill()

@@ -17,7 +17,9 @@ from ostraka.client import AsyncClient, Client, Get
 from ostraka.errors import NotExecuted, OutcomeUnknown, Outdated, Refused
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
+from tests.process.conftest import STEADY
 from tests.timeouts import WHILE_STARTING
+from tests.virtual_by_default import is_real
 
 from .conftest import FAST
 
@@ -25,10 +27,13 @@ pytestmark = pytest.mark.medium
 
 
 @pytest.fixture
-def three(virtual_time: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def three(
+    request: pytest.FixtureRequest, virtual_time: None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
     """A running cluster with three nodes."""
     directory: Path = tmp_path_factory.mktemp("levels") / "cluster"
-    with Cluster(directory, 3, consensus=CONSENSUS, command=SERVE, flags=FAST) as cluster:
+    timing = STEADY if is_real(request.node) else FAST
+    with Cluster(directory, 3, consensus=CONSENSUS, command=SERVE, flags=timing) as cluster:
         cluster.start()
         yield cluster
 

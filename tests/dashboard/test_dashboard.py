@@ -32,7 +32,7 @@ from ostraka.recipes.saga_records import Progress
 from ostraka.server.monitoring.records import Records, Report
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
-from tests.process.conftest import COMMAND, FAST
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
@@ -43,7 +43,7 @@ pytestmark = pytest.mark.real("a browser")
 
 def serve_dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a dashboard whose cluster has some data."""
-    cluster = Cluster(tmp_path_factory.mktemp("dashboard"), 1, command=COMMAND, flags=FAST)
+    cluster = Cluster(tmp_path_factory.mktemp("dashboard"), 1, command=COMMAND, flags=STEADY)
     with cluster, Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
         cluster.start()
         for number in range(3):

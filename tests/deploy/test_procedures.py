@@ -29,7 +29,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import Cluster
 from tests.certificates import Authority
 from tests.deploy.shipped import ROOT, documented_commands, image_command, image_instructions, image_variables
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.recorder import until
 from tests.process.security.tls_settings import ETCDCTL
 from tests.timeouts import WHILE_STARTING
@@ -151,7 +151,7 @@ def test_the_image_has_each_command_that_a_finding_names() -> None:
 
 @pytest.mark.medium
 def test_alarms_are_cleared_and_nodes_defragmented_without_etcdctl(tmp_path: Path, capsys) -> None:
-    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+    with Cluster(tmp_path, 1, flags=STEADY) as cluster:
         cluster.start()
         options = f"--endpoints={cluster.endpoints[0]}", f"--timeout={WHILE_STARTING}"
         with Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
@@ -193,7 +193,7 @@ def test_the_members_of_a_running_cluster_switch_to_tls(tmp_path: Path) -> None:
     cert, key = authority.issue("member", ["127.0.0.1"])
     files = {"--peer-cert-file": cert, "--peer-key-file": key, "--peer-trusted-ca-file": authority.ca_file}
     tls = [f"{flag}={files[flag]}" for flag in first]
-    with Cluster(tmp_path / "cluster", 3, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", 3, flags=STEADY) as cluster:
         cluster.start()
 
         def restart(node, flags: Sequence[str]) -> None:

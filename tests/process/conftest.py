@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -13,11 +13,15 @@ import pytest
 
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS, size
-from tests.virtual_by_default import mark_folder
+from tests.virtual_by_default import is_real, mark_folder
 
-FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")
 STEADY = ("--election-timeout", "3000", "--log-level", "warn")
-"""For tests whose calls must not meet an election. With `FAST`, a stall of the machine causes one."""
+"""The timing of real clusters. A killed leader is still replaced at once, since its port is closed."""
+FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")
+"""For virtual time, and for real tests that wait for the timeout, as PBFT does after each failure of its primary.
+
+A stall of the machine then causes an election, so such a test must tolerate an unknown outcome of each plain write.
+"""
 COMMAND = tuple(shlex.split(os.environ.get("OSTRAKA_TEST_SERVER", ""))) or SERVE
 """The command that starts a server. To check a test against etcd, set OSTRAKA_TEST_SERVER=…/etcd."""
 
@@ -25,7 +29,7 @@ COMMAND = tuple(shlex.split(os.environ.get("OSTRAKA_TEST_SERVER", ""))) or SERVE
 class Start(Protocol):
     """Starts a cluster of `nodes` members with this engine, and waits until it serves. See `conftest.size`."""
 
-    def __call__(self, nodes: int, consensus: str = CONSENSUS) -> Cluster: ...
+    def __call__(self, nodes: int, consensus: str = CONSENSUS, timing: Sequence[str] = ...) -> Cluster: ...
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -34,13 +38,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture
-def start(virtual_time: None, tmp_path: Path) -> Iterator[Start]:
+def start(request: pytest.FixtureRequest, virtual_time: None, tmp_path: Path) -> Iterator[Start]:
     """Starts clusters, waits until they serve, and stops them after the test."""
+    default_timing = STEADY if is_real(request.node) else FAST
     with contextlib.ExitStack() as stack:
 
-        def begin(nodes: int, consensus: str = CONSENSUS) -> Cluster:
+        def begin(nodes: int, consensus: str = CONSENSUS, timing: Sequence[str] = default_timing) -> Cluster:
             many = size(nodes, consensus)
-            cluster = Cluster(tmp_path / "cluster", many, consensus=consensus, command=COMMAND, flags=FAST)
+            cluster = Cluster(tmp_path / "cluster", many, consensus=consensus, command=COMMAND, flags=timing)
             stack.enter_context(cluster)
             cluster.start()
             return cluster

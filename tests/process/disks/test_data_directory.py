@@ -26,7 +26,7 @@ from ostraka.storage.identity import read_identity
 from ostraka.storage.log.wal import Wal
 from ostraka.storage.table.rocks_store import _FORMAT_KEY, RocksStore
 from tests.conftest import CONSENSUS, size
-from tests.process.conftest import FAST, Start
+from tests.process.conftest import STEADY, Start
 from tests.process.disks.damage import SEGMENT, bytes_of, flip, log_after_failure
 from tests.process.disks.lying_server import NO_MAINTENANCE, SERVER
 from tests.process.recorder import fetch, leader_of, put, until
@@ -233,7 +233,7 @@ def test_a_damaged_table_never_serves_wrong_data(start: Start) -> None:
 def test_a_half_written_batch_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A power cut may leave half of the last batch. That batch was never acknowledged, so it is cut off."""
     monkeypatch.setenv(NO_MAINTENANCE, "yes")  # Otherwise the member might note that the batch was durable.
-    with Cluster(tmp_path / "cluster", size(1), command=SERVER, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", size(1), command=SERVER, flags=STEADY) as cluster:
         cluster.start()
         node = cluster.nodes[0]
         put(cluster.endpoints, b"first", b"1")

@@ -12,7 +12,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
-from tests.process.conftest import FAST, Start
+from tests.process.conftest import STEADY, Start
 from tests.process.disks.damage import SEGMENT, flip, log_after_failure, make_unreadable
 from tests.process.disks.lying_server import COMPACTS, SERVER
 from tests.process.recorder import Recorder, fetch, leader, put, settled, until, verify
@@ -129,7 +129,7 @@ def test_a_damaged_table_is_rebuilt(
 ) -> None:
     if short:
         monkeypatch.setenv(COMPACTS, "yes")
-    with Cluster(tmp_path / "cluster", size(3), command=SERVER, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", size(3), command=SERVER, flags=STEADY) as cluster:
         cluster.start()
         damaged = cluster.nodes[2]
         put_and_damage(cluster, damaged, short, damage)
@@ -147,7 +147,7 @@ def test_a_single_member_rebuilds_its_table_only_from_a_whole_log(
 ) -> None:
     if short:
         monkeypatch.setenv(COMPACTS, "yes")
-    with Cluster(tmp_path / "cluster", 1, command=SERVER, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", 1, command=SERVER, flags=STEADY) as cluster:
         cluster.start()
         (node,) = cluster.nodes
         put_and_damage(cluster, node, short, damage_whole_file)

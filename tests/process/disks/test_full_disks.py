@@ -29,7 +29,7 @@ from ostraka.server.tasks.disk_space import (
     free_bytes,
 )
 from tests.conftest import CONSENSUS, size
-from tests.process.conftest import COMMAND, FAST
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import settled, until
 from tests.timeouts import DURING_FAULTS
 
@@ -51,7 +51,7 @@ def small(tmp_path: Path) -> Iterator[Cluster]:
 @contextlib.contextmanager
 def on_disks(tmp_path: Path, nodes: int, disk: int) -> Iterator[Cluster]:
     """Nodes that serve, each on its own disk of this size in bytes."""
-    cluster = Cluster(tmp_path / "cluster", nodes, command=COMMAND, flags=FAST)
+    cluster = Cluster(tmp_path / "cluster", nodes, command=COMMAND, flags=STEADY)
     mounted: list[Path] = []
     try:
         for node in cluster.nodes:

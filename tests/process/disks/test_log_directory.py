@@ -11,7 +11,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.storage.log.log_directory import choose_log_directory
 from tests.conftest import size
-from tests.process.conftest import COMMAND, FAST
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import until
 
 pytestmark = pytest.mark.medium
@@ -25,7 +25,7 @@ def error(cluster: Cluster, node: MemberProcess, *flags: str) -> str:
 
 
 def test_the_log_has_a_directory_of_its_own(tmp_path: Path) -> None:
-    with Cluster(tmp_path / "cluster", size(1), command=COMMAND, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", size(1), command=COMMAND, flags=STEADY) as cluster:
         node, logs = cluster.nodes[0], tmp_path / "logs"
         flag = f"--wal-dir={logs}"
         for each in cluster.nodes[1:]:

@@ -18,7 +18,7 @@ from ostraka.client import Client
 from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import Cluster, ClusterFailed, MemberProcess
 from tests.conftest import CONSENSUS
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.disks.lying_server import COMPACTS, LEFT_OUT, NO_MAINTENANCE, SERVER
 from tests.process.recorder import until
 
@@ -105,7 +105,7 @@ def test_data_are_lost_without_each_sync(
     if run is serve_and_crash:
         monkeypatch.setenv(NO_MAINTENANCE, "yes")  # A flush after the last write would save all keys without the log.
     monkeypatch.setenv(LEFT_OUT, point)
-    with Cluster(tmp_path / "lying", size, command=SERVER, flags=FAST) as cluster:
+    with Cluster(tmp_path / "lying", size, command=SERVER, flags=STEADY) as cluster:
         run(cluster)
         monkeypatch.delenv(LEFT_OUT)
         # If the member had the time to write this note, it would refuse to start, and not show which data are lost.
@@ -119,6 +119,6 @@ def test_no_data_are_lost_with_all_syncs(
 ) -> None:
     if run is compact_and_crash:
         monkeypatch.setenv(COMPACTS, "yes")
-    with Cluster(tmp_path / "honest", 1, command=SERVER, flags=FAST) as cluster:
+    with Cluster(tmp_path / "honest", 1, command=SERVER, flags=STEADY) as cluster:
         run(cluster)
         assert loss_after_restart(cluster) == ""

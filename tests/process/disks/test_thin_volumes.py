@@ -22,7 +22,7 @@ from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import Cluster
 from ostraka.server.tasks.disk_space import free_bytes
 from tests.conftest import size
-from tests.process.conftest import COMMAND, FAST
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import until
 
 pytestmark = pytest.mark.medium
@@ -92,7 +92,7 @@ def thin(tmp_path: Path) -> Iterator[tuple[Cluster, Volume]]:
     if size(1) > 1:
         pytest.skip("one of several gets back from the others what it lost")
     with contextlib.ExitStack() as stack:
-        cluster = Cluster(tmp_path / "cluster", 1, command=COMMAND, flags=FAST)
+        cluster = Cluster(tmp_path / "cluster", 1, command=COMMAND, flags=STEADY)
         try:
             volume = Volume(cluster.nodes[0].data, tmp_path / "pool", stack)
         except (OSError, subprocess.CalledProcessError) as error:

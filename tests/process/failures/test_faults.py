@@ -12,7 +12,7 @@ import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import Cluster
-from tests.process.conftest import Start
+from tests.process.conftest import FAST, Start
 from tests.process.faults import cut_the_power, kill_a_follower, kill_the_leader, stop_the_leader_for_a_while
 from tests.process.recorder import Recorder, verify
 from tests.seeds import share
@@ -33,7 +33,7 @@ def check_under_load(cluster: Cluster, fault: Fault) -> None:
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_killed_leader_loses_no_acknowledged_write(start: Start, engine: str) -> None:
-    check_under_load(start(3, engine), kill_the_leader)
+    check_under_load(start(3, engine, FAST), kill_the_leader)
 
 
 @pytest.mark.medium
@@ -47,12 +47,12 @@ def test_a_killed_leader_loses_no_acknowledged_write(start: Start, engine: str) 
     ],
 )
 def test_three_nodes_lose_no_acknowledged_write(start: Start, engine: str, fault: Fault) -> None:
-    check_under_load(start(3, engine), fault)
+    check_under_load(start(3, engine, FAST), fault)
 
 
 @pytest.mark.slow
 def test_five_nodes_lose_no_acknowledged_write(start: Start) -> None:
-    cluster = start(5)
+    cluster = start(5, timing=FAST)
     with Recorder(cluster) as load:
         for fault in FAULTS:
             load.wait_for_more()

@@ -30,6 +30,12 @@ def leasing(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
         yield cluster
 
 
+def put_once(client: Client, value: bytes) -> None:
+    """A session repeats its write after an election, which a stall of the machine can cause."""
+    with client.session() as session:
+        session.put("key", value)
+
+
 def read_from_suspended_leader(cluster: Cluster, value: bytes) -> set[bytes | None]:
     """Suspend the leader, write through another one, read from the suspended one, and resume it. Return its replies."""
     first = leader(cluster)
@@ -46,12 +52,12 @@ def read_from_suspended_leader(cluster: Cluster, value: bytes) -> set[bytes | No
     ):
         sleepers = [stack.enter_context(Client([first.endpoint], timeout=DURING_FAULTS)) for _ in range(8)]
         for sleeper in sleepers:
-            sleeper.put("key", b"old")
+            put_once(sleeper, b"old")
             assert get(sleeper) == b"old"
         first.signal(signal.SIGSTOP)
         try:
             until(lambda: leader_of(others) is not None, "another leads", cluster)
-            client.put("key", value)
+            put_once(client, value)
             asked = [threads.submit(get, sleeper) for sleeper in sleepers]
             until(lambda: all(future.running() for future in asked), "all are asking", cluster)
         finally:
@@ -69,10 +75,10 @@ def test_writes_go_on_after_the_lease_of_a_dead_leader(leasing: Cluster) -> None
     first = leader(leasing)
     others = [node for node in leasing.nodes if node is not first]
     with Client([node.endpoint for node in others], timeout=DURING_FAULTS) as client:
-        client.put("key", b"before")
+        put_once(client, b"before")
         first.kill()
         until(lambda: leader_of(others) is not None, "another leads", leasing)
-        client.put("key", b"after")
+        put_once(client, b"after")
         found = client.get("key")
         assert found is not None and found.value == b"after"
         leasing.launch(first)

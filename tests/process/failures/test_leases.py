@@ -13,7 +13,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.harness.cluster import Cluster
-from tests.process.conftest import Start
+from tests.process.conftest import FAST, Start
 from tests.process.recorder import leader, until
 
 pytestmark = pytest.mark.slow
@@ -86,7 +86,7 @@ class LeaseRenewer:
 
 
 def test_leases_expire_on_time_although_leaders_die(start: Start) -> None:
-    cluster = start(3)
+    cluster = start(3, timing=FAST)
     granted_at = time.monotonic()
     for lease in range(1, RENEWED + EXPIRING + 1):
         ask(cluster, f"{LEASE}Grant", etcd.LeaseGrantRequest(ID=lease, TTL=TTL))

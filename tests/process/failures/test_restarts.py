@@ -14,7 +14,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster, MemberProcess, choose_addresses
 from ostraka.node.divergence.rollback import OLDER_COPY
-from tests.process.conftest import COMMAND, FAST, STEADY
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
@@ -71,7 +71,7 @@ def test_a_member_joins_with_the_printed_flags_is_ready_as_a_voter_and_ends_with
     assert main(["member", "add", "new", "--peer-urls", node.peer_url, *endpoints]) == 0
     flags = shlex.split(capsys.readouterr().out.split("flags:")[1].replace("\\\n", ""))
     clients = ("--listen-client-urls", node.client_url, "--advertise-client-urls", node.client_url)
-    node.launch([*SERVE, *flags, *clients, "--data-dir", str(node.data), *FAST])
+    node.launch([*SERVE, *flags, *clients, "--data-dir", str(node.data), *STEADY])
     try:
         until(lambda: "ready to serve" in node.output(), "the new member is ready")
         with Client([node.endpoint], timeout=DURING_FAULTS) as client:

@@ -17,7 +17,7 @@ from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.harness.cluster import HOST, SERVE, Cluster, MemberProcess
 from tests.conftest import size
-from tests.process.conftest import FAST, Start
+from tests.process.conftest import STEADY, Start
 from tests.process.recorder import put, until
 from tests.timeouts import DURING_FAULTS
 
@@ -39,7 +39,7 @@ def wait_for_the_first_flushes(node: MemberProcess) -> None:
 @pytest.mark.skipif(shutil.which("prlimit") is None, reason="prlimit is not installed")
 def test_connections_leave_enough_file_descriptors_for_the_storage(tmp_path: Path) -> None:
     command = ("prlimit", f"--nofile={FILES}:{FILES}", *SERVE)
-    with Cluster(tmp_path / "cluster", size(3), command=command, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", size(3), command=command, flags=STEADY) as cluster:
         cluster.start()
         node = cluster.nodes[0]
         idle = [socket.create_connection((HOST, node.address.client), 10) for _ in range(2 * FILES)]
@@ -95,14 +95,14 @@ def test_wall_clocks_that_differ_by_years_do_no_harm(tmp_path: Path) -> None:
     apart = ("unshare", "--time", f"--boottime={year}", f"--monotonic={year}", "--fork")
     if shutil.which("unshare") is None or subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
         pytest.skip("clocks can't be set apart here")
-    with Cluster(tmp_path / "cluster", size(3), flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", size(3), flags=STEADY) as cluster:
         cluster.start()
         other = cluster.nodes[0]
         with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=600))
             client.put("leased", "1", lease=7)
             other.kill()
-            other.launch([*apart, "--kill-child", *SERVE, *cluster.node_flags(other), *FAST])
+            other.launch([*apart, "--kill-child", *SERVE, *cluster.node_flags(other), *STEADY])
             cluster.await_ready()
             for node in cluster.nodes[1:]:  # This node leads, or votes for the leader.
                 node.kill()
@@ -127,7 +127,7 @@ def test_a_jump_of_the_wall_clock_does_no_harm(tmp_path: Path) -> None:
         ]
         return float(line.split()[1]) - time.time()
 
-    with Cluster(tmp_path / "cluster", size(3), command=command, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", size(3), command=command, flags=STEADY) as cluster:
         cluster.start()
         with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             for number, seconds in ((7, 600), (8, 5)):

@@ -22,7 +22,7 @@ from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.harness.proxies import Proxied
 from ostraka.model.buckets import ValueType
 from tests.conftest import CONSENSUS
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.recorder import until
 
 pytestmark = [pytest.mark.medium, pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets")]
@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.medium, pytest.mark.skipif(CONSENSUS == "pbft", reason
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("three"), 3, consensus=CONSENSUS, command=SERVE, flags=FAST) as cluster:
+    with Cluster(tmp_path_factory.mktemp("three"), 3, consensus=CONSENSUS, command=SERVE, flags=STEADY) as cluster:
         cluster.start()
         yield cluster
 
@@ -235,7 +235,7 @@ def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
 
     Then the members that have answered the writes are killed with `kill -9`, and restart.
     """
-    with Proxied(tmp_path, 5, CONSENSUS, FAST) as cluster:
+    with Proxied(tmp_path, 5, CONSENSUS, STEADY) as cluster:
         cluster.start()
         assert run(cluster, "create cart --type set --replicas 5 --read 1 --write 1 --durable-write 1") == 0
         assert run(cluster, "create hits --type counter --replicas 5 --read 1 --write 1 --durable-write 1") == 0
@@ -295,7 +295,7 @@ def test_the_examples_of_the_manual_run(cluster: Cluster, capsys: pytest.Capture
 
 @pytest.mark.slow
 def test_a_full_quota_refuses_writes_until_values_are_deleted(tmp_path: Path) -> None:
-    flags = (*FAST, "--quota-backend-bytes", "3000000")
+    flags = (*STEADY, "--quota-backend-bytes", "3000000")
     with Cluster(tmp_path, 1, consensus=CONSENSUS, command=SERVE, flags=flags) as cluster:
         cluster.start()
         assert run(cluster, "create files --type register") == 0

@@ -30,7 +30,7 @@ from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
-from tests.process.conftest import COMMAND, FAST
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.monitoring.slow_server import SLOW_FILE
 from tests.process.recorder import leader, until
 from tests.timeouts import DURING_FAULTS
@@ -203,7 +203,7 @@ def fails(client: Client, value: bytes = b"value") -> bool:
 
 
 def start(directory: Path, *flags: str, command: tuple[str, ...] = COMMAND) -> Cluster:
-    return Cluster(directory / "cluster", size(3), command=command, flags=(*FAST, *flags))
+    return Cluster(directory / "cluster", size(3), command=command, flags=(*STEADY, *flags))
 
 
 @pytest.mark.timeout(300)  # promtool needs much CPU time.
@@ -292,7 +292,7 @@ UNCOMPACTED = (sys.executable, "-P", str(Path(__file__).with_name("uncompacted_s
 def test_an_alert_fires_for_a_fragmented_database(tmp_path: Path) -> None:
     """Most keys are deleted, and the history is compacted. Until a defragmentation, the files still contain them."""
     name = "etcdDatabaseHighFragmentationRatio"
-    cluster = Cluster(tmp_path / "cluster", 1, command=UNCOMPACTED, flags=FAST)
+    cluster = Cluster(tmp_path / "cluster", 1, command=UNCOMPACTED, flags=STEADY)
     with cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         cluster.start()
         before = read(cluster)

@@ -19,7 +19,7 @@ from ostraka.client import diagnosis
 from ostraka.errors import NotSupported
 from ostraka.harness.cluster import HOST, SERVE, Cluster, free_ports
 from tests.conftest import size
-from tests.process.conftest import FAST, Start
+from tests.process.conftest import STEADY, Start
 from tests.process.recorder import until
 
 pytestmark = pytest.mark.medium
@@ -131,7 +131,7 @@ def test_members_of_different_versions_are_reported(
     (tmp_path / "sitecustomize.py").write_text("import ostraka\nostraka.__version__ = '99.9'\n")
     newer = cluster.nodes[0]
     newer.kill()
-    newer.launch(["env", f"PYTHONPATH={tmp_path}", *SERVE, *cluster.node_flags(newer), *FAST])
+    newer.launch(["env", f"PYTHONPATH={tmp_path}", *SERVE, *cluster.node_flags(newer), *STEADY])
     cluster.await_ready()
     code, shown = said(capsys, *cluster.endpoints)
     assert code == 1 and f"the nodes run ostraka {__version__} and ostraka 99.9" in shown, shown

@@ -23,6 +23,7 @@ from ostraka.harness.cluster import HOST, Cluster, MemberProcess, _reserve, free
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.certificates import Authority
 from tests.preloaded import run
+from tests.process.conftest import FAST
 from tests.process.pbft.pbft_programs import ETCDCTL, TWO_FACED, etcdctl, gateway, gateway_command
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
@@ -48,7 +49,7 @@ def lie_is_proven(cluster: Cluster, liar: MemberProcess, endpoint: str) -> bool:
 
 def test_clients_get_correct_replies_while_a_member_lies(start) -> None:
     """Each member in turn is replaced by one that lies with its key. This includes the first primary."""
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     with gateway(cluster) as endpoint:
         assert etcdctl(endpoint, "put", "k", "0") == "OK\n"
         for number, liar in enumerate(cluster.nodes[:2], start=1):
@@ -74,7 +75,7 @@ def attested_by(endpoint: str) -> str:
 
 
 def test_replies_name_the_members_that_confirmed_them(start, tmp_path: Path) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     member = cluster.nodes[2]
     with Client([member.endpoint]) as client:
         own_id = f"{client.status().member:x}"
@@ -94,7 +95,7 @@ def test_replies_name_the_members_that_confirmed_them(start, tmp_path: Path) -> 
 
 
 def test_a_gateway_with_the_keys_of_another_cluster_reports_it(start, tmp_path: Path) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     make_keys(tmp_path / "others", ["n1", "n2", "n3", "n4"])
     command = gateway_command(cluster, tmp_path / "others" / CLUSTER_KEYS_FILE, *free_ports(1), timeout=1)
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
@@ -133,7 +134,7 @@ def test_the_commands_of_the_documentation_work(tmp_path: Path) -> None:
 
 def test_leases_are_renewed_through_a_gateway(start) -> None:
     """The gateway refuses requests that only one member can answer, and gives the reason."""
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     with gateway(cluster) as endpoint:
         lease = etcdctl(endpoint, "lease", "grant", "60").split()[1]
         with grpc.insecure_channel(endpoint) as channel:
@@ -151,7 +152,7 @@ def test_leases_are_renewed_through_a_gateway(start) -> None:
 
 
 def test_our_client_gets_correct_replies_while_a_member_lies(start) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     with Client(
         cluster.endpoints, cluster_keys=cluster.directory / "keys" / CLUSTER_KEYS_FILE, timeout=DURING_FAULTS
     ) as client:

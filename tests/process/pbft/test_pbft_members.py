@@ -12,7 +12,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from ostraka.server.services.cluster.member_changes import NO_KEY, TOO_FEW_VOTERS
 from ostraka.transport.keys import add_key
-from tests.process.conftest import Start
+from tests.process.conftest import FAST, Start
 from tests.process.pbft.pbft_programs import ostraka
 from tests.process.recorder import Recorder, until, verify
 from tests.timeouts import DURING_FAULTS
@@ -57,7 +57,7 @@ def remove(cluster: Cluster, node: MemberProcess) -> None:
 
 
 def test_members_join_and_leave_a_pbft_cluster_under_load(start: Start) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     first, second, *_ = cluster.nodes
     verifying = Client(cluster.endpoints[:3], cluster_keys=cluster.keys / "cluster.pub", timeout=DURING_FAULTS)
     with Recorder(cluster) as load, verifying, verifying.watch("followed") as events:
@@ -84,14 +84,14 @@ def test_members_join_and_leave_a_pbft_cluster_under_load(start: Start) -> None:
 
 
 def test_refusals_name_the_cause_and_the_next_step(start: Start) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     for words, refusal in (("remove n2", TOO_FEW_VOTERS), ("add n5 --peer-urls=http://127.0.0.1:1", NO_KEY)):
         refused = ostraka(cluster.endpoints, "member", *words.split())
         assert refused.returncode == 1 and refusal[1] in refused.stderr
 
 
 def test_a_change_requested_from_one_member_has_no_effect(start: Start) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     key = f"--key={SigningKey(bytes(32)).verify_key.encode().hex()}"
     words = ("member", "add", "n5", "--peer-urls=http://127.0.0.1:1", key)
 

@@ -13,6 +13,7 @@ from ostraka.client.bft.gateway import RUN
 from ostraka.errors import PermissionDenied, Unauthenticated
 from ostraka.transport.keys import new_key
 from tests.preloaded import run
+from tests.process.conftest import FAST
 from tests.process.pbft.pbft_programs import OSTRAKA, etcdctl, gateway, ostraka
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
@@ -65,7 +66,7 @@ def check_whole_backup(cluster, location):
 
 
 def test_users_are_keys_and_organisations_decide_together(start, tmp_path):
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     key = run([*OSTRAKA, "keys", "new", str(cluster.keys), "ann"]).stdout.split()[1]
     grant = "role grant-permission app readwrite /app/ --prefix"
     for command in (

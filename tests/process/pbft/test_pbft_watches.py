@@ -21,6 +21,7 @@ from ostraka.api.services import METHODS
 from ostraka.checkers.watch import Request, check
 from ostraka.client import AsyncClient, Client
 from ostraka.transport.keys import CLUSTER_KEYS_FILE
+from tests.process.conftest import FAST
 from tests.process.failures.watchers import EVERYTHING, Listening, Watcher
 from tests.process.pbft.pbft_programs import ETCDCTL, TWO_FACED, etcdctl, gateway
 from tests.process.recorder import until
@@ -53,7 +54,7 @@ def etcdctl_watch(endpoint: str, *words: str) -> Iterator[list[Any]]:
 
 def test_watches_miss_no_event_while_a_member_lies_or_dies(start) -> None:
     """Watches of etcdctl and grpc get each event exactly once, and are checked against the full history."""
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     values = []
 
     def put(endpoint: str, times: int) -> None:
@@ -100,7 +101,7 @@ def all_told(watchers: list[Watcher], revision: int) -> bool:
 
 def test_a_watch_that_requires_a_leader_ends_without_one(start) -> None:
     """A member ends such a stream, too. Other streams continue once there is a leader again."""
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     with gateway(cluster) as endpoint, grpc.insecure_channel(endpoint) as channel:
         strict, lenient = Listening(channel, ("hasleader", "true")), Listening(channel)
         until(lambda: strict.heard and lenient.heard, "both are told that they are created", cluster)
@@ -124,7 +125,7 @@ def ask(channel: grpc.Channel, path: str, request: Any) -> Any:
 
 
 def test_locks_and_elections_work_through_a_gateway(start) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     with gateway(cluster) as endpoint, grpc.insecure_channel(endpoint) as channel:
         grant = "/etcdserverpb.Lease/LeaseGrant"
         one, other = (ask(channel, grant, etcd.LeaseGrantRequest(TTL=60)).result().ID for _ in range(2))
@@ -164,7 +165,7 @@ def test_locks_and_elections_work_through_a_gateway(start) -> None:
 
 
 def test_watches_and_locks_of_our_client_work_while_a_member_lies(start) -> None:
-    cluster = start(4, "pbft")
+    cluster = start(4, "pbft", FAST)
     keys = cluster.directory / "keys" / CLUSTER_KEYS_FILE
 
     async def in_a_loop() -> None:

@@ -15,7 +15,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import Put
 from tests.backup.chain_saver import ChainSaver, file_of
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.stored import stored_by
 from tests.process.stored.make import ask
 from tests.process.stored.make_chains import BACKUPS, FILLER, FLAGS, LEASE, await_backup, manifests
@@ -88,7 +88,7 @@ def test_the_chains_are_continued_and_thinned_under_a_period(tmp_path, monkeypat
 @pytest.mark.slow
 def test_an_upgraded_cluster_saves_beside_its_chains(stored, start):
     """If the cluster began another branch, the restore would ask for a choice."""
-    with MovableCluster(Path("cluster"), 1, consensus="raft", flags=(*FAST, *FLAGS)) as cluster:
+    with MovableCluster(Path("cluster"), 1, consensus="raft", flags=(*STEADY, *FLAGS)) as cluster:
         shutil.copytree(stored / "cluster", "cluster", dirs_exist_ok=True)
         cluster.start()
         for keyspace in KEYSPACES:

@@ -14,7 +14,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import AlreadyExists, NotExecuted, Undone
 from ostraka.recipes import Queue
-from tests.process.conftest import FAST
+from tests.process.conftest import STEADY
 from tests.process.stored import program, stored_by
 from tests.process.stored.make import ask
 from tests.process.stored.make_cluster import KEYSPACES, ZONES, MovableCluster, list_nodes, run
@@ -37,7 +37,7 @@ def start_stored(release, tmp_path, monkeypatch):
     with ExitStack() as stack:
 
         def start(name):
-            cluster = stack.enter_context(MovableCluster(Path(name), 1, consensus="raft", flags=FAST, zones=ZONES))
+            cluster = stack.enter_context(MovableCluster(Path(name), 1, consensus="raft", flags=STEADY, zones=ZONES))
             shutil.copytree(stored_by(release) / name, name, dirs_exist_ok=True)
             cluster.start()
             return cluster

@@ -26,7 +26,7 @@ from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import FORMAT, INDEX_FORMAT, NEWEST_FORMAT, RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
-from tests.process.conftest import COMMAND, FAST
+from tests.process.conftest import COMMAND, STEADY
 from tests.process.formats import has_newest_format
 from tests.process.recorder import until
 from tests.process.stored import stored_by
@@ -49,7 +49,7 @@ def test_data_of_an_earlier_version_can_be_read(release: str, engine: str, tmp_p
     if keys.exists():
         shutil.copytree(keys, tmp_path / "keys")
         (tmp_path / "keys" / "n1.key").chmod(0o600)  # The early archives lack this mode.
-    with Cluster(tmp_path, 1, consensus=engine, command=COMMAND, flags=FAST) as cluster:
+    with Cluster(tmp_path, 1, consensus=engine, command=COMMAND, flags=STEADY) as cluster:
         node = cluster.nodes[0]
         shutil.copytree(stored, node.data)
         assert main(["wal", "dump", str(node.data)]) == 0
@@ -95,7 +95,7 @@ def use_buckets(endpoint: str) -> None:
 @pytest.mark.parametrize("release", since("76601742"))
 def test_the_backups_of_an_earlier_version_can_be_restored(release: str, tmp_path: Path) -> None:
     backups = stored_by(release) / "raft" / "backups"
-    with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
+    with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=STEADY) as cluster:
         node = cluster.nodes[0]
         member = ["--name", node.name, "--initial-advertise-peer-urls", node.peer_url, "--data-dir", str(node.data)]
         member += ["--initial-cluster", f"{node.name}={node.peer_url}", "--initial-cluster-token", "loopback"]
@@ -154,7 +154,7 @@ def test_the_stored_table_of_format_7_has_an_index_and_an_outdated_copy(tmp_path
 @pytest.mark.parametrize("was_interrupted", [False, True])
 def test_the_history_survives_the_change_of_the_table_format(was_interrupted: bool, tmp_path: Path) -> None:
     """If a member ends in the middle of the change, its next start writes format 4."""
-    with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
+    with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=STEADY) as cluster:
         node = cluster.nodes[0]
         shutil.copytree(stored_by("5ef2a39") / "raft" / "data", node.data)
         if was_interrupted:

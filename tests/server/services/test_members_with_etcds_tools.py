@@ -15,6 +15,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
+from tests.process.conftest import STEADY
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
 pytestmark = [
@@ -25,8 +26,6 @@ pytestmark = [
         "pbft" in OURS, reason="etcdctl has no keys to give: see tests/process/pbft/test_pbft_members.py"
     ),
 ]
-
-FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")
 
 
 @pytest.fixture(scope="module")
@@ -203,7 +202,7 @@ class Grown:
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Grown]:
-    with Cluster(tmp_path / "cluster", 3, flags=FAST) as cluster:
+    with Cluster(tmp_path / "cluster", 3, flags=STEADY) as cluster:
         cluster.start()
         yield Grown(cluster)
 

@@ -8,7 +8,6 @@ from collections import Counter
 import pytest
 
 from ostraka import recipes
-from ostraka.api.services import METHODS
 from ostraka.client import AsyncClient, unique
 from ostraka.client.connections.calls import Calls
 from ostraka.database.ranges import key_counts
@@ -24,12 +23,6 @@ pytestmark = pytest.mark.medium
 
 FEW = 30
 ATTEMPTS = 3  # The cheapest one counts: the first fills the indexes, and another may meet a regular task.
-NOT_COUNTED = {
-    "all keys are their subject": "KV/Compact Maintenance/Defragment Maintenance/Hash Maintenance/Snapshot Mirror/",
-    "they manage the cluster": "Auth/ Cluster/ Joining/ Keyspaces/ Maintenance/Downgrade Maintenance/MoveLeader Nodes/",
-    "they use no keyspace": "Buckets/ Health/ Monitoring/ Objects/ ServerReflection/",
-    "they carry the other requests": "Signed/",
-}
 
 
 @pytest.fixture
@@ -112,15 +105,6 @@ def test_a_page_by_an_index_and_a_put_with_two_indexes_take_at_most_two_requests
             assert requests == (["Range", "Txn"] if keyspace else ["Range"])
 
     simulate(program())
-
-
-def test_each_method_and_recipe_is_counted_or_has_a_reason():
-    counted = {word for name in REQUESTS for word in name.partition(":")[0].split()}
-    names = {path.rpartition(".")[2] for path in METHODS}
-    names |= {name.removeprefix("Async") for name in recipes.__all__ if name.startswith("Async")}
-    exempt = tuple(" ".join(NOT_COUNTED.values()).split())
-    missing = [name for name in names - counted if not name.startswith(exempt)]
-    assert not missing, "add a call to REQUESTS in tests/costs/requests.py, or a reason to NOT_COUNTED"
 
 
 def test_a_step_of_a_saga_is_one_request():

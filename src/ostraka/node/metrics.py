@@ -76,7 +76,6 @@ class Histogram:
 class NodeMetrics:
     """Counters since the start of the process; durations in seconds."""
 
-    proposals_committed: int = 0
     proposals_applied: int = 0
     proposals_failed: int = 0
     leader_changes: int = 0

@@ -86,7 +86,6 @@ class OpenRequests:
                 costs.present = unit * (1 + efforts.get(position, 0)) if efforts else unit
                 self.requesters.pop(token, None)
                 self._answers.pop(token)(reply, None)
-            self._host.metrics.proposals_committed += len(tokens)
         costs.present = 0
 
     def on_done(self, effect: effects.Done) -> None:

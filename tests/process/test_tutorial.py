@@ -55,6 +55,7 @@ def test_the_commands_of_the_tutorial_work(tmp_path):
     script = EXPECTATION.sub(checked, with_free_ports("".join(blocks("docs/start/tutorial.md"))))
     shutil.copy(ROOT / "examples/shop/app.py", tmp_path)
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "no_proxy": "*"}
+    environment["OSTRAKA_ENDPOINTS"] = str(tmp_path / "default.ostraka")  # The README's example has exported it.
     with subprocess.Popen(["bash", "-exc", script], cwd=tmp_path, env=environment, start_new_session=True) as shell:
         try:
             assert shell.wait() == 0, f"the logs are in {tmp_path}"

@@ -248,6 +248,7 @@ def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
             for client in (left, right):  # After the cut, a member may have no leader to ask for the new bucket.
                 assert client.bucket("hits").counter(keys[0]).value() == 0
             cluster.cut([*product(few, many), *product(many, few)])
+            until(lambda: not few[0].healthy(), "the smaller side has no leader", cluster)
             for client, name in ((left, "left"), (right, "right")):
                 for key in keys:
                     client.bucket("cart").set(key).add(name)

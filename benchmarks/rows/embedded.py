@@ -50,7 +50,7 @@ def main() -> None:
         system, directory, name, *peers = options.member
         os.chdir(directory)
         if system == "PySyncObj":
-            be_rival(name, peers, options.callers[0], options.seconds)
+            run_competitor(name, peers, options.callers[0], options.seconds)
         else:
             with asyncio.Runner(loop_factory=loop_factory()) as runner:
                 runner.run(be_member(name, peers, options.callers[0], options.seconds))
@@ -88,7 +88,7 @@ def measure(system: str, callers: int, seconds: float) -> float:
     return float(found[1])
 
 
-def be_rival(name: str, peers: list[str], callers: int, seconds: float) -> None:
+def run_competitor(name: str, peers: list[str], callers: int, seconds: float) -> None:
     """One member of PySyncObj. The leader runs the load."""
     from pysyncobj import SyncObj, SyncObjConf
     from pysyncobj.batteries import ReplDict

@@ -13,7 +13,7 @@ from ostraka.admin.backup.regular import save_regular
 from ostraka.backup.whole.locations import Directory
 from ostraka.backup.whole.manifest import Manifest, Origin, Part
 from ostraka.backup.whole.schedule import BackupJob, read_record
-from ostraka.backup.whole.series import Writer, after_restore, next_save, rivals_of, with_earlier
+from ostraka.backup.whole.series import Writer, after_restore, foreign_backups, next_save, with_earlier
 from ostraka.backup.whole.survey import survey
 from ostraka.database.commands import Series
 
@@ -87,7 +87,7 @@ class Cluster:
         return name
 
     def rivals(self):
-        return rivals_of(self.series, self.saver.origin.cluster, survey(Directory(self.saver.place)))
+        return foreign_backups(self.series, self.saver.origin.cluster, survey(Directory(self.saver.place)))
 
 
 def save_zeros(save, saver):

@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import HOLD_HISTORY, KEYSPACE
-from ostraka.cli.commands.admin.node import OBSTACLE_TIMEOUT
+from ostraka.cli.commands.admin.node import BLOCKED_TIMEOUT
 from ostraka.model.ids import SECOND
 from ostraka.node.links import LEAVE_DELAY
 from ostraka.node.sharding.backup_holds import HOLD_TIME, BackupHolds
@@ -35,7 +35,7 @@ def test_replicas_move_before_a_command_would_give_up(cluster):
     cluster.join(*FLAGS)
     began = time.monotonic()
     cluster.run("node", "drain", "n1")
-    assert time.monotonic() - began < OBSTACLE_TIMEOUT
+    assert time.monotonic() - began < BLOCKED_TIMEOUT
 
 
 @pytest.mark.parametrize("is_member", [True, False])

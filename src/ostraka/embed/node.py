@@ -59,7 +59,7 @@ COMPARISON_INTERVAL: Final = 60 * SECOND  # The time between two comparisons of 
 VERSION_INTERVAL: Final = 0.01  # Seconds between two checks of a member that starts or stops.
 MIN_CLIENT_TIMEOUT: Final = 5.0  # Seconds. A shorter `timeout` applies only to the calls of objects.
 LEARNER_INTERVAL: Final = 0.05  # Seconds between two checks that the last added member votes.
-WITNESS_FILE: Final = "calls"
+OUTCOME_RECORD_FILE: Final = "calls"
 
 log = logging.getLogger("ostraka.server")
 
@@ -353,7 +353,9 @@ class Node:
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
         joined = await find_cluster(config)
-        self._witness = witness = Witness(self.data_dir / WITNESS_FILE, self._definitions, self._code, self._replay)
+        self._witness = witness = Witness(
+            self.data_dir / OUTCOME_RECORD_FILE, self._definitions, self._code, self._replay
+        )
         is_edited = witness.has_other_code
         server = Server(loop, config, joined, make_application=self._make_application, environment={})
         self._check_server(server)

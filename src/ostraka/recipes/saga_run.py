@@ -188,7 +188,7 @@ class Run:
         """The record for the next attempt. If this program must leave the run alone, the record gets the reason."""
         progress = self.progress
         try:
-            if obstacle := self._obstacle(progress):
+            if obstacle := self._blocker(progress):
                 raise ConfigurationError(f"{self.stored.key} {obstacle}")
             completed = self.values.completed(progress)
         except ConfigurationError as error:
@@ -198,7 +198,7 @@ class Run:
             raise
         return replace(completed, is_waiting=False, error="") if progress.is_waiting else completed
 
-    def _obstacle(self, progress: Progress) -> str:
+    def _blocker(self, progress: Progress) -> str:
         """The reason why the steps of this program can't finish the run. Empty: they can."""
         steps, is_running = self._steps, progress.state == RUNNING
         begun = [*progress.results, *filter(None, [progress.following] * is_running)]

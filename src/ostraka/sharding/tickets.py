@@ -72,7 +72,7 @@ class CommitId(NamedTuple):
     first_start: Timestamp
 
 
-class Obstacle(NamedTuple):
+class Blocker(NamedTuple):
     """The key at which a group has refused a ticket."""
 
     key: bytes
@@ -102,7 +102,7 @@ class Ticket:
         self.attempts_left = BATCH_ATTEMPTS
         self.needs_general_way = False
         self.first_start: Timestamp = 0  # The start of its first batch.
-        self.obstacle: Obstacle | None = None  # Its next batch must wait for this key.
+        self.obstacle: Blocker | None = None  # Its next batch must wait for this key.
         self.silent_group: GroupId | None = None  # Its next attempt must wait for this group.
         self.age: Age | None = None  # None: it has never waited.
         self.is_overdue = False  # See `waiting_batches`.
@@ -112,7 +112,7 @@ class Ticket:
         """True if it may try another batch."""
         return self.attempts_left > 0 and not self.needs_general_way
 
-    def wait_for(self, obstacle: Obstacle) -> None:
+    def wait_for(self, obstacle: Blocker) -> None:
         """Try again in a batch that waits for its turn. The present attempt does not count, but earlier ones do."""
         if self.obstacle is None:
             self.attempts_left += 1

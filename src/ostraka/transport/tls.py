@@ -254,7 +254,7 @@ class Credentials:
         self._contexts.current()
         return self._validity
 
-    def find_objection(self, transport: asyncio.BaseTransport) -> str:
+    def rejection_reason(self, transport: asyncio.BaseTransport) -> str:
         """The reason to refuse the other side's certificate although a trusted CA has signed it; "" if it is accepted.
 
         The rules apply to callers, and to members that this one calls.

@@ -100,7 +100,7 @@ def test_the_loop_receives_a_late_reply(stage, server, client):
     server.put = None
     with short_wait(), ThreadPoolExecutor() as pool:
         put = pool.submit(client.put, "k")
-        until(lambda: server.calls and client._wrapped._calls._races.pending_count)
+        until(lambda: server.calls and client._wrapped._calls._outliers.pending_count)
         stage.thread.wait(reply())
         assert put.result().revision == 2
     assert len(server.calls) == 1

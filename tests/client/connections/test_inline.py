@@ -170,7 +170,7 @@ def test_an_interrupt_at_any_instruction_spoils_no_later_call(client):
     raised = []
     caught = []
     count = client.transactional(count_twice)
-    with mock.patch.multiple(direct, UPKEEP_INTERVAL=0.01, IDLE_TIMEOUT=1):
+    with mock.patch.multiple(direct, MAINTENANCE_INTERVAL=0.01, IDLE_TIMEOUT=1):
         for position in itertools.count(0, STRIDE):
             until_direct(lambda: client.get("k"))
             count()

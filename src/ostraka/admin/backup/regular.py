@@ -44,7 +44,7 @@ from ostraka.backup.whole.schedule import (
     SaverOutput,
     read_record,
 )
-from ostraka.backup.whole.series_time import next_upkeep
+from ostraka.backup.whole.series_time import next_schedule_state
 from ostraka.backup.whole.survey import Survey, survey_of
 from ostraka.client import Client
 from ostraka.database.commands import Series
@@ -108,7 +108,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     retention = Retention(location, series, name, found, Rule(job.keep, job.period))
     coverage = retention.coverage(record.seen)  # Before this save deletes any backup for space.
     record.seen = coverage.seen()
-    upkeep = coverage.with_losses(next_upkeep(list(retention.own().values()), int(job.time), job.period))
+    upkeep = coverage.with_losses(next_schedule_state(list(retention.own().values()), int(job.time), job.period))
     writer = _chain_writer(location, name, job, upkeep, found, stamps, cache)
     try:
         if any(each.endswith(UNFINISHED) for each in found.names):

@@ -101,7 +101,7 @@ def live_seconds(manifest: Manifest) -> int:
     return 2 * max(interval, IDLE_INTERVAL if manifest.period else 0) + WRITER_GRACE
 
 
-class Rivals(NamedTuple):
+class ForeignBackups(NamedTuple):
     """The backups of other clusters in a location, unless they are retired."""
 
     manifests: dict[str, Manifest]  # Also those without data.
@@ -109,9 +109,9 @@ class Rivals(NamedTuple):
     hide_own: bool  # True if there are only other branches, so that a restore would not offer this cluster's data.
 
 
-def rivals_of(series: Series, cluster: str, found: Survey) -> Rivals:
+def foreign_backups(series: Series, cluster: str, found: Survey) -> ForeignBackups:
     """The backups in a location that other clusters have saved. `cluster`: this cluster's hexadecimal id."""
-    rival_series = set()
+    foreign_series = set()
     has_own_branch = False
     for branch in found.branches():
         # Only the tips tell whose branch it is: that of a copy begins with our backups, too.
@@ -124,12 +124,12 @@ def rivals_of(series: Series, cluster: str, found: Survey) -> Rivals:
             # backup. Counting that tip would make an upgraded cluster its own rival.
             is_old_peer = is_own_branch and not tip.series
             if not is_old_peer and not _is_own(name, tip, series, cluster):
-                rival_series.add(tip.series_id)
+                foreign_series.add(tip.series_id)
 
-    return Rivals(
+    return ForeignBackups(
         manifests={name: each for name, each in found.unretired.items() if not _is_own(name, each, series, cluster)},
-        branches=sorted(rival_series),
-        hide_own=bool(rival_series) and not has_own_branch,
+        branches=sorted(foreign_series),
+        hide_own=bool(foreign_series) and not has_own_branch,
     )
 
 

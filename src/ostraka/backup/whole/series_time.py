@@ -37,7 +37,7 @@ def times_of(backups: Sequence[Manifest]) -> list[int]:
     return list(accumulate(reversed(times), min))[::-1]
 
 
-def next_upkeep(backups: Sequence[Manifest], clock: int, period: int) -> Upkeep:
+def next_schedule_state(backups: Sequence[Manifest], clock: int, period: int) -> Upkeep:
     """The times of the backup that follows these. `clock`: the time of day."""
     time = owed_since = clock
     if backups:

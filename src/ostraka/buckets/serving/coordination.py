@@ -81,7 +81,7 @@ def handle(
         kind = MembersChanged if forwarded else TooFewReplicas if request.bucket in replica.data.deleted else Refused
         reply(kind(f"{text}; nothing was done"))
         return
-    if (objection := _objection(bucket, request)) is not None:
+    if (objection := _rejection_reason(bucket, request)) is not None:
         reply(Refused(objection))
         return
     if len(replica.tasks) >= MAX_TASKS:
@@ -127,7 +127,7 @@ def _needs_strict_quorum(bucket: Bucket, request: BucketRequest) -> bool:
     return isinstance(request, Scan) and request.waits
 
 
-def _objection(bucket: Bucket, request: BucketRequest) -> str | None:
+def _rejection_reason(bucket: Bucket, request: BucketRequest) -> str | None:
     """The reason why a request can never be executed; None: there is none."""
     if isinstance(request, Change):
         write, durable = quorum_sizes(bucket, request)

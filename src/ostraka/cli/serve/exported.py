@@ -35,7 +35,7 @@ def with_exported_directory(
         note_address(exported)
         return config
     try:
-        objection = _objection(config, settings.get("data-dir"), exported)
+        objection = _rejection_reason(config, settings.get("data-dir"), exported)
     except (OSError, StorageError) as error:
         objection = f"one of them can't be read: {error}"
     if not objection:
@@ -65,7 +65,7 @@ def _exported_directory(address: str) -> Path | None:
     return found if isinstance(found, Path) else None
 
 
-def _objection(config: ServerConfig, own: Setting | None, exported: Path) -> str:
+def _rejection_reason(config: ServerConfig, own: Setting | None, exported: Path) -> str:
     """The reason why the server keeps its own directory; "" if there is none. Raises OSError, StorageError."""
     # Wrong settings are reported without loading the server.
     from ostraka.server.process.membership.bootstrap import is_new

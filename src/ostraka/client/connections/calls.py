@@ -27,7 +27,7 @@ from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.inline import is_inline, loop_time, to_loop
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
-from ostraka.client.connections.races import Attempt, Races
+from ostraka.client.connections.races import Attempt, OutlierDetector
 from ostraka.client.connections.routing import Routing, routing_key
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
@@ -160,8 +160,8 @@ class Calls:
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
         self.timeout: Final = _positive(in_seconds(timeout))
         self._routing = Routing()
-        self._races = Races(endpoints, self.in_background)
-        self.direct = DirectConnections(self._races, self.in_background)
+        self._outliers = OutlierDetector(endpoints, self.in_background)
+        self.direct = DirectConnections(self._outliers, self.in_background)
         self.bypass = Bypass(self)
         self._on_first: Final = on_first
         self.on_attempt: OnAttempt | None = None  # For recordings.
@@ -172,8 +172,8 @@ class Calls:
 
     def _after_fork(self) -> None:
         self._background, self._starting_watches, self._loop, self._routing = {}, set(), None, Routing()
-        self._races = Races(self.endpoints, self.in_background)
-        self.direct = DirectConnections(self._races, self.in_background)
+        self._outliers = OutlierDetector(self.endpoints, self.in_background)
+        self.direct = DirectConnections(self._outliers, self.in_background)
         self.bypass = Bypass(self)
 
     @property
@@ -311,7 +311,7 @@ class Calls:
             # A pause or a connection may have taken longer than planned, since the loop or the process can stall.
             if not direct and began >= (last_retry if error and not unknown else deadline):
                 raise unknown or error or NotExecuted(f"{endpoint.name}: the request was not sent before its timeout")
-            watched = self._races.begin(endpoint, path, token, self._may_move(path, call.may_repeat, failed), began)
+            watched = self._outliers.begin(endpoint, path, token, self._may_move(path, call.may_repeat, failed), began)
             attempt = self._attempt(watched, call, token, direct)
             direct = None
             outcome = await (self._routed(attempt, endpoint, token) if call.key else attempt)
@@ -360,11 +360,11 @@ class Calls:
         loop = asyncio.get_running_loop()
         succeeded = False
         try:
-            outcome = await (direct.finish(watched, self._races) if direct else self._send(watched, call, token))
+            outcome = await (direct.finish(watched, self._outliers) if direct else self._send(watched, call, token))
             succeeded = outcome.status == Status.OK
             return outcome
         finally:
-            self._races.end(watched, succeeded, loop.time())
+            self._outliers.end(watched, succeeded, loop.time())
 
     def _send(self, watched: Attempt, call: _Call, token: Metadata) -> Coroutine[Any, Any, Outcome]:
         endpoint = watched.endpoint
@@ -432,12 +432,12 @@ class Calls:
         """Wait for an endpoint that can open a new stream. `deadline`: by the loop's clock. Raises NotExecuted."""
         await self._check_keyspace(deadline)
         endpoint = await self.endpoints.next(self.loop, deadline)
-        self._races.guard_streams(endpoint)
+        self._outliers.guard_streams(endpoint)
         return endpoint
 
     def report_refused_stream(self, token: Metadata) -> None:
         """Record that a stream could not begin, for a reason that another server may not have."""
-        self._races.suspect_sole(token)
+        self._outliers.suspect_sole(token)
 
     async def call(self, path: str, request: Any, timeout: Seconds | None = None, metadata: Metadata = ()) -> Any:
         """As `unary`, but `writes` follows from the path: all methods but `READS` count as writes."""
@@ -470,7 +470,7 @@ class Calls:
     def in_keyspace(self, name: str) -> Calls:
         """Calls on another keyspace. They share the connections and their probes, so they need no `close`."""
         other = Calls(self.endpoints, self.timeout, lambda: None, self.login, name)
-        other._races = self._races
+        other._outliers = self._outliers
         return other
 
     def with_new_connections(self) -> Calls:
@@ -483,7 +483,7 @@ class Calls:
     async def close(self) -> None:
         """Cancel background tasks, and close all connections."""
         forks.reset_if_forked()
-        self._races.is_stopped = True
+        self._outliers.is_stopped = True
         try:
             await self._end_tasks()
         finally:  # A caller that is cancelled here won't close the client again.

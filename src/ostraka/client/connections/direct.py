@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, Endpoint
-from ostraka.client.connections.races import STALL, Attempt, Races
+from ostraka.client.connections.races import STALL, Attempt, OutlierDetector
 from ostraka.transport import clocks
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 MIN_CALLS = 32  # Calls to an endpoint within `IDLE_TIMEOUT` that are worth a second connection.
 IDLE_TIMEOUT = 5.0  # Seconds without a call after which it is closed.
 REOPEN_PAUSE = 5.0  # Seconds from a failure to open it to the next try.
-UPKEEP_INTERVAL = 0.25  # Seconds between two reports to the races, and answers to the server's pings.
+MAINTENANCE_INTERVAL = 0.25  # Seconds between two reports to the races, and answers to the server's pings.
 MAX_WAIT = STALL  # Seconds for which the caller's thread waits. From then on, the races must watch the attempt.
 CROWD: Final = 3  # Other pending calls from which on the loop is cheaper, since it sends them together.
 CROWD_PAUSE: Final = 0.1  # Seconds without direct attempts after that.
@@ -50,7 +50,7 @@ class DirectAttempt:
     channel: DirectChannel
     outcome: Outcome | None  # None: it is pending, and the attempt owns the channel.
 
-    async def finish(self, watched: Attempt, races: Races) -> Outcome:
+    async def finish(self, watched: Attempt, races: OutlierDetector) -> Outcome:
         """Await the outcome in the loop."""
         if self.outcome is not None:
             return self.outcome
@@ -96,9 +96,11 @@ class _Lender:
 class DirectConnections:
     """The second connections of one client. Only its properties and `attempt` may be used inline."""
 
-    def __init__(self, races: Races, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]) -> None:
+    def __init__(
+        self, races: OutlierDetector, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    ) -> None:
         """`start` runs a task until the client is closed."""
-        self._races: Final = races
+        self._outliers: Final = races
         self._start: Final = start
         self._lenders: Final[dict[Endpoint, _Lender]] = {}
         self._tasks: Final[dict[Endpoint, asyncio.Task[None]]] = {}
@@ -114,7 +116,7 @@ class DirectConnections:
     def is_crowded(self) -> bool:
         """True if the loop has recently had many calls at once."""
         now = clocks.monotonic()
-        if self._races.pending_count >= CROWD:
+        if self._outliers.pending_count >= CROWD:
             self._crowded_until = now + CROWD_PAUSE
         return now < self._crowded_until
 
@@ -148,7 +150,7 @@ class DirectConnections:
         """Count a successful call that could have been direct. After many, open a connection."""
         if self.is_crowded:
             return
-        if endpoint in self._tasks or self._races.is_stopped or uses_greenlets() or not hasattr(select, "poll"):
+        if endpoint in self._tasks or self._outliers.is_stopped or uses_greenlets() or not hasattr(select, "poll"):
             return
         times = self._missed.setdefault(endpoint, deque(maxlen=MIN_CALLS))
         times.append(clocks.monotonic())
@@ -185,7 +187,7 @@ class DirectConnections:
             channel = await connect_beside(shared, endpoint.address)
             try:
                 # Otherwise a serializable read at this endpoint could miss a write that it has acknowledged.
-                if await self._races.member_at(channel) != await self._races.member_at(shared):
+                if await self._outliers.member_at(channel) != await self._outliers.member_at(shared):
                     raise ConnectionError("a load balancer has chosen another server")
                 await channel.leave_loop()
             except BaseException:
@@ -197,7 +199,7 @@ class DirectConnections:
         """Do the work that the borrowers leave to the loop, as long as the connection is of use."""
         used_at = clocks.monotonic()
         while lender.shared.usable and not lender.is_closed and clocks.monotonic() < used_at + IDLE_TIMEOUT:
-            await clocks.sleep(UPKEEP_INTERVAL)
+            await clocks.sleep(MAINTENANCE_INTERVAL)
             if lender.shared.last_received < clocks.monotonic() - IDLE_TIMEOUT:
                 lender.shared.probe()  # A firewall would forget an idle connection, and the next write would be lost.
             if not lender.successes and (channel := lender.borrow()) is not None:
@@ -206,4 +208,4 @@ class DirectConnections:
                 lender.give_back(channel)
             for _ in range(len(lender.successes)):
                 path, began, used_at = lender.successes.popleft()
-                self._races.record_success(endpoint, path, began, used_at)
+                self._outliers.record_success(endpoint, path, began, used_at)

@@ -35,16 +35,18 @@ STALL: Final = 0.25  # Further seconds after which it is stalled: its endpoint i
 STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
 SICK_PENALTY: Final = 1.0  # Seconds that a race adds to the time of a node that is sick, or in quarantine.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
-MIN_RACE_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
-SLOW_RACE_INTERVAL: Final = 4.0  # Maximum seconds between two races if calls were only slow: see `_slow_race_at`.
-SERIES_GAP: Final = 2 * SLOW_RACE_INTERVAL  # After more seconds than this without a race, a new series of races begins.
+MIN_ROUND_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
+SLOW_ROUND_INTERVAL: Final = 4.0  # Maximum seconds between two races if calls were only slow: see `_slow_race_at`.
+SERIES_GAP: Final = (
+    2 * SLOW_ROUND_INTERVAL
+)  # After more seconds than this without a race, a new series of races begins.
 MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
-RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
+ROUND_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
 MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
 MAX_UNSERVED: Final = 1.0  # Seconds without a successful call after which a sole endpoint must show that it serves.
 FIRST_SEARCH_PAUSE: Final = 0.125  # Seconds between two searches for a server that does. Doubles each time.
 MAX_SEARCH_PAUSE: Final = 10.0
-RIVALS: Final = 2  # The number of endpoints in use that take part in a race.
+BASELINE_ENDPOINTS: Final = 2  # The number of endpoints in use that take part in a race.
 
 _SILENT: Final = "other servers answer, and this one does not"
 
@@ -75,7 +77,7 @@ class Attempt:
         self.call = call
 
 
-class Races:
+class OutlierDetector:
     """Watches the calls of one client, and decides which endpoints it avoids."""
 
     def __init__(self, endpoints: Endpoints, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]) -> None:
@@ -88,8 +90,8 @@ class Races:
         self._slow: Endpoint | None = None  # The endpoint of the last slow call since the last race.
         self._token: Metadata = ()
         self._timer: asyncio.TimerHandle | None = None
-        self._race: asyncio.Task[None] | None = None
-        self._raced_at = float("-inf")
+        self._round: asyncio.Task[None] | None = None
+        self._round_began = float("-inf")
         self._series_began = 0.0  # The start time of the first race in the latest series.
         self._guards: Final[dict[Endpoint, asyncio.Task[None]]] = {}
         self._spares: Final = Spares(self._move_calls)
@@ -150,13 +152,13 @@ class Races:
             own = asyncio.create_task(self._serves(direct))
             try:
                 while attempt.endpoint.channel is None or not await self._serves(attempt.endpoint.channel):
-                    await clocks.sleep(MIN_RACE_INTERVAL)
+                    await clocks.sleep(MIN_ROUND_INTERVAL)
                 await clocks.sleep(STALL)
                 if not (own.done() and own.result()) and _is_silent(direct) and attempt.call is not None:
                     attempt.call.give_up(Status.DEADLINE_EXCEEDED, _SILENT)
             finally:
                 own.cancel()
-            await clocks.sleep(MIN_RACE_INTERVAL)
+            await clocks.sleep(MIN_ROUND_INTERVAL)
 
     async def member_at(self, channel: Channel) -> int:
         """The id of the member that answers on a connection. Raises ConnectionError."""
@@ -192,11 +194,11 @@ class Races:
         self._timer = loop.call_later(CHECK_INTERVAL, self._check) if self._pending else None
         for attempt in self._pending:
             if attempt.stalled_at <= now:
-                attempt.stalled_at = now + max(now - attempt.began, MIN_RACE_INTERVAL)  # It may wait for a lock.
+                attempt.stalled_at = now + max(now - attempt.began, MIN_ROUND_INTERVAL)  # It may wait for a lock.
                 attempt.endpoint.avoid(now)
-        if now < self._raced_at + MIN_RACE_INTERVAL or self.is_stopped:
+        if now < self._round_began + MIN_ROUND_INTERVAL or self.is_stopped:
             return
-        if self._race is not None and not self._race.done():
+        if self._round is not None and not self._round.done():
             return
         sole = self._endpoints.sole
         if sole is None and any(each.endpoint.is_avoided for each in self._pending):
@@ -204,13 +206,13 @@ class Races:
             # for its stalled endpoint.
             self._endpoints.reconnect(loop, now)
         if sole is not None and sole.is_avoided:
-            self._raced_at = now
-            self._race = self._start(self._run_alone(sole))
+            self._round_began = now
+            self._round = self._start(self._run_alone(sole))
         elif len(runners := self._runners(now)) > 1:
-            if now > self._raced_at + SERIES_GAP:
+            if now > self._round_began + SERIES_GAP:
                 self._series_began = now
-            self._raced_at, self._slow = now, None
-            self._race = self._start(self._run(runners))
+            self._round_began, self._slow = now, None
+            self._round = self._start(self._run(runners))
 
     async def _run_alone(self, endpoint: Endpoint) -> None:
         """Replace the connection of a sole endpoint if its server is silent, or can't serve while another one can."""
@@ -234,11 +236,11 @@ class Races:
         if not used:
             return connected
         due = [each for each in connected if each.is_avoided and (each.probe_at <= now or _has_stuck_streams(each))]
-        if self._slow in used and (due or now >= self._slow_race_at()):
+        if self._slow in used and (due or now >= self._slow_round_at()):
             due.append(used.pop(used.index(self._slow)))
-        return due and [*due, *random.sample(used, min(RIVALS, len(used)))]
+        return due and [*due, *random.sample(used, min(BASELINE_ENDPOINTS, len(used)))]
 
-    def _slow_race_at(self) -> float:
+    def _slow_round_at(self) -> float:
         """The earliest time at which a slow call starts a race. `MIN_RACE_INTERVAL` also applies.
 
         The pause after a race equals the time from the first race of its series to that race, up to
@@ -247,7 +249,7 @@ class Races:
         The first pauses must be short, because a node needs about two seconds to notice that it is sick. Until then,
         it can keep up in a race by luck. It then stays in use, and its calls are slow for the whole next pause.
         """
-        return self._raced_at + min(self._raced_at - self._series_began, SLOW_RACE_INTERVAL)
+        return self._round_began + min(self._round_began - self._series_began, SLOW_ROUND_INTERVAL)
 
     async def _run(self, runners: list[Endpoint]) -> None:
         """Probe these endpoints, and judge them."""
@@ -258,7 +260,7 @@ class Races:
         probes = [self._start(self._probe(each, round_trips, totals)) for each in runners]
         try:
             while pending := [each for each in probes if not each.done()]:
-                limit = slow_after(min(totals.values())) + STALL if totals else RACE_TIMEOUT
+                limit = slow_after(min(totals.values())) + STALL if totals else ROUND_TIMEOUT
                 left = began + limit - loop.time()
                 if not (await asyncio.wait(pending, timeout=max(left, 0), return_when=asyncio.FIRST_COMPLETED))[0]:
                     break
@@ -271,7 +273,7 @@ class Races:
             if endpoint in fast:
                 endpoint.keep_up(loop.time())
             elif totals or endpoint not in round_trips:  # Without a winner, the cluster is at fault.
-                endpoint.lose(loop.time(), MIN_RACE_INTERVAL, MAX_PAUSE)
+                endpoint.lose(loop.time(), MIN_ROUND_INTERVAL, MAX_PAUSE)
                 if totals and endpoint not in totals:
                     self._move_calls(endpoint)
 

@@ -145,7 +145,7 @@ declare(
     reply=c.SweepDone,
     feature=None,
     handler=revisions.sweep_on_demand,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_anybody,  # It only continues work that was decided before.
     affects=Affects.NOTHING,
 )
@@ -154,7 +154,7 @@ declare(
     reply=c.Done,
     feature=Feature.RAISED_REVISIONS,
     handler=revisions.raise_revision,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.by_voters(byzantine.raise_revision),
     affects=Affects.NOTHING,
 )
@@ -163,7 +163,7 @@ declare(
     reply=c.Done,
     feature=Feature.TIME_MARKS,
     handler=revisions.mark_time,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_anybody,  # Only its submitter reads its rows.
     affects=Affects.NOTHING,
 )
@@ -172,7 +172,7 @@ declare(
     reply=c.Done,
     feature=Feature.BACKUP_SERIES,
     handler=cluster.set_series,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,  # Each member keeps its own record.
     affects=Affects.NOTHING,
 )
@@ -286,7 +286,7 @@ declare(
     reply=c.TokenCreated,
     feature=Feature.USERS,
     handler=users.create_token,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -295,7 +295,7 @@ declare(
     reply=c.TokenCreated,
     feature=Feature.MANY_TOKENS,
     handler=users.create_token_up_to,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -304,7 +304,7 @@ declare(
     reply=c.Done,
     feature=Feature.USERS,
     handler=users.renew_tokens,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -313,7 +313,7 @@ declare(
     reply=c.Done,
     feature=Feature.USERS,
     handler=users.expire_tokens,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -322,7 +322,7 @@ declare(
     reply=c.Done,
     feature=Feature.CAPS,
     handler=users.cap_caller,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -331,7 +331,7 @@ declare(
     reply=c.SessionBegun,
     feature=None,
     handler=users.register_session,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=objects.also_for_programs,
     affects=Affects.NOTHING,
 )
@@ -361,7 +361,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.publish,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_member(lambda command, by: command.member.id == by),
     affects=Affects.NOTHING,
 )
@@ -370,7 +370,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.changing_members(members.set_initial),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_member(lambda command, by: [member for member, _ in command.peers] == [by]),
     affects=Affects.NOTHING,
 )
@@ -379,7 +379,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.add_member,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.until_consents_are_listed,
     affects=Affects.NOTHING,
 )
@@ -388,7 +388,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.changing_members(members.update),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_member(lambda command, by: command.id == by),
     affects=Affects.NOTHING,
 )
@@ -397,7 +397,7 @@ declare(
     reply=c.Done,
     feature=Feature.LOGGED_CONSENT,
     handler=consents.consent_to_change,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_voter,
     affects=Affects.NOTHING,
 )
@@ -406,7 +406,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.member_version,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_member(lambda command, by: False),  # Its members announce their versions with `Publish`.
     affects=Affects.NOTHING,
 )
@@ -415,7 +415,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.cluster_version,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.announced_by_all,
     affects=Affects.HANDLERS,
 )
@@ -427,7 +427,7 @@ declare(
     reply=c.Done,
     feature=Feature.DATA_NODES,
     handler=cluster.changing_nodes(nodes.add),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
@@ -436,7 +436,7 @@ declare(
     reply=c.Done,
     feature=Feature.DATA_NODES,
     handler=cluster.changing_nodes(nodes.update),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -445,7 +445,7 @@ declare(
     reply=c.Done,
     feature=Feature.DATA_NODES,
     handler=cluster.changing_nodes(nodes.set_state),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
@@ -454,7 +454,7 @@ declare(
     reply=c.Done,
     feature=Feature.LINEAGE,
     handler=cluster.changing_nodes(lineage.set_forked),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -463,7 +463,7 @@ declare(
     reply=c.Done,
     feature=Feature.KEYSPACE_URLS,
     handler=cluster.with_notice(nodes.set_keyspace_urls),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -475,7 +475,7 @@ declare(
     reply=c.Done,
     feature=None,
     handler=cluster.alarm,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_member(lambda command, by: command.member == by),
     affects=Affects.HANDLERS,
 )
@@ -484,7 +484,7 @@ declare(
     reply=c.AlarmSet,
     feature=Feature.CLIENT_ALARMS,
     handler=cluster.set_alarm,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.by_voters(byzantine.set_alarm),
     affects=Affects.HANDLERS,
 )
@@ -494,7 +494,7 @@ declare(
     reply=c.Done,
     feature=Feature.CORRUPTION_CHECKS,
     handler=Context.notify,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -503,7 +503,7 @@ declare(
     reply=c.Done,
     feature=Feature.REPAIRS,
     handler=Context.notify,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -512,7 +512,7 @@ declare(
     reply=c.Done,
     feature=Feature.REPAIR_PERMITS,
     handler=cluster.with_notice(repairs.begin),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -521,7 +521,7 @@ declare(
     reply=c.Done,
     feature=Feature.REPAIR_PERMITS,
     handler=cluster.with_notice(repairs.end),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -623,7 +623,7 @@ declare(
     reply=c.Done,
     feature=Feature.PLACEMENT,
     handler=cluster.with_notice(placement.begin),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
@@ -632,7 +632,7 @@ declare(
     reply=c.Done,
     feature=Feature.PLACEMENT,
     handler=cluster.with_notice(placement.end),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
@@ -641,7 +641,7 @@ declare(
     reply=c.Done,
     feature=Feature.PLACEMENT,
     handler=cluster.with_notice(keyspaces.add_group),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
@@ -650,7 +650,7 @@ declare(
     reply=c.Done,
     feature=Feature.PLACEMENT,  # Its proposer waits for `GROUP_REMOVAL`.
     handler=cluster.with_notice(keyspaces.remove_group),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
@@ -659,7 +659,7 @@ declare(
     reply=c.Done,
     feature=Feature.PLACEMENT,
     handler=cluster.with_notice(placement.set_full_nodes),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.KEYSPACES,
 )
@@ -707,7 +707,7 @@ declare(
     reply=c.Done,
     feature=Feature.BUCKETS,
     handler=cluster.change_ring,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE,
 )
@@ -716,7 +716,7 @@ declare(
     reply=c.Done,
     feature=Feature.BUCKETS,
     handler=cluster.with_notice(buckets.set_session_key),
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
@@ -743,7 +743,7 @@ declare(
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.announce,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
@@ -752,7 +752,7 @@ declare(
     reply=c.Done,
     feature=None,  # Only an unfinished upgrade needs it. Its handler replies as older members do.
     handler=objects.announce_methods,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_anybody,  # Its handler checks the submitter, for the same reason.
     affects=Affects.NOTHING,
 )
@@ -762,7 +762,7 @@ declare(
     reply=c.Done,
     feature=None,  # As for `AnnounceMethods`.
     handler=objects.compare,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=byzantine.from_anybody,
     affects=Affects.NOTHING,
 )
@@ -772,7 +772,7 @@ declare(
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.transfer,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
@@ -781,7 +781,7 @@ declare(
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.adopt,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
@@ -790,7 +790,7 @@ declare(
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.save,
-    rules=rules.UPKEEP,
+    rules=rules.MAINTENANCE,
     pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )

@@ -57,7 +57,7 @@ def _refused_without_own_users(context: Context, command: Command) -> bool:
 READ: Final = Rules(mirror=runs, fence=runs, corrupt=runs, no_space=runs)
 """For a command that changes nothing."""
 
-UPKEEP: Final = Rules(mirror=runs, fence=runs, corrupt=runs, no_space=runs)
+MAINTENANCE: Final = Rules(mirror=runs, fence=runs, corrupt=runs, no_space=runs)
 """For work that the cluster needs in every state, also to get out of it. Never use it for data or settings of users."""
 
 IN_HANDLER: Final = Rules(mirror=runs, fence=runs, corrupt=runs, no_space=runs)

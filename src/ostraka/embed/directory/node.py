@@ -23,7 +23,7 @@ from ostraka.database.commands import COMMAND_VERSION, ListNodes, MarkTime, Node
 from ostraka.database.features import Feature
 from ostraka.embed import blocking
 from ostraka.embed.calling.calls import CallQueue
-from ostraka.embed.node import VERSION_INTERVAL, WITNESS_FILE, Node
+from ostraka.embed.node import OUTCOME_RECORD_FILE, VERSION_INTERVAL, Node
 from ostraka.embed.workers import LOCK_INTERVAL
 from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
 from ostraka.model.requests import Request
@@ -141,7 +141,7 @@ class DirectoryNode(Node):
             raise self._lacks("its further processes")
         if birth.keys:
             raise self._lacks("its private key and the other members")
-        if (self.data_dir / WITNESS_FILE).exists():
+        if (self.data_dir / OUTCOME_RECORD_FILE).exists():
             raise self._lacks("the classes of its replicated objects")
         engine, _, quorum = birth.consensus.partition(":")
         return replace(

@@ -179,7 +179,7 @@ class Executor:
 
     # The outcome of repeated calls.
 
-    def ask_witness(self, key: bytes) -> None:
+    def check_outcome(self, key: bytes) -> None:
         """Check the outcome of the journal up to this row. Raises ConfigurationError."""
         if self._witness is None or not self.executes or not key:
             return

@@ -124,10 +124,10 @@ class ReplicatedObjects:
             if request.startswith(ENVELOPE):
                 self._execute_envelope(request)
         if not self._entry:
-            self._tell_witness(last_replies)
+            self._record_outcome(last_replies)
         assert (self.executor.role is Role.PASSIVE) != mode.may_execute, "exactly other code is passive"
 
-    def _tell_witness(self, last_replies: list[bytes]) -> None:
+    def _record_outcome(self, last_replies: list[bytes]) -> None:
         """Record the outcome of the repeated journal."""
         if self.witness is None or not self.executes or self.mode.replays or not self.journal.keys:
             return
@@ -166,7 +166,7 @@ class ReplicatedObjects:
         if self.mode.rules is Rules.CONFIRMED and SAVE in requests:
             self.confirmed.prepare()
             self.storing.limit_journal()
-        self.executor.ask_witness(key)
+        self.executor.check_outcome(key)
         if self.witness is not None:
             if self.journal.state_size <= MAX_CHECKSUM_BYTES:
                 self.witness.note_state(key, self.executor.instances.checksums)

@@ -50,7 +50,7 @@ class JournalRepeater:
             rows = rows[found.stop.rows :]
         for key, row in rows:
             requests = self._repeat(key, row)
-            self._executor.ask_witness(key)
+            self._executor.check_outcome(key)
             if self._has_missed_checkpoint(requests):
                 self._writer.write(is_exact=True)
         if self._executor.failure is not None and (self._mode.replays or self._mode.rules is Rules.OWN_CODE):
@@ -67,7 +67,7 @@ class JournalRepeater:
 
         keeps_repeated = recovery.may_keep_repeated(found, self._executor, self._journal)
         if keeps_repeated or not recovery.is_alone():  # Code with other effects must not run beside the earlier one.
-            self._executor.ask_witness(key)
+            self._executor.check_outcome(key)
         if not keeps_repeated:
             self._journal.continue_from_stop()
             self._confirmed.discard()

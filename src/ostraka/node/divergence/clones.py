@@ -18,7 +18,7 @@ from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.transport.peers.wire import Greeting, Objection, Probe, encode
+from ostraka.transport.peers.wire import Greeting, Probe, Rejection, encode
 
 PROBE_TIMEOUT: Final[Duration] = 2 * SECOND
 """The time without an answer after which the new process replaces the linked one."""
@@ -59,19 +59,19 @@ class Clones:
         if peer not in self._linked or self._linked[peer].life != greeting.life:
             self._linked[peer] = _Linked(greeting.life, self._host.clock.now() - greeting.age)
 
-    def objection(self, peer: NodeId, greeting: Greeting) -> Objection:
+    def objection(self, peer: NodeId, greeting: Greeting) -> Rejection:
         host, linked, now = self._host, self._linked.get(peer), self._host.clock.now()
         if linked is None or peer not in host.connected or linked.life == greeting.life:
-            return Objection.NONE
+            return Rejection.NONE
         if linked.rival == greeting.life and None not in (linked.is_at_url, greeting.is_at_url):
             if (not greeting.is_at_url, now - greeting.age) < (not linked.is_at_url, linked.started_at):
-                return Objection.NONE  # The clone was here first. It loses its link, and is told when it calls again.
+                return Rejection.NONE  # The clone was here first. It loses its link, and is told when it calls again.
             self._report(peer, f"{peer:x}" if host.peers_may_lie else greeting.name)
-            return Objection.CLONE
+            return Rejection.CLONE
         if now >= linked.probed_at.setdefault(greeting.life, now) + PROBE_TIMEOUT:
-            return Objection.NONE
+            return Rejection.NONE
         host.network.send(peer, encode(Probe(DEFAULT_GROUP, linked.life, greeting.life)))
-        return Objection.PROBING
+        return Rejection.PROBING
 
     def call_itself(self) -> None:
         """Find out if this process is the one at its node's peer URL."""

@@ -27,7 +27,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
-from ostraka.transport.peers.wire import MAX_NAME_LENGTH, Greeting, Objection
+from ostraka.transport.peers.wire import MAX_NAME_LENGTH, Greeting, Rejection
 
 
 class PeerGate:
@@ -53,23 +53,23 @@ class PeerGate:
             self._name, self._lineage, self._is_registered, leads, clones.life, clones.age(), clones.is_at_url
         )
 
-    def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
+    def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         if self._host.stopped:
-            return Objection.NONE
+            return Rejection.NONE
         try:
             if disk == self._disk_of(peer):  # A clone must stop, even if it has begun a lineage of its own.
                 return self._clones.objection(peer, greeting) or self._compare(peer, disk, greeting)
             return self._compare(peer, disk, greeting) or self._clones.objection(peer, greeting)
         except StorageError as failure:
             self._host.fail(failure)
-            return Objection.NONE
+            return Rejection.NONE
 
-    def refused(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
-        if objection is Objection.PROBING:
+    def refused(self, peer: NodeId, greeting: Greeting, objection: Rejection) -> None:
+        if objection is Rejection.PROBING:
             self._clones.call_itself()
-        elif objection is Objection.CLONE:
+        elif objection is Rejection.CLONE:
             self._clones.give_way(greeting.name)
-        elif objection in (Objection.FORKED, Objection.FOREIGN, Objection.OTHER_CLUSTER):
+        elif objection in (Rejection.FORKED, Rejection.FOREIGN, Rejection.OTHER_CLUSTER):
             self._strangers.add(peer, greeting, objection)
 
     def distrusted(self, peer: NodeId, address: str) -> None:
@@ -79,17 +79,17 @@ class PeerGate:
         self._strangers.forget(peer)
         self._clones.linked(peer, greeting)
 
-    def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
+    def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
         if relation is Relation.FOREIGN or self._is_registered_elsewhere(peer, greeting, disk, registered):
-            objection = Objection.FOREIGN
+            objection = Rejection.FOREIGN
         elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):
-            objection = Objection.FORKED if self._lineage.identity or registered else Objection.FOREIGN
+            objection = Rejection.FORKED if self._lineage.identity or registered else Rejection.FOREIGN
         else:
             if relation is Relation.AHEAD and not self._catalog.byzantine:
                 self._ahead[peer] = greeting
                 spawn(self._host, self._catch_up(), key=self)
-            return Objection.NONE
+            return Rejection.NONE
         self._strangers.add(peer, greeting, objection)
         return objection
 

@@ -27,7 +27,7 @@ from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
-from ostraka.transport.peers.wire import Greeting, Objection
+from ostraka.transport.peers.wire import Greeting, Rejection
 
 STRANGER_TIMEOUT: Final[Duration] = 10 * SECOND
 """The time without a handshake after which a stranger counts as stopped."""
@@ -44,8 +44,8 @@ _ORPHANED: Final = Problem(
 
 class _Stranger(NamedTuple):
     name: str
-    objection: Objection
-    is_rival: bool  # True if it has led a cluster that expects another disk at this node's place.
+    objection: Rejection
+    is_competitor: bool  # True if it has led a cluster that expects another disk at this node's place.
     met_at: Instant
 
 
@@ -62,21 +62,25 @@ class Strangers:
         catalog.on_installed.append(self._update)
         self._update()
 
-    def add(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
+    def add(self, peer: NodeId, greeting: Greeting, objection: Rejection) -> None:
         if self._catalog.byzantine:  # The peer may lie. So it must count for no more than a member that is down.
-            objection, greeting = Objection.OTHER_CLUSTER, replace(greeting, name=f"a caller with the id {peer:x}")
+            objection, greeting = Rejection.OTHER_CLUSTER, replace(greeting, name=f"a caller with the id {peer:x}")
         known = self._met.get(peer)
-        is_rival = objection is Objection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
-        is_rival = (is_rival and peer not in self._host.links.directory.removed) or bool(known and known.is_rival)
+        is_competitor = (
+            objection is Rejection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
+        )
+        is_competitor = (is_competitor and peer not in self._host.links.directory.removed) or bool(
+            known and known.is_competitor
+        )
         if known or len(self._met) < nodes.MAX_NODES:
-            self._met[peer] = _Stranger(greeting.name, objection, is_rival, self._host.clock.now())
+            self._met[peer] = _Stranger(greeting.name, objection, is_competitor, self._host.clock.now())
             self._host.attempt(self._update)
 
     def add_distrusted(self, peer: NodeId, address: str) -> None:
         """Add a node with a certificate of another authority. `peer`: the node whose place it has; 0: it has called."""
         name, now = f"{address} (its certificate is of another authority)", self._host.clock.now()
         if peer:
-            self._met[peer] = _Stranger(name, Objection.OTHER_CLUSTER, False, now)
+            self._met[peer] = _Stranger(name, Rejection.OTHER_CLUSTER, False, now)
         elif name in self._callers or len(self._callers) < MAX_NAMED:
             self._callers[name] = now
         self._host.attempt(self._update)
@@ -93,7 +97,7 @@ class Strangers:
         host, forked = self._host, self._forked()
         if not self._is_orphaned and self._has_lost_members():
             self._set_orphaned(True)
-        rivals = [each.name for each in self._met.values() if each.is_rival]
+        rivals = [each.name for each in self._met.values() if each.is_competitor]
         others = [each.name for peer, each in self._met.items() if peer not in forked] + list(self._callers)
         total = _ORPHANED if self._is_orphaned else _replaced(rivals) if rivals else None
         host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
@@ -104,7 +108,7 @@ class Strangers:
     def _forked(self) -> dict[NodeId, str]:
         """The names of the forked nodes that were not removed."""
         table = self._catalog.table
-        names = {peer: each.name for peer, each in self._met.items() if each.objection is Objection.FORKED}
+        names = {peer: each.name for peer, each in self._met.items() if each.objection is Rejection.FORKED}
         names |= {each.id: each.name for each in lineage.forked_nodes(table).values()}
         return {peer: name for peer, name in names.items() if not nodes.is_removed(table, peer)}
 

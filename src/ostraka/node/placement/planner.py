@@ -22,7 +22,7 @@ from ostraka.database.commands import AddDataGroup, BeginPlacement, Command, Key
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import MAX_GROUPS, Placement, ReplicaState
 from ostraka.node.placement.overview import FULL_SHARE, ROOMY_SHARE, Contact, Overview
-from ostraka.node.placement.ring import leave_obstacle
+from ostraka.node.placement.ring import leave_blocker
 
 MAX_TRANSFERS: Final = 1
 """Maximum number of replicas that a node sends or receives at a time. The repair of a loss may add one more."""
@@ -146,10 +146,10 @@ class _Plan:
     def obstacles(self, node: NodeId) -> list[str]:
         """For each replica of a node, and for its part of the buckets: the reason why it can't leave now, or ""."""
         overview = self._overview
-        found = [self._obstacle(each, node) for each in overview.placements.groups.values() if node in each.nodes]
-        return [*found, leave_obstacle(overview, node)] if node in overview.ring.holders else found
+        found = [self._blocker(each, node) for each in overview.placements.groups.values() if node in each.nodes]
+        return [*found, leave_blocker(overview, node)] if node in overview.ring.holders else found
 
-    def _obstacle(self, placement: Placement, node: NodeId) -> str:
+    def _blocker(self, placement: Placement, node: NodeId) -> str:
         others, number = [each for each in placement.target if each != node], self._keyspace_of[placement.group]
         group = f"{placement.group} of {next(each.name for each in self._keyspaces if each.number == number)}"
         if not self._overview.may_have_quorum(placement):

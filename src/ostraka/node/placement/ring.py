@@ -37,7 +37,7 @@ def dead_owners(overview: Overview) -> list[NodeId]:
     return [node for node in _absent(overview) if overview.nodes[node].contact is Contact.DEAD]
 
 
-def leave_obstacle(overview: Overview, node: NodeId) -> str:
+def leave_blocker(overview: Overview, node: NodeId) -> str:
     """The reason why this node can't hand over its part of the buckets now, or ""."""
     if absent := _absent(overview):
         return f"the handover of buckets waits for {overview.names(absent)}"

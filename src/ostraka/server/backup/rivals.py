@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from typing import Final
 
-from ostraka.backup.whole.series import Rivals, live_seconds
+from ostraka.backup.whole.series import ForeignBackups, live_seconds
 from ostraka.database.commands import Series
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import HostCore, Problem
@@ -13,7 +13,7 @@ from ostraka.node.host_core import HostCore, Problem
 MAX_NAMED_SERIES: Final = 5
 
 
-class RivalFindings:
+class ForeignBackupFindings:
     """Reports live writers, or else other branches. A writer is live if its backups appear, whatever their dates."""
 
     def __init__(self, host: HostCore) -> None:
@@ -25,7 +25,7 @@ class RivalFindings:
         self._host.report("backup_writer", None)
         self._host.report("backup_branches", None)
 
-    def update(self, rivals: Rivals, own: Series, location: str) -> None:
+    def update(self, rivals: ForeignBackups, own: Series, location: str) -> None:
         now = self._host.clock.now()
         known = dict.fromkeys(rivals.manifests, now) if self._live_until is None else self._live_until
         self._live_until = {

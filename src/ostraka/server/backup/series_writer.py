@@ -19,7 +19,7 @@ from ostraka.backup.keeping.retention import backups_of
 from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.whole.names import WHOLE
 from ostraka.backup.whole.schedule import BackupRecord
-from ostraka.backup.whole.series import Rivals, Writer, next_save, rivals_of, with_earlier
+from ostraka.backup.whole.series import ForeignBackups, Writer, foreign_backups, next_save, with_earlier
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.cluster.backup_series import ReadSeries
 from ostraka.database.commands import Done, Series, SetSeries, decode_reply
@@ -29,7 +29,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.model.paths import is_url
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
-from ostraka.server.backup.rivals import RivalFindings
+from ostraka.server.backup.rivals import ForeignBackupFindings
 from ostraka.server.monitoring.records import BackupState
 from ostraka.server.rpc.member import Member
 
@@ -68,7 +68,7 @@ class SeriesWriter:
         self._states: Final = states
         self.writer: Final = saver.writer()
         self._settles_at: Instant | None = None  # None before this process's first backup in a series.
-        self.findings: Final = RivalFindings(member.host)
+        self.findings: Final = ForeignBackupFindings(member.host)
         self._next_look: Instant = 0
         self._slowdown = 1  # See `FILES_PER_INTERVAL`.
         self._hidden_by: list[str] = []  # The other branches, if the location has none of this cluster.
@@ -117,7 +117,7 @@ class SeriesWriter:
             stored = self._past(found)
             series = self._next_save(stored, found)
             if (yield from self._store(stored.number, series)):
-                self._report_rivals(series, found)
+                self._report_foreign_backups(series, found)
                 return series
         raise NotExecuted("the cluster has not recorded the start of the backup: see `ostraka status`")
 
@@ -174,7 +174,7 @@ class SeriesWriter:
         if self._rivals(self._past(found), found).manifests:
             yield from self.catch_up()  # A stale record lacks the newest backups of the other members.
         if (series := self._past(found)).id:
-            self._report_rivals(series, found)
+            self._report_foreign_backups(series, found)
 
     def _survey(self) -> Waits[Survey]:
         clock, location = self._member.host.clock, self.record.location
@@ -194,10 +194,10 @@ class SeriesWriter:
         except OSError as error:
             raise NotExecuted(str(error)) from error
 
-    def _rivals(self, series: Series, found: Survey) -> Rivals:
-        return rivals_of(series, f"{self._member.cluster_id:x}", found)
+    def _rivals(self, series: Series, found: Survey) -> ForeignBackups:
+        return foreign_backups(series, f"{self._member.cluster_id:x}", found)
 
-    def _report_rivals(self, series: Series, found: Survey) -> None:
+    def _report_foreign_backups(self, series: Series, found: Survey) -> None:
         rivals = self._rivals(series, found)
         self.findings.update(rivals, series, self.record.location)
         if rivals.hide_own:

@@ -97,7 +97,7 @@ class ProtocolDetector(asyncio.Protocol):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._listener.undecided[self] = 0
         if self._has_tls:
-            self._refusal = self._listener.find_objection(transport)
+            self._refusal = self._listener.rejection_reason(transport)
             self._identify(None if self._refusal else self._listener.client_of(transport))
         elif self._forwarded is not None:
             self._identify(self._forwarded.certificate)

@@ -329,10 +329,10 @@ class Listener:
             self._problems[client, problem] = moment + PROBLEM_LOG_INTERVAL
             log.warning("%s: %s", client, problem)
 
-    def find_objection(self, transport: asyncio.BaseTransport) -> str:
+    def rejection_reason(self, transport: asyncio.BaseTransport) -> str:
         """The reason why the settings for TLS refuse a client; "" if they accept it. See also `revocation_of`."""
         assert self._credentials is not None, "a server with TLS has certificates"
-        return self._credentials.find_objection(transport)
+        return self._credentials.rejection_reason(transport)
 
     def client_of(self, transport: asyncio.BaseTransport) -> ClientCertificate | None:
         """A client's certificate; None without one, or without --client-cert-auth."""

@@ -90,7 +90,7 @@ class WaitingConnection(asyncio.Protocol):
         credentials, ca_file = self._ports.credentials, self._ports.config.client_tls.trusted_ca_file
         if credentials is None or self._transport.get_extra_info("ssl_object") is None:
             return
-        self._refusal = credentials.find_objection(self._transport)
+        self._refusal = credentials.rejection_reason(self._transport)
         client = None if self._refusal else credentials.client_of(self._transport)
         if client is not None and client.user == ROOT:
             revoked = read_revoked(ca_file.parent) if ca_file else {}

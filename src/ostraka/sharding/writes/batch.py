@@ -14,7 +14,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.queuing import QueuedAttempt
 from ostraka.sharding.steps import Signal
-from ostraka.sharding.tickets import Obstacle, Ticket
+from ostraka.sharding.tickets import Blocker, Ticket
 
 MAX_BATCH_TICKETS: Final = 256
 MAX_BATCH_BYTES: Final = 256 << 10
@@ -22,7 +22,7 @@ MAX_BATCH_BYTES: Final = 256 << 10
 
 
 class Batch:
-    def __init__(self, obstacle: Obstacle | None = None) -> None:
+    def __init__(self, obstacle: Blocker | None = None) -> None:
         self.obstacle: Final = obstacle  # None: it needs no turn.
         self.has_claim = False  # True once its places are chosen. They may lack keys of later tickets.
         self.waits_for: Final[set[bytes]] = set()  # Later writers of these keys join it.

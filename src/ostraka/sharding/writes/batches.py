@@ -59,7 +59,7 @@ from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of, pieces_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
-from ostraka.sharding.tickets import Execution, Obstacle, Pairs, Ticket
+from ostraka.sharding.tickets import Blocker, Execution, Pairs, Ticket
 from ostraka.sharding.writes.batch import Batch
 from ostraka.sharding.writes.key_queues import UNORDERED_PAUSE, UNORDERED_WRITERS
 from ostraka.sharding.writes.waiting_batches import WaitingBatches
@@ -157,7 +157,7 @@ class Batches:
             return self._next
         return self._waiting.batch_for(ticket, obstacle)
 
-    def _run_in_turn(self, batch: Batch, obstacle: Obstacle) -> Work[None]:
+    def _run_in_turn(self, batch: Batch, obstacle: Blocker) -> Work[None]:
         yield from self._waiting.wait(batch, obstacle, self._decision_time)
         yield Start(self._run(batch))  # It gets a new time limit, since its last tickets have only just come.
 
@@ -235,14 +235,14 @@ class Batches:
             if self.is_busy:
                 yield Wait(batch.due, MAX_BATCH_WAIT)
             yield Pause(0)
-            while (earlier := self._rival_of(batch)) is not None:
+            while (earlier := self._conflicting_batch(batch)) is not None:
                 yield Wait(earlier.left)
                 yield Pause(0)
         finally:
             if self._next is batch:
                 self._next = None
 
-    def _rival_of(self, batch: Batch) -> Batch | None:
+    def _conflicting_batch(self, batch: Batch) -> Batch | None:
         for earlier in self._begun:
             if not earlier.keys.isdisjoint(batch.keys):
                 return earlier
@@ -280,7 +280,7 @@ class Batches:
             if ticket.first_start:
                 repeated.add(place)
             ticket.first_start = ticket.first_start or start
-            if batch.obstacle is None and (obstacle := self._known_obstacle(ticket, ranges)) is not None:
+            if batch.obstacle is None and (obstacle := self._known_blocker(ticket, ranges)) is not None:
                 ticket.wait_for(obstacle)
                 batch.skipped.add(place)
             elif place not in batch.skipped:
@@ -309,12 +309,12 @@ class Batches:
             if batch.outcome is not None:
                 yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
 
-    def _known_obstacle(self, ticket: Ticket, ranges: Sequence[OwnedRange]) -> Obstacle | None:
+    def _known_blocker(self, ticket: Ticket, ranges: Sequence[OwnedRange]) -> Blocker | None:
         """Spare a refusal if this node waits for a written key. But a blind write in the ledger passes most waiters."""
         if ticket.request or self._silent:  # `_prepare` must find the tickets that need a silent group.
             return None
         for key, _ in ticket.writes:
-            obstacle = self._waiting.obstacle_of(key)
+            obstacle = self._waiting.blocker_of(key)
             if obstacle is not None and (ticket.wanted or owner_of(ranges, key) != self._ledger):
                 return obstacle
         return None
@@ -383,7 +383,7 @@ def _note_refusal(ticket: Ticket, group: GroupId, reason: SkipReason) -> None:
     """Choose a ticket's next attempt. Only the general way reports errors and conflicts, and follows a move."""
     if isinstance(reason, tuple) and not ticket.request:
         key, busy = reason
-        ticket.wait_for(Obstacle(key, group, busy))
+        ticket.wait_for(Blocker(key, group, busy))
     elif reason != Skip.OUTDATED:
         ticket.needs_general_way = True
 

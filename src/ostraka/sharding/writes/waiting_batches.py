@@ -23,7 +23,7 @@ from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.queuing import Queuing
 from ostraka.sharding.recovery import wait_for_holder
 from ostraka.sharding.steps import Pause, Work
-from ostraka.sharding.tickets import Obstacle, Ticket
+from ostraka.sharding.tickets import Blocker, Ticket
 from ostraka.sharding.writes.batch import Batch
 
 MIN_COMMON_WAIT: Final[Duration] = 100 * MILLISECOND
@@ -41,14 +41,14 @@ class WaitingBatches:
         self._by_key: Final[dict[bytes, Batch]] = {}  # The last batch that waits for each key.
         self._common: Final[list[Batch]] = []  # They still wait. There are several if one can't take a ticket.
 
-    def obstacle_of(self, key: bytes) -> Obstacle | None:
+    def blocker_of(self, key: bytes) -> Blocker | None:
         """The obstacle of a write of this key, if a batch waits for it."""
         batch = self._by_key.get(key)
         if batch is None or batch.obstacle is None:
             return None
-        return Obstacle(key, batch.obstacle.group, batch.obstacle.busy)
+        return Blocker(key, batch.obstacle.group, batch.obstacle.busy)
 
-    def batch_for(self, ticket: Ticket, obstacle: Obstacle) -> Batch:
+    def batch_for(self, ticket: Ticket, obstacle: Blocker) -> Batch:
         """The batch that a refused ticket must join. If it is empty, the caller must run `wait` for it."""
         keys = [obstacle.key, *[key for key, _ in ticket.writes]]
         batch = self._choose(ticket, obstacle, keys)
@@ -66,7 +66,7 @@ class WaitingBatches:
         ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
         return batch
 
-    def _choose(self, ticket: Ticket, obstacle: Obstacle, keys: list[bytes]) -> Batch:
+    def _choose(self, ticket: Ticket, obstacle: Blocker, keys: list[bytes]) -> Batch:
         """An overdue batch that waits for one of the keys, or else a common batch, or else a new one.
 
         A ticket that needs the key of an overdue batch must wait for that batch anyway. In the common batch, it would
@@ -86,7 +86,7 @@ class WaitingBatches:
             self._common.append(batch)
         return batch
 
-    def wait(self, batch: Batch, obstacle: Obstacle, decision_time: Duration) -> Work[None]:
+    def wait(self, batch: Batch, obstacle: Blocker, decision_time: Duration) -> Work[None]:
         """Wait until the batch should try to lock its keys. It takes further tickets meanwhile."""
         try:
             yield Pause(0)  # For the other tickets that were refused together.

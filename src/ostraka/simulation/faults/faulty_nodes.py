@@ -91,11 +91,11 @@ class FalseHandshakes(NodeAttack):
         victim.endpoint.refused_by(traitor.endpoint, ("", "another disk is registered")[roll(self._dice, 2)])
         greeting = arbitrary(wire.Greeting, self._dice)
 
-        def greet(objection: wire.Objection) -> None:
+        def greet(objection: wire.Rejection) -> None:
             gate.objection(traitor.id, traitor.disk_id, greeting)
             gate.refused(traitor.id, greeting, objection)
 
-        victim.post(partial(greet, arbitrary(wire.Objection, self._dice)))
+        victim.post(partial(greet, arbitrary(wire.Rejection, self._dice)))
 
 
 class FalseCommands(NodeAttack):

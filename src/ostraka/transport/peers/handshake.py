@@ -14,7 +14,7 @@ import msgspec
 from ostraka.model.ids import NodeId
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.network import Channel, Gate
-from ostraka.transport.peers.wire import Greeting, Hello, Objection, Roster
+from ostraka.transport.peers.wire import Greeting, Hello, Rejection, Roster
 
 if TYPE_CHECKING:
     from ostraka.transport.peers.peer_connection import PeerConnection
@@ -41,7 +41,7 @@ def handle_hello(link: PeerConnection, frame: bytes) -> bool:
         link.name = link.network.members[hello.member] or f"member {hello.member:x}"
     gate, greeting = link.network.gate, _believed_greeting(link, hello)
     if gate is not None and (objection := _ask_gate(link, gate, hello, greeting)):
-        reason = wire.OBJECTIONS[objection].format(member=hello.member, disk=hello.disk)
+        reason = wire.REJECTION_REASONS[objection].format(member=hello.member, disk=hello.disk)
         return refuse(link, reason, _own_hello(link, objection))
     if hello.refusal:
         _handle_refusal(link, hello)
@@ -80,22 +80,22 @@ def _believed_greeting(link: PeerConnection, hello: Hello) -> Greeting | None:
     return hello.greeting if isinstance(hello, wire.PeerHello) else None
 
 
-def _ask_gate(link: PeerConnection, gate: Gate, hello: Hello, greeting: Greeting | None) -> Objection:
+def _ask_gate(link: PeerConnection, gate: Gate, hello: Hello, greeting: Greeting | None) -> Rejection:
     """Show a hello to the gate, unless its certificate belongs to another node. Returns the gate's objection."""
     network = link.network
     if greeting is None or _find_wrong_host_of(link, hello.member):
-        return Objection.NONE
+        return Rejection.NONE
     link.peer_life = greeting.life
     if hello.cluster != network.hello.cluster:  # If it was called, it has taken the place of that node.
-        gate.refused(link.peer or hello.member, greeting, Objection.OTHER_CLUSTER)
+        gate.refused(link.peer or hello.member, greeting, Rejection.OTHER_CLUSTER)
     elif isinstance(hello, wire.PeerHello) and hello.refusal:
         gate.refused(hello.member, greeting, hello.objection)
     elif not wire.find_mismatch(hello, network.hello):
         return gate.objection(hello.member, hello.disk, greeting)
-    return Objection.NONE
+    return Rejection.NONE
 
 
-def _own_hello(link: PeerConnection, objection: Objection = Objection.NONE) -> Hello:
+def _own_hello(link: PeerConnection, objection: Rejection = Rejection.NONE) -> Hello:
     hello, gate = link.network.hello, link.network.gate
     if gate is None:
         return hello

@@ -80,7 +80,7 @@ async def _greeted(
         reader = asyncio.StreamReader()
         transport, _ = await dial(url, credentials, lambda: asyncio.StreamReaderProtocol(reader), address)
         try:
-            if reason := credentials.find_objection(transport):
+            if reason := credentials.rejection_reason(transport):
                 raise ConnectionRefusedError(reason)
             frame = wire.encode(hello)
             transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)

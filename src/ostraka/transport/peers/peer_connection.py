@@ -124,7 +124,7 @@ class PeerConnection(asyncio.Protocol):
         self._handshake_timer = self.network.loop.call_later(PEER_TIMEOUT, self.close)
         if self._needs_tls:
             handshake.refuse(self, "this port requires TLS: begin this member's URL with https:// in all members")
-        elif reason := self.network.credentials.find_objection(transport):
+        elif reason := self.network.credentials.rejection_reason(transport):
             handshake.refuse(self, reason)
         elif self.is_caller:
             handshake.send_hello(self, "")

@@ -62,7 +62,7 @@ class Greeting(msgspec.Struct, frozen=True, array_like=True):
     is_at_url: bool | None = None  # True if its node's peer URL leads to this process. None: it has not tried that yet.
 
 
-class Objection(IntEnum):
+class Rejection(IntEnum):
     """The reason why a `Greeting` is refused."""
 
     NONE = 0
@@ -73,13 +73,13 @@ class Objection(IntEnum):
     CLONE = 5
 
 
-OBJECTIONS: Final = {
-    Objection.FOREIGN: (
+REJECTION_REASONS: Final = {
+    Rejection.FOREIGN: (
         "node {member:x} comes with disk {disk:x} of another lineage: see docs/operate/troubleshooting.md"
     ),
-    Objection.FORKED: "the lineages of the two nodes have forked: see docs/operate/troubleshooting.md",
-    Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
-    Objection.CLONE: "another process runs with a copy of the same data directory",
+    Rejection.FORKED: "the lineages of the two nodes have forked: see docs/operate/troubleshooting.md",
+    Rejection.PROBING: "another process of this node is still connected, and is asked if it runs",
+    Rejection.CLONE: "another process runs with a copy of the same data directory",
 }
 
 
@@ -87,7 +87,7 @@ class PeerHello(Hello, frozen=True):
     """The hello for a link between two nodes. Earlier releases neither send nor read its further fields."""
 
     greeting: Greeting | None = None
-    objection: Objection = Objection.NONE  # With a refusal.
+    objection: Rejection = Rejection.NONE  # With a refusal.
     nonce: bytes = b""  # Only with PBFT, like the signature: see `key_proof`.
     signature: bytes = b""
     member_url: str = ""  # The sender's peer URL, for a receiver that has lost its data. A data node sends none.

@@ -17,7 +17,7 @@ from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.text import printable
 
 POLL_INTERVAL: Final = 0.5  # Seconds between two questions for the progress.
-OBSTACLE_TIMEOUT = 15.0  # Seconds for which a drain may be blocked, as by a restart, before the command gives up.
+BLOCKED_TIMEOUT = 15.0  # Seconds for which a drain may be blocked, as by a restart, before the command gives up.
 
 _SERVICE: Final = "/ostraka.v1.Nodes"
 
@@ -117,7 +117,7 @@ def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -
         obstacle = next((each.obstacle for each in server.values() if each.obstacle), "")
         if not obstacle:
             unblocked_at = time.monotonic()
-        elif time.monotonic() - unblocked_at >= OBSTACLE_TIMEOUT:
+        elif time.monotonic() - unblocked_at >= BLOCKED_TIMEOUT:
             raise Refused(
                 f"the node is not drained, since {obstacle}: start or add a node, or delete data or a keyspace; the "
                 f"draining then continues, unless you run `ostraka node drain {options.node} --cancel`"

@@ -104,9 +104,9 @@ class NodesService:
     def _set_state(self, actor: Actor, node: Node, state: NodeState) -> Steps[Result]:
         overview = overview_of(self.member)
         if state is NodeState.DRAINING and (
-            reason := _absence_objection(overview, node)
-            or _drain_objection(overview, node)
-            or _ring_objection(overview, node)
+            reason := _absence_blocker(overview, node)
+            or _drain_blocker(overview, node)
+            or _ring_blocker(overview, node)
         ):
             return refusal(reason)
         active = sum(each.state is NodeState.ACTIVE for each in self.member.read(ListNodes()))
@@ -144,7 +144,7 @@ def _can_go(overview: Overview, node: Node) -> bool:
     return all(2 * len(overview.alive(side)) > len(side) for each in held for side in (each.source, each.target))
 
 
-def _drain_objection(overview: Overview, node: Node) -> str:
+def _drain_blocker(overview: Overview, node: Node) -> str:
     """The reason why this node and its further processes could not give all their replicas away, or ""."""
     leaving = {node.id, *[each for each, view in overview.nodes.items() if view.node.machine == node.id]}
     others = [view for view in overview.nodes.values() if view.takes_replicas and view.node.id not in leaving]
@@ -165,7 +165,7 @@ def _drain_objection(overview: Overview, node: Node) -> str:
     return ""
 
 
-def _absence_objection(overview: Overview, node: Node) -> str:
+def _absence_blocker(overview: Overview, node: Node) -> str:
     """The refusal for a silent node with buckets, or "". It comes first: once they are dropped, no drain is needed."""
     if node.id in overview.ring.holders and not overview.alive([node.id]):
         return (
@@ -175,7 +175,7 @@ def _absence_objection(overview: Overview, node: Node) -> str:
     return ""
 
 
-def _ring_objection(overview: Overview, node: Node) -> str:
+def _ring_blocker(overview: Overview, node: Node) -> str:
     """The reason why this node could not hand its buckets over, or ""."""
     ring = overview.ring
     if node.id not in ring.holders:

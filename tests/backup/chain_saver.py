@@ -7,20 +7,20 @@ from io import BytesIO
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup import regular, regular_saves, saving
-from ostraka.admin.backup.regular_saves import IncrementalSave
+from ostraka.admin.backup import regular, saving, scheduled_saves
+from ostraka.admin.backup.scheduled_saves import IncrementalSave
 from ostraka.admin.reporter import LOG
 from ostraka.backup.chains.stream import decode_header, decode_page, read_frames
+from ostraka.backup.complete.locations import location_of
+from ostraka.backup.complete.manifest import Manifest, Origin, Part
+from ostraka.backup.complete.moment import KeyspaceMoment
+from ostraka.backup.complete.schedule import BackupJob, MemberSpace, SaverCache, read_record
+from ostraka.backup.complete.series import Writer, next_save
+from ostraka.backup.complete.survey import survey
 from ostraka.backup.etcd_file.contents import open_backup
 from ostraka.backup.keeping import room
 from ostraka.backup.saving.export import changes_since, state_at
 from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory, keyspace_changes
-from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.manifest import Manifest, Origin, Part
-from ostraka.backup.whole.moment import KeyspaceMoment
-from ostraka.backup.whole.schedule import BackupJob, MemberSpace, SaverCache, read_record
-from ostraka.backup.whole.series import Writer, next_save
-from ostraka.backup.whole.survey import survey
 from ostraka.database.commands import Series
 from ostraka.server.backup.keyspace_backup import BackupPages
 from tests.backup.random_databases import APPLIED
@@ -47,7 +47,7 @@ class ChainSaver:
         self.restart()
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(regular, "Client", lambda *_, **__: nullcontext("default"))
-        monkeypatch.setattr(regular_saves, "another_client", lambda _, keyspace: nullcontext(keyspace))
+        monkeypatch.setattr(scheduled_saves, "another_client", lambda _, keyspace: nullcontext(keyspace))
         monkeypatch.setattr(room, "MIN_FREE_BYTES", 0)
         monkeypatch.setattr(room, "ACCOUNTING_TIME", 0)
         monkeypatch.setattr(saving, "_keyspace_ids", lambda _: {})

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from ostraka.admin import Catalog
 from ostraka.admin.backup.regular import save_regular
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.manifest import Manifest, Origin, Part
-from ostraka.backup.whole.schedule import BackupJob, read_record
-from ostraka.backup.whole.series import Writer, after_restore, foreign_backups, next_save, with_earlier
-from ostraka.backup.whole.survey import survey
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.manifest import Manifest, Origin, Part
+from ostraka.backup.complete.schedule import BackupJob, read_record
+from ostraka.backup.complete.series import Writer, after_restore, foreign_backups, next_save, with_earlier
+from ostraka.backup.complete.survey import survey
 from ostraka.database.commands import Series
 
 MIDNIGHT = datetime(2025, 1, 31, tzinfo=UTC)

@@ -4,8 +4,8 @@ import pytest
 
 from ostraka.admin import Catalog
 from ostraka.admin.backup.lost_cluster import restore_lost
-from ostraka.backup.whole.locations import Archived, Directory
-from ostraka.backup.whole.schedule import BackupJob, ClusterFlags
+from ostraka.backup.complete.locations import Archived, Directory
+from ostraka.backup.complete.schedule import BackupJob, ClusterFlags
 from ostraka.cli.__main__ import main
 from ostraka.errors import StorageError
 

@@ -10,8 +10,8 @@ import pytest
 
 from ostraka.admin import Catalog, retire_series
 from ostraka.admin.backup import regular
-from ostraka.backup.whole import series
-from ostraka.backup.whole.locations import Directory
+from ostraka.backup.complete import series
+from ostraka.backup.complete.locations import Directory
 from ostraka.cli.__main__ import main
 from ostraka.database.cluster import backup_series
 from ostraka.database.commands import SetSeries

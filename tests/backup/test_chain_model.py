@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.backup.whole.links import position_of
-from ostraka.backup.whole.locations import Directory
+from ostraka.backup.complete.links import position_of
+from ostraka.backup.complete.locations import Directory
 from ostraka.database import commands as c
 from ostraka.errors import Corruption, Refused
 from ostraka.sharding.cleanup import Cleanup

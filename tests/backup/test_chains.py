@@ -16,10 +16,10 @@ from ostraka.admin.reporter import LOG
 from ostraka.admin.undo.backups import SavedKeys
 from ostraka.admin.undo.differences import differences
 from ostraka.backup.chains import writer
+from ostraka.backup.complete.links import position_of
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.etcd_file.contents import lease_ttls, newest_pairs
-from ostraka.backup.whole.links import position_of
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.schedule import MemberSpace
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.database.commands import Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Series

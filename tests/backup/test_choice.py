@@ -14,8 +14,8 @@ from msgspec import UNSET
 
 from ostraka.admin import Backup, Catalog
 from ostraka.admin.backup import lost_cluster
-from ostraka.backup.whole.manifest import Origin
-from ostraka.backup.whole.schedule import BackupJob, ClusterFlags, read_record
+from ostraka.backup.complete.manifest import Origin
+from ostraka.backup.complete.schedule import BackupJob, ClusterFlags, read_record
 from ostraka.cli.__main__ import main
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.times import past_time

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.admin import Catalog
+from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.backup.keeping.held_files import EVICTION_PAUSE
 from ostraka.backup.keeping.rules import Point, Rule, protected
-from ostraka.backup.whole.series_time import DAY, HOUR
 from ostraka.database.commands import Put
 from tests.backup.chain_saver import ChainSaver
 from tests.backup.saver import Cluster

@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.backup.whole import locations
-from ostraka.backup.whole.locations import location_of
+from ostraka.backup.complete import locations
+from ostraka.backup.complete.locations import location_of
 from ostraka.database.commands import Put
 from ostraka.errors import Corruption
 from tests.backup.chain_saver import ChainSaver

@@ -11,9 +11,9 @@ import pytest
 
 from ostraka.admin import Catalog
 from ostraka.backup.chains import merging
+from ostraka.backup.complete.locations import Directory
 from ostraka.backup.restoring import local_files
 from ostraka.backup.scratch import scratch_directory
-from ostraka.backup.whole.locations import Directory
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import Put
 from ostraka.errors import Corruption

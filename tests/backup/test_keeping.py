@@ -11,10 +11,10 @@ import pytest
 from ostraka.admin import Catalog
 from ostraka.backup.chains.spool import Spool
 from ostraka.backup.chains.stream import KEYS, Header, Page
+from ostraka.backup.complete.links import position_of
+from ostraka.backup.complete.locations import Directory
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.keeping.room import MIN_FREE_BYTES
-from ostraka.backup.whole.links import position_of
-from ostraka.backup.whole.locations import Directory
 from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
@@ -110,7 +110,7 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
     monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.make_room", make_room)
     monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.spare_size", lambda *_: 1 << 30)
     monkeypatch.setattr("ostraka.backup.keeping.room.BackupRoom.yield_to_member", lambda _: None)  # It would be first.
-    monkeypatch.setattr("ostraka.admin.backup.regular_saves.READ_AHEAD_BYTES", 0)
+    monkeypatch.setattr("ostraka.admin.backup.scheduled_saves.READ_AHEAD_BYTES", 0)
     member.start(*cluster.flags, "--backup-interval=1m")
     until(lambda: settled(cluster))
     assert list(attempts.values()) == [2, 2, 2]
@@ -202,7 +202,7 @@ def test_a_full_backup_that_outlasts_a_clients_compaction_is_continued(cluster, 
     for each in clients:
         each.put("z", Random(0).randbytes(100_000))
     monkeypatch.setattr(Directory, "upload", slow_upload)
-    monkeypatch.setattr("ostraka.admin.backup.regular_saves.SPOOL_INTERVAL", 3)
+    monkeypatch.setattr("ostraka.admin.backup.scheduled_saves.SPOOL_INTERVAL", 3)
     if not spools:
         monkeypatch.setattr(Spool, "add", lambda *arguments: list(arguments[-1]))
     member.stop()

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from ostraka.backup.whole.series_time import DAY, HOUR
+from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.client import Client
 from tests.seeds import long_search
 from tests.virtual.cluster import until, virtual_cluster

@@ -12,8 +12,8 @@ from ostraka.admin import Catalog
 from ostraka.admin.backup.regular import save_regular
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.api import etcd
+from ostraka.backup.complete.schedule import BackupJob
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup, summary
-from ostraka.backup.whole.schedule import BackupJob
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import Put
 from ostraka.server.services.cluster import moment

@@ -16,7 +16,7 @@ from ostraka.admin.backup import restoring
 from ostraka.admin.backup.founding import let_found
 from ostraka.admin.reporter import LOG
 from ostraka.api.waiting import Consent
-from ostraka.backup.whole.locations import Directory
+from ostraka.backup.complete.locations import Directory
 from ostraka.database.mirror.actions import Choose, Restored
 from ostraka.mirror.clusters import Target
 from tests.seeds import with_long_searches

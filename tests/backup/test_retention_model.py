@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup import regular_saves
+from ostraka.admin.backup import scheduled_saves
 from ostraka.backup.chains import writer
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.schedule import BackupRecord, read_record
+from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.schedule import BackupRecord, read_record
-from ostraka.backup.whole.series_time import DAY, HOUR
 from ostraka.cli.serve.command import configure
 from ostraka.database.commands import DeleteRange, LeaseGrant, LeaseRevoke, Put
 from ostraka.errors import ConfigurationError
@@ -225,7 +225,7 @@ def test_a_save_that_cannot_fit_deletes_no_backup(saver, monkeypatch, period, re
         return (file[start : start + COPY] for start in range(0, len(file), COPY))
 
     monkeypatch.setattr(writer, "compressed", in_small_pieces)
-    monkeypatch.setattr(regular_saves, "READ_AHEAD_BYTES", read_ahead)
+    monkeypatch.setattr(scheduled_saves, "READ_AHEAD_BYTES", read_ahead)
     saver.period = period
     run(saver, 8, 2 * 60)
     before = set(saver.place.iterdir())

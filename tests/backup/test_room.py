@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.keeping.held_files import freed_by
 from ostraka.backup.keeping.room import PROBE_BYTES, BackupRoom, takes_members_space
-from ostraka.backup.whole.schedule import MemberSpace
 from tests.virtual.system.world import World
 
 MIB = 1 << 20

@@ -7,8 +7,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from ostraka.backup.whole import locations
-from ostraka.backup.whole.locations import location_of
+from ostraka.backup.complete import locations
+from ostraka.backup.complete.locations import location_of
 from ostraka.cli.serve.command import configure
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import S3_ENCRYPTION

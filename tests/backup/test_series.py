@@ -6,8 +6,8 @@ import shutil
 
 import pytest
 
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.schedule import MemberSpace
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.errors import NotExecuted
 
 

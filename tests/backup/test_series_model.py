@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.backup.whole.locations import Directory
+from ostraka.backup.complete.locations import Directory
 from ostraka.errors import Refused
 from tests.backup.saver import Cluster
 from tests.seeds import IS_SOAK

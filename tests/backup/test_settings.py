@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.whole.manifest import MANIFEST, Manifest
+from ostraka.backup.complete.manifest import MANIFEST, Manifest
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for

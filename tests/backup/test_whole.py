@@ -17,11 +17,11 @@ from ostraka.admin.backup import restoring, saving
 from ostraka.admin.backup.keyspaces import ClosedKeyspace
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
+from ostraka.backup.complete.locations import location_of
+from ostraka.backup.complete.manifest import MANIFEST, Part
 from ostraka.backup.etcd_file.bbolt import with_digest
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
 from ostraka.backup.etcd_file.history import change_row
-from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.manifest import MANIFEST, Part
 from ostraka.cli.__main__ import main
 from ostraka.cli.backup import progress
 from ostraka.cli.serve.command import configure
@@ -400,7 +400,7 @@ def test_files_are_read_without_keeping_their_keys(tmp_path):
     "url", ["s3://b/p?AWS_SECRET_ACCESS_KEY=hush", "s3://id:hush@b/p", "s3://id:hush/x@b", "s3:/b/p"]
 )
 def test_a_url_with_settings_or_a_lost_slash_is_refused_and_not_shown(url, monkeypatch):
-    monkeypatch.setattr("ostraka.backup.whole.locations.S3Prefix", lambda *place: place)
+    monkeypatch.setattr("ostraka.backup.complete.locations.S3Prefix", lambda *place: place)
     with pytest.raises(ConfigurationError, match="s3://BUCKET/PREFIX") as refused:
         location_of(url)
     assert "hush" not in str(refused.value)

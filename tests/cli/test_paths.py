@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import ostraka
-from ostraka.backup.whole.locations import location_of
+from ostraka.backup.complete.locations import location_of
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.client.backup import save_backup

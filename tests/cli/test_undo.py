@@ -17,7 +17,7 @@ from ostraka.admin.backup import saving
 from ostraka.admin.backup.regular import save_regular
 from ostraka.admin.undo import plan, writing
 from ostraka.api import etcd
-from ostraka.backup.whole.schedule import BackupJob
+from ostraka.backup.complete.schedule import BackupJob
 from ostraka.cli import times
 from ostraka.cli.__main__ import main
 from ostraka.client import Client, unique

@@ -8,8 +8,8 @@ import pytest
 
 from ostraka.admin import Catalog
 from ostraka.backup.chains import writer
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.series_time import DAY
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.series_time import DAY
 from ostraka.database.commands import Put
 from tests.backup.chain_saver import ChainSaver
 from tests.database.dict_table import DictTable

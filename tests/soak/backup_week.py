@@ -11,9 +11,9 @@ from botocore.client import BaseClient
 
 from ostraka.admin import Catalog, restore_backup
 from ostraka.backup.chains import writer
+from ostraka.backup.complete.locations import location_of
+from ostraka.backup.complete.series_time import DAY
 from ostraka.backup.etcd_file.contents import newest_pairs
-from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.series_time import DAY
 from ostraka.client import Client
 from ostraka.database.commands import DeleteRange, Put
 from ostraka.harness.cluster import Cluster

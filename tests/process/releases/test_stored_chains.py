@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.series_time import DAY
 from ostraka.backup.etcd_file.contents import newest_pairs
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.series_time import DAY
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import Put

@@ -10,9 +10,9 @@ from contextlib import suppress
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.backup.whole.links import position_of
-from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.names import UNFINISHED, WHOLE
+from ostraka.backup.complete.links import position_of
+from ostraka.backup.complete.locations import location_of
+from ostraka.backup.complete.names import UNFINISHED, WHOLE
 from ostraka.client import Client, Put
 from ostraka.errors import OstrakaError
 from tests.backup.minio import running_minio

@@ -1,1 +1,1 @@
-"""Saves, chooses, verifies and restores backups of a whole cluster. `backup.whole` has their format."""
+"""Saves, chooses, verifies and restores backups of a whole cluster. `backup.complete` has their format."""

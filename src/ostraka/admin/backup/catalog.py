@@ -18,13 +18,13 @@ from ostraka.admin.backup.verifying import Contents, read_contents
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api.waiting import incomplete_warning
 from ostraka.backup.chains.checks import ChainChecks, UnreadableLink
+from ostraka.backup.complete.branches import Branch, branches_of, of_series, past_of, retired_series, tips_of
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.locations import Archived, Location, location_of
+from ostraka.backup.complete.manifest import MANIFEST, Manifest, Part, read_manifests
+from ostraka.backup.complete.names import INCOMPLETE, WHOLE, backup_of, time_of
+from ostraka.backup.complete.survey import survey
 from ostraka.backup.restoring.local_files import LocalFiles
-from ostraka.backup.whole.branches import Branch, branches_of, of_series, past_of, retired_series, tips_of
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.locations import Archived, Location, location_of
-from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests
-from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of, time_of
-from ostraka.backup.whole.survey import survey
 from ostraka.errors import Corruption, Refused, StorageError
 from ostraka.files import WholeFile
 from ostraka.model.paths import require_local

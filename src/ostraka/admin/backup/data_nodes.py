@@ -19,7 +19,7 @@ from msgspec import UNSET, UnsetType
 from ostraka.admin.backup.founding import POLL_INTERVAL
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
-from ostraka.backup.whole.manifest import SavedDataNodes
+from ostraka.backup.complete.manifest import SavedDataNodes
 from ostraka.client import Client
 from ostraka.errors import NoSpace, OstrakaError
 

@@ -18,10 +18,10 @@ from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.api.waiting import INSTEAD
-from ostraka.backup.whole.lost import own_backups
-from ostraka.backup.whole.manifest import MANIFEST
-from ostraka.backup.whole.schedule import BackupJob, BackupRecord
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.lost import own_backups
+from ostraka.backup.complete.manifest import MANIFEST
+from ostraka.backup.complete.schedule import BackupJob, BackupRecord
+from ostraka.backup.complete.survey import Survey
 from ostraka.client import Client
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, Refused

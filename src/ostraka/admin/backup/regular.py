@@ -21,22 +21,17 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.admin.backup.lost_cluster import restore_lost
-from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
+from ostraka.admin.backup.scheduled_saves import IncrementalSave, RegularSave
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.spool import Spool
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
-from ostraka.backup.keeping.retention import Retention
-from ostraka.backup.keeping.room import reports_same_space
-from ostraka.backup.keeping.rules import Rule
-from ostraka.backup.low_priority import lower_priority
-from ostraka.backup.pages import received_pages
-from ostraka.backup.whole.links import Chains, chain_of
-from ostraka.backup.whole.locations import Directory, Location, location_of
-from ostraka.backup.whole.lost import own_backups
-from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, Upkeep
-from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
-from ostraka.backup.whole.schedule import (
+from ostraka.backup.complete.links import Chains, chain_of
+from ostraka.backup.complete.locations import Directory, Location, location_of
+from ostraka.backup.complete.lost import own_backups
+from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, Upkeep
+from ostraka.backup.complete.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
+from ostraka.backup.complete.schedule import (
     JOB_VARIABLE,
     BackupJob,
     BackupRecord,
@@ -44,8 +39,13 @@ from ostraka.backup.whole.schedule import (
     SaverOutput,
     read_record,
 )
-from ostraka.backup.whole.series_time import next_schedule_state
-from ostraka.backup.whole.survey import Survey, survey_of
+from ostraka.backup.complete.series_time import next_schedule_state
+from ostraka.backup.complete.survey import Survey, survey_of
+from ostraka.backup.keeping.retention import Retention
+from ostraka.backup.keeping.room import reports_same_space
+from ostraka.backup.keeping.rules import Rule
+from ostraka.backup.low_priority import lower_priority
+from ostraka.backup.pages import received_pages
 from ostraka.client import Client
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted, OstrakaError, Refused

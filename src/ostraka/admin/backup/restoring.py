@@ -29,12 +29,12 @@ from ostraka.api.services import COPIER
 from ostraka.api.waiting import Consent
 from ostraka.backup import bucket_file
 from ostraka.backup.chains.merging import with_saved_settings
+from ostraka.backup.complete.manifest import FENCES_SETTING, Part
+from ostraka.backup.complete.series import after_restore
 from ostraka.backup.etcd_file.bbolt import BboltFile
 from ostraka.backup.etcd_file.contents import lease_ttls
 from ostraka.backup.etcd_file.own_buckets import restored_fences, restored_objects
 from ostraka.backup.restoring.revisions import next_revision
-from ostraka.backup.whole.manifest import FENCES_SETTING, Part
-from ostraka.backup.whole.series import after_restore
 from ostraka.client import Client
 from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
 from ostraka.database.access.auth import ROOT

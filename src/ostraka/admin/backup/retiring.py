@@ -7,12 +7,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from ostraka.backup.chains.checks import ChainChecks
+from ostraka.backup.complete.branches import of_series, tips_of
+from ostraka.backup.complete.locations import location_of
+from ostraka.backup.complete.names import RETIRED, backup_of
+from ostraka.backup.complete.series import live_seconds
+from ostraka.backup.complete.survey import survey
 from ostraka.backup.keeping.files import delete_backups
-from ostraka.backup.whole.branches import of_series, tips_of
-from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.names import RETIRED, backup_of
-from ostraka.backup.whole.series import live_seconds
-from ostraka.backup.whole.survey import survey
 from ostraka.errors import OutcomeUnknown, Refused
 
 

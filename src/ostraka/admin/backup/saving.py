@@ -26,11 +26,8 @@ from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter, receiving
 from ostraka.api import etcd
 from ostraka.api.services import AT_REVISION, KEYSPACE, UNCONFIRMED, VERSION, WITH_MOMENT
-from ostraka.backup.etcd_file.bbolt import BboltFile
-from ostraka.backup.etcd_file.contents import lease_ttls, revision_of
-from ostraka.backup.etcd_file.own_buckets import OBJECTS
-from ostraka.backup.whole.locations import Location, location_of
-from ostraka.backup.whole.manifest import (
+from ostraka.backup.complete.locations import Location, location_of
+from ostraka.backup.complete.manifest import (
     FENCES_SETTING,
     FORMAT,
     MANIFEST,
@@ -42,7 +39,10 @@ from ostraka.backup.whole.manifest import (
     SavedSettings,
     size_and_digest,
 )
-from ostraka.backup.whole.moment import MOMENT_BUCKET, KeyspaceMoment, Moment
+from ostraka.backup.complete.moment import MOMENT_BUCKET, KeyspaceMoment, Moment
+from ostraka.backup.etcd_file.bbolt import BboltFile
+from ostraka.backup.etcd_file.contents import lease_ttls, revision_of
+from ostraka.backup.etcd_file.own_buckets import OBJECTS
 from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup

@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from ostraka.admin.reporter import Reporter
 from ostraka.backup import bucket_file
+from ostraka.backup.complete.manifest import Manifest, Part
 from ostraka.backup.etcd_file.bbolt import BboltFile
 from ostraka.backup.etcd_file.contents import open_backup, present_pairs, revision_of
 from ostraka.backup.etcd_file.key_rows import census
 from ostraka.backup.etcd_file.own_buckets import restored_objects
-from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.database.commands import encode
 from ostraka.database.mirror.actions import MAX_ACTION_BYTES, Action, Load, LoadObjects, SetUsers
 from ostraka.errors import TooLarge

@@ -12,8 +12,8 @@ from typing import Any, Final
 from ostraka.admin.backup.catalog import Backup, Catalog, names_manifest
 from ostraka.admin.reporter import Reporter
 from ostraka.admin.undo.differences import Step, differences, whole_mistake
+from ostraka.backup.complete.manifest import Part
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup, revision_of
-from ostraka.backup.whole.manifest import Part
 from ostraka.errors import Refused
 
 

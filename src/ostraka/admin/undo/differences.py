@@ -14,9 +14,9 @@ from ostraka.api import etcd
 from ostraka.backup.chains.checks import UnreadableLink
 from ostraka.backup.chains.merging import copy_link, pages_in
 from ostraka.backup.chains.stream import KEYS
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.manifest import Part
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.manifest import Part
 from ostraka.errors import Corruption, Refused
 
 Step = tuple[int, int, int, Backup]

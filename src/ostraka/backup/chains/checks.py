@@ -7,9 +7,9 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from ostraka.backup.chains.compression import checked_digest
-from ostraka.backup.whole.links import Chains, chain_digest
-from ostraka.backup.whole.locations import Location, in_parallel
-from ostraka.backup.whole.manifest import Manifest, Part
+from ostraka.backup.complete.links import Chains, chain_digest
+from ostraka.backup.complete.locations import Location, in_parallel
+from ostraka.backup.complete.manifest import Manifest, Part
 from ostraka.errors import Corruption
 
 

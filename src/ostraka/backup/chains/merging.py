@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from ostraka.backup.chains.checks import pieces_of, require_digest
 from ostraka.backup.chains.compression import checked_digest, open_compressed
 from ostraka.backup.chains.stream import KEYS, SPLITS, Page, decode_page, read_frames
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.locations import Location, OnBytes, in_parallel
+from ostraka.backup.complete.manifest import Part
 from ostraka.backup.etcd_file.bbolt import BboltFile, Buckets, Row, with_digest
 from ostraka.backup.etcd_file.contents import at_positions, lease_ttls, present_positions, with_only
 from ostraka.backup.scratch import scratch_directory
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.locations import Location, OnBytes, in_parallel
-from ostraka.backup.whole.manifest import Part
 
 _ETCD_BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed".split()
 _META: Final = dict.fromkeys([b"consistent_index", b"term"], (1).to_bytes(8, "big"))

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from ostraka.backup.chains.compression import compressed, open_compressed
 from ostraka.backup.chains.stream import KEYS, Header, Page, decode_page, frame, read_frames
-from ostraka.backup.whole.manifest import size_and_digest
+from ostraka.backup.complete.manifest import size_and_digest
 
 MAX_SHARE_OF_FREE_SPACE: Final = 0.2  # The files are on the disk of the member's data.
 

@@ -19,11 +19,11 @@ from ostraka.backup.chains.checks import ChainChecks, CheckedFile
 from ostraka.backup.chains.compression import compressed
 from ostraka.backup.chains.spool import Spool, SpoolFile, spool_key
 from ostraka.backup.chains.stream import KEYS, Header, Page, frame
-from ostraka.backup.whole.links import chain_digest, chain_of, next_name, position_of
-from ostraka.backup.whole.locations import Directory, Location
-from ostraka.backup.whole.manifest import ChainState, Manifest, Part, Upkeep
-from ostraka.backup.whole.names import backup_of, stem_of
-from ostraka.backup.whole.series_time import DAY, HOUR
+from ostraka.backup.complete.links import chain_digest, chain_of, next_name, position_of
+from ostraka.backup.complete.locations import Directory, Location
+from ostraka.backup.complete.manifest import ChainState, Manifest, Part, Upkeep
+from ostraka.backup.complete.names import backup_of, stem_of
+from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.database.commands import Series
 
 MAX_LINKS = 1440  # A restore needs a request for each.

@@ -13,10 +13,10 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
+from ostraka.backup.complete.manifest import Manifest, Upkeep
+from ostraka.backup.complete.schedule import SeenBackups
+from ostraka.backup.complete.series_time import DAY, HOUR, times_of
 from ostraka.backup.keeping.rules import Point, Rule, kept
-from ostraka.backup.whole.manifest import Manifest, Upkeep
-from ostraka.backup.whole.schedule import SeenBackups
-from ostraka.backup.whole.series_time import DAY, HOUR, times_of
 
 
 class Coverage:

@@ -6,11 +6,11 @@ from bisect import bisect
 from collections import Counter, defaultdict
 from typing import Final
 
-from ostraka.backup.whole.links import chain_of, position_of
-from ostraka.backup.whole.locations import Location, in_parallel
-from ostraka.backup.whole.manifest import Part
-from ostraka.backup.whole.names import RETIRED, UNFINISHED, backup_of, files_by_backup, time_of
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.links import chain_of, position_of
+from ostraka.backup.complete.locations import Location, in_parallel
+from ostraka.backup.complete.manifest import Part
+from ostraka.backup.complete.names import RETIRED, UNFINISHED, backup_of, files_by_backup, time_of
+from ostraka.backup.complete.survey import Survey
 
 
 class ChainUses:

@@ -14,15 +14,11 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.keeping.coverage import Coverage, shown
-from ostraka.backup.keeping.files import ChainUses, beside_unreadable, delete_backups
-from ostraka.backup.keeping.held_files import has_hard_links
-from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept, protected
-from ostraka.backup.whole.branches import is_in_past
-from ostraka.backup.whole.links import chain_of
-from ostraka.backup.whole.locations import Directory, Location
-from ostraka.backup.whole.manifest import Manifest, Part
-from ostraka.backup.whole.names import (
+from ostraka.backup.complete.branches import is_in_past
+from ostraka.backup.complete.links import chain_of
+from ostraka.backup.complete.locations import Directory, Location
+from ostraka.backup.complete.manifest import Manifest, Part
+from ostraka.backup.complete.names import (
     EVICTED,
     INCOMPLETE,
     UNFINISHED,
@@ -31,9 +27,13 @@ from ostraka.backup.whole.names import (
     files_by_backup,
     time_of,
 )
-from ostraka.backup.whole.schedule import SeenBackups
-from ostraka.backup.whole.series_time import DAY, times_of
-from ostraka.backup.whole.survey import Survey, survey
+from ostraka.backup.complete.schedule import SeenBackups
+from ostraka.backup.complete.series_time import DAY, times_of
+from ostraka.backup.complete.survey import Survey, survey
+from ostraka.backup.keeping.coverage import Coverage, shown
+from ostraka.backup.keeping.files import ChainUses, beside_unreadable, delete_backups
+from ostraka.backup.keeping.held_files import has_hard_links
+from ostraka.backup.keeping.rules import Point, Rule, eviction_order, kept, protected
 from ostraka.database.commands import Series
 
 

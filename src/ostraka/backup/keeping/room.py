@@ -20,10 +20,10 @@ from math import ceil
 from pathlib import Path
 from typing import Final
 
+from ostraka.backup.complete.manifest import Manifest
+from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.keeping.held_files import check_pause, freed_by
 from ostraka.backup.keeping.retention import Retention
-from ostraka.backup.whole.manifest import Manifest
-from ostraka.backup.whole.schedule import MemberSpace
 
 MIN_FREE_BYTES = 1 << 20  # The room for manifests and markers, on a disk without a member's data.
 SMALL_SAVE_SHARE: Final = 0.01  # The part of the free space that a save may take although the member is short of it.

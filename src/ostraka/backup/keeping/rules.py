@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from ostraka.backup.whole.series_time import DAY, HOUR
+from ostraka.backup.complete.series_time import DAY, HOUR
 
 HOURLY_SPAN: Final = 4 * DAY  # Seconds. A mistake on Friday may be noticed only after a long weekend.
 PROTECTED_SHARE: Final = 0.2  # The part of a volume in which daily backups are never deleted for space.

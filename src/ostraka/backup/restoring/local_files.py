@@ -16,9 +16,9 @@ from typing import Final
 
 from ostraka.backup.chains.checks import UnreadableLink
 from ostraka.backup.chains.merging import merged
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.locations import Directory, Location, OnBytes
-from ostraka.backup.whole.manifest import Part, size_and_digest
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.locations import Directory, Location, OnBytes
+from ostraka.backup.complete.manifest import Part, size_and_digest
 from ostraka.errors import Corruption, StorageError
 
 MIN_FREE_PER_KEPT_BYTE: Final = 3

@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from ostraka.backup.chains.stream import KEYS, Header, write_stream
+from ostraka.backup.complete.moment import MOMENT_BUCKET, Moment
 from ostraka.backup.etcd_file.bbolt import Buckets, Row, with_digest
 from ostraka.backup.etcd_file.contents import lease_row, with_only, without_history
 from ostraka.backup.etcd_file.history import History, last_changes
@@ -33,7 +34,6 @@ from ostraka.backup.etcd_file.users import auth_rows, role_rows, user_rows
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
 from ostraka.backup.saving.present_keys import PresentKeys
-from ostraka.backup.whole.moment import MOMENT_BUCKET, Moment
 from ostraka.database import lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.deletions.steps import Deletions

@@ -13,7 +13,7 @@ from ostraka.admin import Backup, Catalog, retire_series, save_backup
 from ostraka.admin.backup.founding import let_found
 from ostraka.admin.backup.restoring import choose_and_restore
 from ostraka.api.waiting import Consent
-from ostraka.backup.whole.locations import Archived
+from ostraka.backup.complete.locations import Archived
 from ostraka.cli.backup import founding, progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client

@@ -43,8 +43,8 @@ from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.backup.auto_restore import AutoRestore
+from ostraka.server.backup.pruning import BackupThinning
 from ostraka.server.backup.schedule import BackupSchedule
-from ostraka.server.backup.thinning import BackupThinning
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process.config import ServerConfig

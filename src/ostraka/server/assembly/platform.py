@@ -21,8 +21,8 @@ from ostraka.node.signing import Signer
 from ostraka.server.audit.file import AuditFile
 from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.backup.auto_restore import Founding, Restorer
+from ostraka.server.backup.pruning import BackupThinner
 from ostraka.server.backup.series_writer import BackupSaver
-from ostraka.server.backup.thinning import BackupThinner
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.services.cluster.snapshot import StartBackup

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from typing import Final
 
-from ostraka.backup.whole.series import ForeignBackups, live_seconds
+from ostraka.backup.complete.series import ForeignBackups, live_seconds
 from ostraka.database.commands import Series
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import HostCore, Problem

@@ -6,7 +6,7 @@ With PBFT each member saves its own, since a faulty one could claim backups that
 
 With a period, the member skips the backups of an unchanged cluster, and reports its last one as current instead.
 
-Evidence: tests/server/tasks/test_regular_backups.py. Design: docs/decisions/0038.
+Evidence: tests/server/tasks/test_scheduled_backups.py. Design: docs/decisions/0038.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.whole.series_time import IDLE_INTERVAL
+from ostraka.backup.complete.series_time import IDLE_INTERVAL
 from ostraka.database.commands import Series
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import Phase, ReadMirror

@@ -3,7 +3,7 @@
 The member that is first in line watches the location. A drill that is restored from the newest backup looks like
 this cluster's successor until this cluster saves again, so it then saves at once.
 
-Evidence: tests/server/tasks/test_regular_backups.py. Design: docs/decisions/0081.
+Evidence: tests/server/tasks/test_scheduled_backups.py. Design: docs/decisions/0081.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from ostraka.backup.complete.names import WHOLE
+from ostraka.backup.complete.schedule import BackupRecord
+from ostraka.backup.complete.series import ForeignBackups, Writer, foreign_backups, next_save, with_earlier
+from ostraka.backup.complete.survey import Survey
 from ostraka.backup.keeping.coverage import Coverage
 from ostraka.backup.keeping.retention import backups_of
 from ostraka.backup.keeping.rules import Rule
-from ostraka.backup.whole.names import WHOLE
-from ostraka.backup.whole.schedule import BackupRecord
-from ostraka.backup.whole.series import ForeignBackups, Writer, foreign_backups, next_save, with_earlier
-from ostraka.backup.whole.survey import Survey
 from ostraka.database.cluster.backup_series import ReadSeries
 from ostraka.database.commands import Done, Series, SetSeries, decode_reply
 from ostraka.database.features import Feature
@@ -58,7 +58,7 @@ class BackupSaver(Protocol):
 
 
 class SeriesWriter:
-    """This process as a writer of its cluster's series. `backup.whole.series` has the rules."""
+    """This process as a writer of its cluster's series. `backup.complete.series` has the rules."""
 
     def __init__(self, member: Member, saver: BackupSaver, states: Mapping[NodeId, BackupState]) -> None:
         """`states`: the members' last reports, which the schedule keeps current."""

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from ostraka.backup.whole.locations import Location, location_of
-from ostraka.backup.whole.manifest import Manifest
-from ostraka.backup.whole.survey import Survey, survey
+from ostraka.backup.complete.locations import Location, location_of
+from ostraka.backup.complete.manifest import Manifest
+from ostraka.backup.complete.survey import Survey, survey
 from ostraka.errors import NotExecuted
 
 _Result = TypeVar("_Result")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
-from ostraka.backup.whole.series_time import IDLE_INTERVAL
+from ostraka.backup.complete.series_time import IDLE_INTERVAL
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant

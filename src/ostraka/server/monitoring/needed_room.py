@@ -1,6 +1,6 @@
 """The free space that a node needs. Early compaction, `doctor` and the thinning of backups all take it from here.
 
-If a disk fills, obsolete rows go first, then the backups between the daily ones (`backup.thinning`), then the history
+If a disk fills, obsolete rows go first, then the backups between the daily ones (`backup.pruning`), then the history
 (`early_compaction`), and only then are puts refused (`disk_space`).
 
 All sizes are bytes beyond the margin that puts need.

@@ -26,8 +26,8 @@ from ostraka.model.paths import is_url
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.assembly.node import ServerNode
-from ostraka.server.backup.regular import RegularBackups
-from ostraka.server.backup.thinner import DirectoryThinner
+from ostraka.server.backup.pruner import DirectoryThinner
+from ostraka.server.backup.saver import RegularBackups
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
 from ostraka.server.connections.sockets import BACKLOG

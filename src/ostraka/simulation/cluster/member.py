@@ -9,9 +9,9 @@ from typing import Final, NoReturn, Protocol
 
 import msgspec
 
-from ostraka.backup.whole.schedule import BackupRecord
-from ostraka.backup.whole.series import Writer
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.schedule import BackupRecord
+from ostraka.backup.complete.series import Writer
+from ostraka.backup.complete.survey import Survey
 from ostraka.database.commands import COMMAND_VERSION, Node, Series
 from ostraka.database.machine import MakeApplication
 from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity

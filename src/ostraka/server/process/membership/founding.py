@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from ostraka.backup.whole.branches import Branch, branches_of
-from ostraka.backup.whole.locations import Location, location_of
-from ostraka.backup.whole.lost import own_backups
-from ostraka.backup.whole.manifest import Manifest
-from ostraka.backup.whole.schedule import ClusterFlags
-from ostraka.backup.whole.survey import Survey, survey
+from ostraka.backup.complete.branches import Branch, branches_of
+from ostraka.backup.complete.locations import Location, location_of
+from ostraka.backup.complete.lost import own_backups
+from ostraka.backup.complete.manifest import Manifest
+from ostraka.backup.complete.schedule import ClusterFlags
+from ostraka.backup.complete.survey import Survey, survey
 from ostraka.errors import OstrakaError
 from ostraka.files import WholeFile
 from ostraka.model.ids import SECOND

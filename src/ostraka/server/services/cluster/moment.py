@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
+from ostraka.backup.complete.moment import KeyspaceMoment, Moment
 from ostraka.backup.pages import framed
-from ostraka.backup.whole.moment import KeyspaceMoment, Moment
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.node.sharding.open_keyspace import OpenKeyspace

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from ostraka.backup.whole.manifest import Manifest, Part
-from ostraka.backup.whole.schedule import BackupRecord
-from ostraka.backup.whole.series import Writer, after_restore, next_save
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.manifest import Manifest, Part
+from ostraka.backup.complete.schedule import BackupRecord
+from ostraka.backup.complete.series import Writer, after_restore, next_save
+from ostraka.backup.complete.survey import Survey
 from ostraka.database.cluster import backup_series
 from ostraka.database.commands import Series, decode_command, encode
 from ostraka.database.digest import TrackedTable

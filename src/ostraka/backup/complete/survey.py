@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Final
 
-from ostraka.backup.whole.branches import Branch, branches_of, retired_series
-from ostraka.backup.whole.links import Chains
-from ostraka.backup.whole.locations import Archived, Location
-from ostraka.backup.whole.manifest import Manifest, read_manifests
-from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of
+from ostraka.backup.complete.branches import Branch, branches_of, retired_series
+from ostraka.backup.complete.links import Chains
+from ostraka.backup.complete.locations import Archived, Location
+from ostraka.backup.complete.manifest import Manifest, read_manifests
+from ostraka.backup.complete.names import INCOMPLETE, WHOLE, backup_of
 from ostraka.errors import StorageError
 
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
 
-from ostraka.backup.whole.manifest import Manifest, Upkeep
+from ostraka.backup.complete.manifest import Manifest, Upkeep
 
 HOUR: Final = 3600
 DAY: Final = 24 * HOUR

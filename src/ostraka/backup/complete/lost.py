@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from msgspec import UNSET
 
-from ostraka.backup.whole.manifest import Manifest
-from ostraka.backup.whole.schedule import ClusterFlags
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.manifest import Manifest
+from ostraka.backup.complete.schedule import ClusterFlags
+from ostraka.backup.complete.survey import Survey
 from ostraka.errors import StorageError
 
 _RANDOM_TOKEN: Final = re.compile("[0-9a-f]{16}")  # As `ostraka init` draws it.

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import NamedTuple
 
-from ostraka.backup.whole.manifest import MANIFEST, Manifest
-from ostraka.backup.whole.names import RETIRED, backup_of, member_of
+from ostraka.backup.complete.manifest import MANIFEST, Manifest
+from ostraka.backup.complete.names import RETIRED, backup_of, member_of
 from ostraka.database.commands import Series
 
 Manifests = Mapping[str, Manifest]

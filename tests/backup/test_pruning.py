@@ -10,8 +10,8 @@ from ostraka.api import etcd
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
 from ostraka.node.tasks.steps import Pause
+from ostraka.server.backup.pruning import RETRY_INTERVAL
 from ostraka.server.backup.series_writer import SeriesWriter
-from ostraka.server.backup.thinning import RETRY_INTERVAL
 from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.machines import Volume, bytes_in
@@ -24,7 +24,7 @@ GRACE_PERIOD = 20  # Seconds.
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "TemporaryFile", tempfile.NamedTemporaryFile)  # A volume counts only named files.
-    monkeypatch.setattr("ostraka.server.backup.thinning.GRACE_PERIOD", GRACE_PERIOD * SECOND)
+    monkeypatch.setattr("ostraka.server.backup.pruning.GRACE_PERIOD", GRACE_PERIOD * SECOND)
     # The room for merges varies by more than these small backups can free.
     monkeypatch.setattr("ostraka.storage.table.rocks.Compactor.backlog", lambda _: 0)
     with virtual_cluster(tmp_path) as cluster:

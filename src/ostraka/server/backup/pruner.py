@@ -10,18 +10,18 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from ostraka.backup.chains.checks import ChainChecks, CheckedFile
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.schedule import SeenBackups
+from ostraka.backup.complete.survey import Survey
 from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.room import BackupRoom, reports_same_space
 from ostraka.backup.keeping.rules import Rule
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.schedule import SeenBackups
-from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
-from ostraka.server.backup.regular import RegularBackups
+from ostraka.server.backup.pruning import OnThinned, Thinned
+from ostraka.server.backup.saver import RegularBackups
 from ostraka.server.backup.surveys import call_in_thread
-from ostraka.server.backup.thinning import OnThinned, Thinned
 from ostraka.server.process.config import BackupSettings
 
 _Result = TypeVar("_Result")

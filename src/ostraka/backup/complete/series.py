@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from ostraka.backup.whole.branches import is_in_past
-from ostraka.backup.whole.manifest import Manifest
-from ostraka.backup.whole.series_time import IDLE_INTERVAL
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.branches import is_in_past
+from ostraka.backup.complete.manifest import Manifest
+from ostraka.backup.complete.series_time import IDLE_INTERVAL
+from ostraka.backup.complete.survey import Survey
 from ostraka.database.commands import Series, SeriesParent
 
 RECENT_WRITERS: Final = 100

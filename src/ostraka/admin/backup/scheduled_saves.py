@@ -19,14 +19,14 @@ from ostraka.api.services import AT_REVISION, CHANGES_SINCE, UNCONFIRMED, WITH_M
 from ostraka.backup.chains.spool import spool_key
 from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, decode_page, pages_of, read_frames
 from ostraka.backup.chains.writer import ChainWriter, Meter
+from ostraka.backup.complete.locations import Directory, Location
+from ostraka.backup.complete.manifest import Manifest, Part
+from ostraka.backup.complete.moment import KeyspaceMoment
+from ostraka.backup.complete.names import file_name
+from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.etcd_file.contents import lease_row
 from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.room import BackupRoom, free_space
-from ostraka.backup.whole.locations import Directory, Location
-from ostraka.backup.whole.manifest import Manifest, Part
-from ostraka.backup.whole.moment import KeyspaceMoment
-from ostraka.backup.whole.names import file_name
-from ostraka.backup.whole.schedule import MemberSpace
 from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.whole.manifest import Manifest
+from ostraka.backup.complete.manifest import Manifest
 from ostraka.database.commands import Series
 from ostraka.files import WholeFile
 from ostraka.model.paths import is_url, s3_place

@@ -2,7 +2,7 @@
 
 Thinning only at a save would come too late: the next one may be an hour away, or the job of another member.
 
-Evidence: tests/clusters/test_shared_space.py, tests/backup/test_thinning.py.
+Evidence: tests/clusters/test_shared_space.py, tests/backup/test_pruning.py.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from ostraka.backup.whole.schedule import SeenBackups
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.schedule import SeenBackups
+from ostraka.backup.complete.survey import Survey
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant

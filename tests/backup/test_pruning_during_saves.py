@@ -7,12 +7,12 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
+from ostraka.backup.complete.locations import Directory
+from ostraka.backup.complete.series import Writer, next_save
+from ostraka.backup.complete.survey import survey
 from ostraka.backup.etcd_file.contents import newest_pairs
 from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.rules import Rule
-from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.series import Writer, next_save
-from ostraka.backup.whole.survey import survey
 from ostraka.database.commands import Put
 from tests.backup.chain_saver import ChainSaver, file_of
 

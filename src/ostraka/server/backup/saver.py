@@ -17,8 +17,7 @@ from msgspec.structs import replace
 
 from ostraka.backup.chains.checks import CheckedFile
 from ostraka.backup.chains.writer import WriterMemory
-from ostraka.backup.pages import framed
-from ostraka.backup.whole.schedule import (
+from ostraka.backup.complete.schedule import (
     CALL_TIMEOUT,
     JOB_VARIABLE,
     BackupJob,
@@ -29,8 +28,9 @@ from ostraka.backup.whole.schedule import (
     SaverOutput,
     read_record,
 )
-from ostraka.backup.whole.series import Writer
-from ostraka.backup.whole.survey import Survey
+from ostraka.backup.complete.series import Writer
+from ostraka.backup.complete.survey import Survey
+from ostraka.backup.pages import framed
 from ostraka.database.commands import Series
 from ostraka.database.mirror.actions import ReadChoice, ReadMirror
 from ostraka.errors import NotExecuted

@@ -4,7 +4,7 @@ MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a
 MEMBER-TIME-REVISION.db            the default keyspace
 MEMBER@KEYSPACE-TIME-REVISION.db
 MEMBER@BUCKET-TIME.jsonl
-MEMBER[@NAME]-TIME.*.zst           in place of these three, if it is incremental: see `whole.links`
+MEMBER[@NAME]-TIME.*.zst           in place of these three, if it is incremental: see `complete.links`
 MEMBER-TIME.unfinished             during the save; it has the `Series`, or else the id of the member's data directory
 MEMBER-TIME.evicted                while it is being deleted for lack of space
 MEMBER-TIME.retired                if an operator has retired the series that ends with this backup
@@ -18,7 +18,7 @@ from datetime import datetime
 from typing import Final
 from urllib.parse import quote
 
-from ostraka.backup.whole.manifest import Part
+from ostraka.backup.complete.manifest import Part
 
 WHOLE: Final = ".manifest.json"
 INCOMPLETE: Final = ".incomplete.json"

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from ostraka.backup.whole.locations import Archived, Location, in_parallel
+from ostraka.backup.complete.locations import Archived, Location, in_parallel
 from ostraka.database.commands import Series
 from ostraka.errors import Corruption, NewerFormat, StorageError
 from ostraka.text import decode_text

@@ -13,7 +13,7 @@ import pytest
 
 from ostraka.admin import Catalog, restore_backup
 from ostraka.admin.backup import restoring
-from ostraka.admin.backup.founding import let_found
+from ostraka.admin.backup.empty_cluster import let_found
 from ostraka.admin.reporter import LOG
 from ostraka.api.waiting import Consent
 from ostraka.backup.complete.locations import Directory
@@ -83,7 +83,7 @@ def test_a_script_gets_the_whole_backup_after_a_warning(tmp_path, is_shared):
 
 def test_an_operator_declines_and_follows_the_advice(tmp_path, monkeypatch):
     questions = []
-    monkeypatch.setattr("ostraka.cli.backup.founding.is_confirmed", questions.append)
+    monkeypatch.setattr("ostraka.cli.backup.empty_cluster.is_confirmed", questions.append)
     with virtual_cluster(tmp_path) as cluster:
         whole = outage(cluster, is_shared=True)
         lose_all(cluster)

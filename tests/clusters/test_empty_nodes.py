@@ -12,7 +12,7 @@ from ostraka.admin import Catalog
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.server.process.membership import founding
+from ostraka.server.process.membership import backup_search
 from ostraka.server.waiting.rule import Search
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
@@ -77,10 +77,12 @@ def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_
     save_now(nodes, N1)
     lose(nodes, N1)
     other = replace(config_of(N1), token="another cluster", await_restore=False, auto_restore=True)
-    assert founding.search(config_of(N1)).own and founding.search(other) == Search()
-    assert founding.search(replace(other, await_restore=True)).foreign
+    assert backup_search.search(config_of(N1)).own and backup_search.search(other) == Search()
+    assert backup_search.search(replace(other, await_restore=True)).foreign
     moved = replace(config_of(N1), initial_cluster={"n1": ("https://moved.invalid:2380",)})
-    assert founding.saved_members(moved, founding.search(moved))[0] == config_of(N1).initial_advertise_peer_urls
+    assert (
+        backup_search.saved_members(moved, backup_search.search(moved))[0] == config_of(N1).initial_advertise_peer_urls
+    )
     nodes.launch(N1, "--await-restore=false")
     nodes.wait(N1)
     until(lambda: has_finding(capfd, "has begun empty, but had data before"), "the loss is reported")
@@ -140,8 +142,8 @@ def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, 
     assert Catalog(place).choose().cluster != lost[0].cluster
     config = config_of(N1)
     config = replace(config, initial_cluster={"n1": config.initial_cluster["n1"]})
-    found = founding.search(replace(config, backups=replace(config.backups, directory=str(place))))
-    assert len(founding.saved_members(config, found)[0]) == 2
+    found = backup_search.search(replace(config, backups=replace(config.backups, directory=str(place))))
+    assert len(backup_search.saved_members(config, found)[0]) == 2
 
     assert run("put key later") == run("bucket create cart --type set") == run("bucket add cart ann tea") == 0
     lose(nodes, N3)

@@ -145,7 +145,7 @@ def test_the_commands_of_the_manual_work_on_the_defaults_of_init(tmp_path, monke
         if IS_SOAK:
             start_an_open_cluster(manual)
 
-    # `init` does not set up PBFT. tests/process/pbft/test_pbft_founding.py runs each line of these sections.
+    # `init` does not set up PBFT. tests/process/pbft/test_pbft_bootstrap.py runs each line of these sections.
     signing = [line for section in FOUNDING_SECTIONS for block in commands_of(section) for line in block]
     assert len(manual.texts("signing:")) == len(signing)
     assert not [each for each in manual.left if not re.match("|".join((*ELSEWHERE, *LONG * (not IS_SOAK))), each)]

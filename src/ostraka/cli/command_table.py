@@ -185,8 +185,10 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
             "retire": Command("backup.commands.retire", "let restores ignore a series of backups, or delete it"),
             "verify": Command("backup.commands.verify", "check that a backup can be restored"),
             "restore": Command("backup.commands.restore", "restore a backup into a running new cluster of any size"),
-            "start-empty": Command("backup.founding.start_empty", "open an empty cluster that waits beside backups"),
-            "acknowledge": Command("backup.founding.acknowledge", "clear the finding of an automatic restore"),
+            "start-empty": Command(
+                "backup.empty_cluster.start_empty", "open an empty cluster that waits beside backups"
+            ),
+            "acknowledge": Command("backup.empty_cluster.acknowledge", "clear the finding of an automatic restore"),
         },
         arguments=" [LOCATION] [options]",
         notes=f"LOCATION is a directory, or s3://BUCKET/PREFIX.\n{OPTIONS}",

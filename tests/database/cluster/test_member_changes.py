@@ -20,8 +20,8 @@ from ostraka.database.access.signed_commands import (
     WithdrawConsent,
 )
 from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.cluster.bootstrap import found_if_empty
 from ostraka.database.cluster.consent import MAX_STATEMENTS
-from ostraka.database.cluster.founding import found_if_empty
 from ostraka.database.cluster.member_changes import (
     CHANGE_CONSENT_LIFETIME,
     ListAgreedChanges,

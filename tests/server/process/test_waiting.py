@@ -15,7 +15,7 @@ from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.main import find_cluster
-from ostraka.server.process.membership import founding
+from ostraka.server.process.membership import backup_search
 from ostraka.server.process.membership.bootstrap import JoinInfo
 from ostraka.server.process.membership.discovery import EmptyMember
 from ostraka.server.process.server import hello_of
@@ -95,10 +95,12 @@ async def test_a_founder_without_a_leader_names_the_missing_member(config, capsy
 
 async def test_a_silent_location_is_reported_and_does_not_keep_the_process(config, monkeypatch):
     answers = threading.Event()
-    search = founding.search
-    monkeypatch.setattr(founding, "SEARCH_TIMEOUT", 0)
-    monkeypatch.setattr(founding, "search", lambda config, _: answers.wait() and search(config))
-    searches = founding.Searches(replace(config, await_restore=True, backups=BackupSettings(directory=config.data_dir)))
+    search = backup_search.search
+    monkeypatch.setattr(backup_search, "SEARCH_TIMEOUT", 0)
+    monkeypatch.setattr(backup_search, "search", lambda config, _: answers.wait() and search(config))
+    searches = backup_search.Searches(
+        replace(config, await_restore=True, backups=BackupSettings(directory=config.data_dir))
+    )
     await until(searches.last)
     assert "does not answer" in searches.last().failure and searches._thread.daemon
     answers.set()

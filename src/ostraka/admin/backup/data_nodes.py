@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from msgspec import UNSET, UnsetType
 
-from ostraka.admin.backup.founding import POLL_INTERVAL
+from ostraka.admin.backup.empty_cluster import POLL_INTERVAL
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
 from ostraka.backup.complete.manifest import SavedDataNodes

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.admin.backup.catalog import Backup, Catalog
-from ostraka.admin.backup.founding import begun_source, note_automatic_restore
+from ostraka.admin.backup.empty_cluster import begun_source, note_automatic_restore
 from ostraka.admin.backup.restoring import Restore
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
-from ostraka.admin.backup.founding import POLL_TIMEOUT, begun_source, let_found
+from ostraka.admin.backup.empty_cluster import POLL_TIMEOUT, begun_source, let_found
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter

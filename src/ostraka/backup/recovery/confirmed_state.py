@@ -26,7 +26,7 @@ from ostraka.consensus.pbft.messages import Committed, Kept, Prepared
 from ostraka.consensus.pbft.state import ExecutedBatches
 from ostraka.consensus.quorum import faulty
 from ostraka.database.call_journal import CallRecorder
-from ostraka.database.cluster.founding import found_if_empty
+from ostraka.database.cluster.bootstrap import found_if_empty
 from ostraka.database.machine import Database
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, Index

@@ -10,11 +10,11 @@ from typing import Final
 from rich.filesize import decimal
 
 from ostraka.admin import Backup, Catalog, retire_series, save_backup
-from ostraka.admin.backup.founding import let_found
+from ostraka.admin.backup.empty_cluster import let_found
 from ostraka.admin.backup.restoring import choose_and_restore
 from ostraka.api.waiting import Consent
 from ostraka.backup.complete.locations import Archived
-from ostraka.cli.backup import founding, progress
+from ostraka.cli.backup import empty_cluster, progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
@@ -131,19 +131,19 @@ def restore(arguments: Sequence[str]) -> int:
     source.add_argument(
         "--newest", action="store_true", help="let waiting members restore the newest backup in their --backup-dir"
     )
-    founding.add_without_option(parser)
+    empty_cluster.add_without_option(parser)
     parser.add_argument("--incomplete", action="store_true", help="accept a backup that lacks keyspaces or buckets")
     _add_choice_options(parser)
     options = parser.parse_args(arguments)
     if options.newest:
         if options.incomplete or options.from_cluster or options.series or options.to:
             parser.error("--newest leaves no choice: give a location instead")
-        return founding.restore_newest(options)
+        return empty_cluster.restore_newest(options)
 
     def choose(source: int) -> Backup:
         backup = _chosen(options, source)
         if backup._warning:
-            founding.confirm_older_backup()
+            empty_cluster.confirm_older_backup()
         return backup
 
     found = partial(let_found, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout)

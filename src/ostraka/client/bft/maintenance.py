@@ -3,7 +3,7 @@
 They describe the cluster as a whole, from one read that f + 1 members confirm. Sizes differ between members, so
 the status has the medians of their claims.
 
-Evidence: tests/process/pbft/test_pbft_founding.py.
+Evidence: tests/process/pbft/test_pbft_bootstrap.py.
 """
 
 from __future__ import annotations

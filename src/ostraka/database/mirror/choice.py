@@ -1,6 +1,6 @@
 """The stored answer to a lost cluster's question: restore a backup, or begin empty? (docs/decisions/0078)
 
-Evidence: tests/mirror/test_choice_of_founding.py.
+Evidence: tests/mirror/test_bootstrap_choice.py.
 """
 
 from __future__ import annotations

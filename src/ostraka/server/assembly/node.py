@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.cluster.founding import found_if_empty
+from ostraka.database.cluster.bootstrap import found_if_empty
 from ostraka.database.commands import Failure, MemberInfo, encode
 from ostraka.errors import (
     Corruption,

@@ -21,7 +21,7 @@ from ostraka.backup.restoring.restore import Restored, fill
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
 from ostraka.database.call_journal import ENVELOPE, EXACT, JOURNAL, OBJECT_ROWS, SAVE
-from ostraka.database.cluster.founding import found as found_cluster
+from ostraka.database.cluster.bootstrap import found as found_cluster
 from ostraka.database.commands import ReadStatus
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError

@@ -42,7 +42,7 @@ from ostraka.server.connections.detector import ProtocolDetector
 from ostraka.server.connections.listener import Listener
 from ostraka.server.monitoring.needed_room import needed_room
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.membership import founding
+from ostraka.server.process.membership import backup_search
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.tasks.disk_space import free_bytes
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
@@ -108,7 +108,7 @@ class RegularBackups:
 
     def end_founding(self) -> None:
         with suppress(OSError):  # The next start comes to the same result.
-            founding.end(self._config)
+            backup_search.end(self._config)
 
     def _job(self, time: float, heard: list[str]) -> BackupJob:
         """A job without its endpoint and token."""

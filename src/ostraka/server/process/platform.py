@@ -35,7 +35,7 @@ from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.loop_clock import LoopClock
-from ostraka.server.process.membership import bootstrap, founding
+from ostraka.server.process.membership import backup_search, bootstrap
 from ostraka.server.process.membership.adoption import adopt_etcd_data
 from ostraka.server.process.resources import (
     background_threads,
@@ -115,7 +115,7 @@ class ServerPlatform(Platform):
         thread = PasswordThread(loop.call_soon_threadsafe)
         closers.append(thread.close)
         self.run_in_thread = thread.run
-        self.lost_backup = founding.pending(config)
+        self.lost_backup = backup_search.pending(config)
         self._ca_file: Final = config.client_tls.trusted_ca_file
         self.revoked_keys = read_revoked(self._ca_file.parent) if self._ca_file else {}
 

@@ -4,7 +4,7 @@ Each empty member tells the others what it knows, in a `Notice`. The founders ar
 They found only if all are empty, since a silent member may have the data. If the cluster has run before, they also need
 `--auto-restore` or an operator's consent.
 
-Evidence: tests/server/process/membership/test_founding_rule.py. Design: docs/decisions/0078.
+Evidence: tests/server/process/membership/test_bootstrap_rule.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import pytest
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process.config import BackupSettings
-from ostraka.server.process.membership import bootstrap, discovery, founding, members_file
+from ostraka.server.process.membership import backup_search, bootstrap, discovery, members_file
 from ostraka.server.process.membership.discovery import discover
 from ostraka.server.process.server import hello_of
 from ostraka.server.waiting import ports
@@ -173,7 +173,7 @@ async def test_a_call_during_the_search_for_backups_counts(tmp_path, monkeypatch
     alone = {"initial_cluster": {config.name: config.listen_peer_urls}, "auto_join": True, "auto_restore": True}
     config = msgspec.structs.replace(config, **alone, backups=BackupSettings(directory=tmp_path))
     may_end = threading.Event()
-    monkeypatch.setattr(founding, "search", lambda config, _: may_end.wait() and Search())
+    monkeypatch.setattr(backup_search, "search", lambda config, _: may_end.wait() and Search())
     waiting = asyncio.create_task(discover(config, hello_of(config)))
     async with Run(caller):
         await until(lambda: "has called" in caplog.text)
@@ -217,7 +217,7 @@ async def test_founders_learn_of_a_replacement_from_the_backup_that_only_the_new
     present = [*[listing(each, first, second, removed) for each in (first, second)], listing(new, first, second, new)]
     voters = tuple(each.listen_peer_urls[0] for each in present)
     saved = Search((Tip("backup", 1e9),), is_automatic=True, cluster=f"{present[0].cluster_id:x}", voters=voters)
-    monkeypatch.setattr(founding, "search", lambda config, _: saved if config.existing else Search())
+    monkeypatch.setattr(backup_search, "search", lambda config, _: saved if config.existing else Search())
     waiting = [asyncio.create_task(discover(each, hello_of(each))) for each in present]
     done, _ = await asyncio.wait(waiting, timeout=TEST_TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
     assert {each.peer_urls[0] for each in done.pop().result().members} == {*voters}

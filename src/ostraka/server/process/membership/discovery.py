@@ -25,7 +25,7 @@ from ostraka.model.ids import SECOND
 from ostraka.server.connections.ports import Ports
 from ostraka.server.process import loop_clock
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.membership import bootstrap, founding, identity, members_file
+from ostraka.server.process.membership import backup_search, bootstrap, identity, members_file
 from ostraka.server.process.membership.bootstrap import JoinInfo
 from ostraka.server.waiting import rule
 from ostraka.server.waiting.peers import MAX_ASKED_URLS, Peers
@@ -79,7 +79,7 @@ class EmptyMember:
         )
         self._inquiry: Final = bootstrap.Inquiry(config, hello, self._credentials)
         self._peers: Final = stack.enter_context(closing(Peers(config, self._inquiry)))
-        self._searches: Final = founding.Searches(config)
+        self._searches: Final = backup_search.Searches(config)
         self._callers: Final[list[str]] = []
         self._record: Final = self._read_record()
         self._recall_callers()
@@ -93,13 +93,13 @@ class EmptyMember:
             return members_file.Record(config.token, [])
         path = members_file.beside(config.config_file)
         record = members_file.read(path, config.token)
-        later = founding.unlisted(config, record.peer_urls)
+        later = backup_search.unlisted(config, record.peer_urls)
         if later:
             log.warning("%s also names the members at %s, so they are asked, too", path, ", ".join(later))
-        if not founding.is_among(config, record.peer_urls):  # It is a copy from a cluster at other addresses.
+        if not backup_search.is_among(config, record.peer_urls):  # It is a copy from a cluster at other addresses.
             return replace(record, removed=[])
         self._inquiry.urls.extend(later)
-        return replace(record, removed=[*record.removed, *founding.replaced(config, record.peer_urls)])
+        return replace(record, removed=[*record.removed, *backup_search.replaced(config, record.peer_urls)])
 
     def _listen(self, stack: ExitStack) -> TcpNetwork:
         closers: list[Callable[[], object]] = []
@@ -127,7 +127,7 @@ class EmptyMember:
         config, url = self._config, hello.member_url
         if config.node_key is not None or not is_valid(url):  # With PBFT, the caller may lie.
             return
-        is_meant = is_valid(hello.called_url) and founding.is_among(config, [hello.called_url])
+        is_meant = is_valid(hello.called_url) and backup_search.is_among(config, [hello.called_url])
         # After a recovery, the cluster has another id than the flags give. With `--auto-join`, it checks the token.
         if (config.auto_join and is_meant) or hello.cluster == config.cluster_id:
             self._add_caller(url)
@@ -156,9 +156,9 @@ class EmptyMember:
         moment, the sole founder of a grown cluster would hear of no other member, and found a second cluster.
         """
         config = self._config
-        others = [each.peer_urls for each in joined.members if not founding.is_among(config, each.peer_urls)]
+        others = [each.peer_urls for each in joined.members if not backup_search.is_among(config, each.peer_urls)]
         urls = [url for each in others for url in each[:1] if is_valid(url)]
-        if founding.unlisted(config, urls) == urls and set(urls).isdisjoint(self._record.peer_urls):
+        if backup_search.unlisted(config, urls) == urls and set(urls).isdisjoint(self._record.peer_urls):
             make_directories(config.data_dir.absolute())
             members_file.write(config.data_dir / CALLERS_FILE, config.token, urls)
 
@@ -178,7 +178,7 @@ class EmptyMember:
         searches = [search, *[each.search for each in self._peers.answers.values() if isinstance(each, Notice)]]
         with_backups = [each for each in searches if each and each.own]
         newest = max(with_backups, key=lambda each: max(tip.saved_at for tip in each.own), default=Search())
-        saved, replaced = founding.saved_members(config, newest)
+        saved, replaced = backup_search.saved_members(config, newest)
         return Notice(
             config.name,
             config.initial_advertise_peer_urls,
@@ -233,13 +233,13 @@ class EmptyMember:
                 return self._begin(replace(joined, is_founder=True))
             if joined.cluster == config.cluster_id and not config.existing:
                 return self._begin(joined)
-        founding.end(config)  # An earlier start may have been interrupted.
+        backup_search.end(config)  # An earlier start may have been interrupted.
         return joined
 
     async def _apply(self, url: str, joined: JoinInfo) -> Finding:
         """Ask one member to add this one, in place of any member at its address."""
         config, now = self._config, loop_clock.now() / SECOND
-        is_replacement = any(founding.is_among(config, each.peer_urls) for each in joined.members)
+        is_replacement = any(backup_search.is_among(config, each.peer_urls) for each in joined.members)
         if is_replacement and now < self._replaced_from:
             return waits_for(
                 "its volume, since those of other members have come late",
@@ -275,7 +275,7 @@ class EmptyMember:
             notice = self._peers.answers.get(url)
             if url in self._peers.founded or not isinstance(notice, Notice):
                 continue
-            if not founding.is_among(self._config, (*notice.listed, *notice.members, *notice.removed)):
+            if not backup_search.is_among(self._config, (*notice.listed, *notice.members, *notice.removed)):
                 await self._send_application(url)
 
     def _found(self) -> JoinInfo | Finding | None:
@@ -326,5 +326,5 @@ class EmptyMember:
             search = self._searches.last()
             if search is None:
                 return waits_for("its search for backups", "check that --backup-dir answers")
-            founding.begin(config, search, self._proposed.get(founded.cluster))
+            backup_search.begin(config, search, self._proposed.get(founded.cluster))
         return None if founded.cluster == config.cluster_id and not config.existing else founded

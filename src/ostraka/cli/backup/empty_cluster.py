@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 
-from ostraka.admin.backup import founding
+from ostraka.admin.backup import empty_cluster
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import NEWER_INCOMPLETE, Consent
 from ostraka.cli.backup.progress import TERMINAL
@@ -28,8 +28,8 @@ def start_empty(arguments: Sequence[str]) -> int:
     add_without_option(parser)
     options = parser.parse_args(arguments)
     with _open(options) as client:
-        founding.let_found(client, Consent(options.without), TERMINAL, founding.step_timeout(client))
-        founding.choose(client, Choice.EMPTY)
+        empty_cluster.let_found(client, Consent(options.without), TERMINAL, empty_cluster.step_timeout(client))
+        empty_cluster.choose(client, Choice.EMPTY)
     print_result(options.output, "the cluster has begun without data; earlier backups are kept", choice="empty")
     return DONE
 
@@ -54,10 +54,10 @@ def restore_newest(options: argparse.Namespace) -> int:
 
     with _open(options) as client:
         consent = Consent(options.without, needs_backup=True)
-        founding.let_found(client, consent, TERMINAL, founding.step_timeout(client), review)
+        empty_cluster.let_found(client, consent, TERMINAL, empty_cluster.step_timeout(client), review)
         # The members may have had a consent before their search ended, from this command or from an earlier one.
-        review(founding.restore_findings(client))
-        report = founding.restore_newest(client)
+        review(empty_cluster.restore_findings(client))
+        report = empty_cluster.restore_newest(client)
     print_result(options.output, printable(report), choice="newest", report=report)
     return DONE
 
@@ -73,14 +73,14 @@ def acknowledge(arguments: Sequence[str]) -> int:
     parser = command_parser("backup acknowledge", "Clear the finding that --auto-restore has restored a backup.")
     options = parser.parse_args(arguments)
     with _open(options) as client:
-        founding.choose(client, Choice.ACKNOWLEDGED)
+        empty_cluster.choose(client, Choice.ACKNOWLEDGED)
     print_result(options.output, "the automatic restore is acknowledged", choice="acknowledged")
     return DONE
 
 
 def _open(options: argparse.Namespace) -> Client:
     with open_client(options) as given:
-        return another_client(given, keyspace="", timeout=founding.step_timeout(given))
+        return another_client(given, keyspace="", timeout=empty_cluster.step_timeout(given))
 
 
 def add_without_option(parser: argparse.ArgumentParser) -> None:

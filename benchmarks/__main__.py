@@ -13,7 +13,7 @@ import signal
 import sys
 from types import ModuleType
 
-from benchmarks import rows
+from benchmarks import suite
 from benchmarks.harness.cluster import DATA
 from benchmarks.harness.driver import LoadFailed, Missing
 from benchmarks.harness.options import progress
@@ -22,11 +22,11 @@ from benchmarks.harness.usage import IN_MEMORY, describe_machine, is_machine_bus
 from ostraka.cli.serve.settings import TEST_VARIABLES
 from ostraka.harness.cluster import ClusterFailed
 
-ROWS = [module.name.replace("_", "-") for module in pkgutil.iter_modules(rows.__path__)]
+ROWS = [module.name.replace("_", "-") for module in pkgutil.iter_modules(suite.__path__)]
 
 
 def module_of(row: str) -> ModuleType:
-    return importlib.import_module(f"{rows.__name__}.{row.replace('-', '_')}")
+    return importlib.import_module(f"{suite.__name__}.{row.replace('-', '_')}")
 
 
 def check_conditions() -> None:

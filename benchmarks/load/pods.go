@@ -1,4 +1,4 @@
-// The requests of three API servers of Kubernetes for its pods. rows/pods.py names them, and measures the member.
+// The requests of three API servers of Kubernetes for its pods. suite/pods.py names them, and measures the member.
 
 package main
 

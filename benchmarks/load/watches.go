@@ -1,4 +1,4 @@
-// Conditional updates under watches with previous values, as Kubernetes' API servers make them. See rows/watches.py.
+// Conditional updates under watches with previous values, as Kubernetes' API servers make them. See suite/watches.py.
 
 package main
 

@@ -5,7 +5,7 @@ from benchmarks.harness.driver import LoadFailed, Missing
 from benchmarks.harness.jobs import JobResult
 from benchmarks.ordinary.builds import find_build, find_uncompiled
 from benchmarks.ordinary.verdict import Run, Verdict, judge, regressions
-from benchmarks.rows.regressions import UNFINISHED, compare, print_summary
+from benchmarks.suite.regressions import UNFINISHED, compare, print_summary
 
 
 def run(cpu=2.0, megabytes=10.0, lists=0, puts=0, median=0.03):

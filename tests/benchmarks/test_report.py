@@ -25,7 +25,7 @@ from benchmarks.harness.report import (
 )
 from benchmarks.harness.synccheck import Seen, parse_calls, verdict
 from benchmarks.harness.usage import Usage, cpu_us, family, file_system, memory_kib, metric
-from benchmarks.rows.etcd import parse_rows
+from benchmarks.suite.etcd import parse_rows
 
 PUT = Row("put-64", "put", 64)
 GET = Row("get-64", "get", 64)

@@ -12,7 +12,7 @@ one cache can serve the whole process.
 - So are the two numbers of a request in a session, as our client sends them. They are added to a copy of the head.
 
 Evidence: tests/transport/http2/test_header_cache.py, and the fuzz target `headers`: the cache changes no result.
-          benchmarks/rows/http2.py measures it.
+          benchmarks/suite/http2.py measures it.
 """
 
 from __future__ import annotations

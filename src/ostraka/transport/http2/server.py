@@ -5,7 +5,7 @@ Departs:  the first replies on a connection put two header fields into the clien
           `content-type: application/grpc` and `grpc-status: 0`. Later replies refer to them, so their headers take two
           bytes and their trailers one, and the client decodes them quickly. The table gets no other fields.
 Evidence: tests/transport/http2/test_server_protocol.py, test_pair.py, test_grpcio.py (with grpc's own client).
-          A unary call takes 3.3 µs of CPU time interpreted, or 7 µs with a timeout (benchmarks/rows/http2.py).
+          A unary call takes 3.3 µs of CPU time interpreted, or 7 µs with a timeout (benchmarks/suite/http2.py).
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.harness.options import new_parser
-from benchmarks.rows.http2 import block
+from benchmarks.suite.http2 import block
 from ostraka.api import etcd
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process.config import ServerConfig

@@ -26,8 +26,8 @@ from benchmarks.harness.driver import POSTPONED_WITHIN, Missing
 from benchmarks.harness.options import fraction, new_parser, positive_int
 from benchmarks.harness.systems import find_etcd, find_ostraka
 from benchmarks.harness.usage import await_idle, node_cpu_us
-from benchmarks.rows.large_data import GB, MAX_MEMORY, NOISE
-from benchmarks.rows.large_values import SPLITS, io_megabytes
+from benchmarks.suite.large_data import GB, MAX_MEMORY, NOISE
+from benchmarks.suite.large_values import SPLITS, io_megabytes
 from ostraka.client import AsyncClient, ModRevision, Put
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import MemberProcess

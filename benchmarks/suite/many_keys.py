@@ -22,7 +22,7 @@ from benchmarks.harness.options import new_parser, positive_int
 from benchmarks.harness.restoring import run
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import await_idle, memory_kib, node_cpu_us
-from benchmarks.rows.large_data import GB, JOB_TIMEOUT, MEMBER, disk_bytes
+from benchmarks.suite.large_data import GB, JOB_TIMEOUT, MEMBER, disk_bytes
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.harness.cluster import MemberProcess, choose_addresses

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from benchmarks.harness.cluster import REPOSITORY
 from benchmarks.harness.options import new_parser
-from benchmarks.rows.checkers import moments
+from benchmarks.suite.checkers import moments
 
 SOURCE: Final = REPOSITORY / "benchmarks" / "porcupine"
 TIMED: Final = """\

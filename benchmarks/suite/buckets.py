@@ -16,7 +16,7 @@ from benchmarks.harness.driver import VALUE_BYTES, Driver, build
 from benchmarks.harness.options import new_parser, positive, positive_int, progress
 from benchmarks.harness.report import UNKNOWN, Results, Row, milliseconds, rate, table
 from benchmarks.harness.systems import find_ostraka
-from benchmarks.rows.etcd import describe
+from benchmarks.suite.etcd import describe
 from ostraka.api import etcd
 from ostraka.client import Client
 

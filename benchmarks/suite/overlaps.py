@@ -15,7 +15,7 @@ from benchmarks.harness.driver import Driver, build, equal_splits
 from benchmarks.harness.options import new_parser, positive, positive_int
 from benchmarks.harness.report import Sample
 from benchmarks.harness.systems import find_ostraka
-from benchmarks.rows.sharded_writes import Load, measure
+from benchmarks.suite.sharded_writes import Load, measure
 
 GROUPS = 3
 CALLERS = 100

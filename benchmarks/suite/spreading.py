@@ -20,7 +20,7 @@ from benchmarks.harness.driver import Driver, build, equal_splits, valid
 from benchmarks.harness.options import new_parser, positive, positive_int
 from benchmarks.harness.report import Row
 from benchmarks.harness.systems import find_ostraka
-from benchmarks.rows.scale_out import GROUP_KEYS, SETTLING_SECONDS, owners
+from benchmarks.suite.scale_out import GROUP_KEYS, SETTLING_SECONDS, owners
 
 SIZE = 6
 KEYS = SIZE * GROUP_KEYS

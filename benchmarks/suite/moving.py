@@ -15,7 +15,7 @@ from benchmarks.harness.driver import KEYS, Driver, LoadFailed, build, equal_spl
 from benchmarks.harness.options import new_parser, positive, positive_int
 from benchmarks.harness.report import Row
 from benchmarks.harness.systems import find_ostraka
-from benchmarks.rows.scale_out import SETTLING_SECONDS, ZONES
+from benchmarks.suite.scale_out import SETTLING_SECONDS, ZONES
 
 GROUPS = 5
 CALLERS = 256

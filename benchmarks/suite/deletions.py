@@ -16,7 +16,7 @@ from benchmarks.harness.cluster import Cluster, until
 from benchmarks.harness.options import new_parser
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import metric
-from benchmarks.rows.pauses import HEADER, put, row
+from benchmarks.suite.pauses import HEADER, put, row
 from ostraka.client import AsyncClient, Client, Put, Txn
 from ostraka.errors import OstrakaError
 

@@ -10,7 +10,7 @@ from benchmarks.harness.driver import Driver, build
 from benchmarks.harness.options import new_parser, positive, positive_int, progress
 from benchmarks.harness.report import Row, Sample
 from benchmarks.harness.systems import find_ostraka
-from benchmarks.rows.failover import LEASE
+from benchmarks.suite.failover import LEASE
 
 WAYS: dict[str, tuple[str, ...]] = {"ReadIndex": (), "lease": LEASE}
 READS = (

@@ -32,7 +32,7 @@ from benchmarks.harness.options import new_parser, positive_int, progress
 from benchmarks.harness.service_load import Request, requests_of_round, send_all
 from benchmarks.harness.slices import ratio_cell
 from benchmarks.harness.usage import IN_MEMORY, cpu_us, file_system
-from benchmarks.rows.postgresql import find_pg_ctl, postgresql
+from benchmarks.suite.postgresql import find_pg_ctl, postgresql
 from ostraka.harness.cluster import free_ports
 
 STORES = {"none": "no store", "sqlite": "SQLite", "postgresql": "PostgreSQL", "directory": "a directory"}

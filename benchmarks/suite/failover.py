@@ -17,7 +17,7 @@ from typing import NamedTuple
 from benchmarks.harness.cluster import NODES, Cluster, System, until
 from benchmarks.harness.options import new_parser, positive_int, progress
 from benchmarks.harness.systems import find_etcd, find_ostraka
-from benchmarks.rows.engines import size_of
+from benchmarks.suite.engines import size_of
 from ostraka.client import Client
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import OstrakaError

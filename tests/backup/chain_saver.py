@@ -69,7 +69,7 @@ class ChainSaver:
         job = BackupJob(self.location, self.keep, member, str(path), self.time.timestamp(), [], "", "")
         cache = self._caches.setdefault(member, SaverCache())
         cache.manifests = self._found.manifests
-        self.text = regular.save_regular(
+        self.text = regular.save_scheduled(
             replace(job, series=self.series, is_incremental=True, period=self.period, member_space=self.member_space),
             cache,
         )

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup.regular import save_regular
+from ostraka.admin.backup.regular import save_scheduled
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.complete.manifest import Manifest, Origin, Part
 from ostraka.backup.complete.schedule import BackupJob, read_record
@@ -34,7 +34,7 @@ class Saver:
         for hour in hours:
             self.time = MIDNIGHT + timedelta(hours=hour)
             own = self.keep, member, str(self.directory / disk), self.time.timestamp()
-            text = save_regular(BackupJob(str(self.place), *own, heard, "unix://never-called", "", **fields))
+            text = save_scheduled(BackupJob(str(self.place), *own, heard, "unix://never-called", "", **fields))
         return text
 
     def disk_usage(self, path):

@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup.regular import save_regular
+from ostraka.admin.backup.regular import save_scheduled
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.api import etcd
 from ostraka.backup.complete.schedule import BackupJob
@@ -128,7 +128,7 @@ async def test_a_regular_backup_has_the_present_keys_and_no_history(tmp_path):
                 )
         for place, saver in ((tmp_path / "remote", member), (tmp_path / "local", node)):
             job = BackupJob(str(place), 1, "m", str(tmp_path / "record"), 0, [], saver.url, "")
-            await asyncio.to_thread(save_regular, job)
+            await asyncio.to_thread(save_scheduled, job)
             for part in parts_of(place):
                 file, (last, pairs) = open_backup(place / part.file), wanted.get(part.name)
                 assert sorted((each.key, each.mod_revision, each.version) for each in newest_pairs(file)) == pairs

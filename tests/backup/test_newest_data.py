@@ -13,7 +13,7 @@ import pytest
 
 from ostraka.admin import Catalog, restore_backup
 from ostraka.admin.backup import restoring
-from ostraka.admin.backup.empty_cluster import let_found
+from ostraka.admin.backup.empty_cluster import allow_bootstrap
 from ostraka.admin.reporter import LOG
 from ostraka.api.waiting import Consent
 from ostraka.backup.complete.locations import Directory
@@ -92,7 +92,7 @@ def test_an_operator_declines_and_follows_the_advice(tmp_path, monkeypatch):
             assert "--incomplete`" in cluster.run("backup", "restore", source, code=1)
         assert len(questions) == 2 and not any(tmp_path.glob("n?/identity"))
 
-        let_found(cluster.client(), Consent(), LOG)  # As a command does that is killed before its order.
+        allow_bootstrap(cluster.client(), Consent(), LOG)  # As a command does that is killed before its order.
         shown = cluster.run("backup", "restore", "--newest", code=1)
         cluster.run(*shlex.split(re.search("`ostraka ([^`]* --incomplete)`", shown)[1]))
         assert len(questions) == 3 and value_in(cluster) == b"during"

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from ostraka.admin.backup import saving
-from ostraka.admin.backup.regular import save_regular
+from ostraka.admin.backup.regular import save_scheduled
 from ostraka.admin.undo import plan, writing
 from ostraka.api import etcd
 from ostraka.backup.complete.schedule import BackupJob
@@ -161,7 +161,7 @@ def test_a_backup_is_of_this_cluster_and_from_before_the_mistake(client, ostraka
         with pytest.MonkeyPatch.context() as patch:
             if cluster:
                 patch.setattr(saving, "cluster_of", lambda client: cluster)
-            save_regular(job)
+            save_scheduled(job)
 
     place, times = tmp_path / "backups", count(10**9)
     client.put("real", "stale")
@@ -189,7 +189,7 @@ def test_the_newest_backup_is_not_taken_after_a_larger_loss(client, ostraka, nod
         return ostraka("undo", prefix, "--backup", tmp_path / "backups", "--yes", *options)
 
     def save(time):
-        save_regular(BackupJob(str(tmp_path / "backups"), 9, "a", str(tmp_path / "a"), time, [], node, ""))
+        save_scheduled(BackupJob(str(tmp_path / "backups"), 9, "a", str(tmp_path / "a"), time, [], node, ""))
 
     keys = {prefix: [f"{prefix}/{number}" for number in range(5)] for prefix in ("deleted", "wrong", "busy", "same")}
     for key in chain(*keys.values()):

@@ -61,7 +61,7 @@ def set_up_and_restore(manual):
         check_compaction(manual, server)
         manual.run(PAGE + "backup save")
         newest = write_objects(server)
-        await_regular_backup(manual, server)
+        await_scheduled_backup(manual, server)
     for source, expected in (("--newest", newest), ("/mnt/", saved)):
         last_revision = present_revision()
         manual.nodes.kill(*MEMBERS)
@@ -228,7 +228,7 @@ def await_denial(manual, server, text):
     assert any("permission denied" in line and "'kubernetes'" in line and text in line for line in lines)
 
 
-def await_regular_backup(manual, server):
+def await_scheduled_backup(manual, server):
     """Wait for two more backups, since the first may have begun before the last write."""
 
     def count():

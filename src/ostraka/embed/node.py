@@ -34,7 +34,7 @@ from ostraka.embed.classes.program import code_of
 from ostraka.embed.marks import Replicable
 from ostraka.embed.options import converted
 from ostraka.embed.replica.objects import ReplicatedObjects
-from ostraka.embed.replica.witness import Witness
+from ostraka.embed.replica.outcome_record import OutcomeRecord
 from ostraka.embed.workers import Worker
 from ostraka.errors import ConfigurationError, NotExecuted, Unavailable
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
@@ -237,7 +237,7 @@ class Node:
         self._client: AsyncClient | None = None
         self._worker: Worker | None = None
         self._has_seen_database = False
-        self._witness: Witness | None = None
+        self._outcome_record: OutcomeRecord | None = None
         self._new_files: NewFiles | None = None  # A node also has files beside those of its `Server`.
         self._queue: CallQueue | None = None
         self._server: Server | None = None
@@ -303,7 +303,7 @@ class Node:
         if self._client is not None:
             raise NotExecuted("this node was started before: create another one")
         # The program may start the other founders only after this call. Meanwhile, a worker lets its calls wait.
-        in_background = _waits_for_founders(self._config)
+        in_background = _waits_for_initial_members(self._config)
         self._is_shared = self._is_shared or in_background
         self._process = os.getpid()
         note_address(self.data_dir)
@@ -353,10 +353,10 @@ class Node:
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
         joined = await find_cluster(config)
-        self._witness = witness = Witness(
+        self._outcome_record = outcome_record = OutcomeRecord(
             self.data_dir / OUTCOME_RECORD_FILE, self._definitions, self._code, self._replay
         )
-        is_edited = witness.has_other_code
+        is_edited = outcome_record.has_other_code
         server = Server(loop, config, joined, make_application=self._make_application, environment={})
         self._check_server(server)
         queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
@@ -368,7 +368,7 @@ class Node:
         self._previous_handler = loop.get_exception_handler()
         loop.set_exception_handler(self._on_exception)
         self._running = loop.create_task(self._run(server, queue))
-        self._running.add_done_callback(lambda _: witness.close())
+        self._running.add_done_callback(lambda _: outcome_record.close())
         if len(server.group.status().everyone) == 1:
             await self._wait_for_member(server, queue)
             if self._objects:
@@ -395,7 +395,9 @@ class Node:
         """A subclass may close the server before it runs, and raise the reason."""
 
     def _make_application(self, table: TrackedTable, byzantine: bool) -> ReplicatedObjects:
-        return ReplicatedObjects(self._definitions, table, byzantine, code=self._code, witness=self._witness)
+        return ReplicatedObjects(
+            self._definitions, table, byzantine, code=self._code, outcome_record=self._outcome_record
+        )
 
     async def _take_objects(self, queue: CallQueue) -> None:
         """Wait until a member that is alone executes calls. Raises the reason why its code can't."""
@@ -431,7 +433,7 @@ class Node:
         while self._objects and deploys.is_on and not deploys.may_continue_rollout():
             if clocks.monotonic() >= next_warning:
                 next_warning += self._timeout
-                log.warning("this member is not ready, since %s", deploys.obstacle() or "it has no quorum")
+                log.warning("this member is not ready, since %s", deploys.blocker() or "it has no quorum")
             await _pause(queue)
 
     async def _wait_for_member(self, server: Server, queue: CallQueue) -> None:
@@ -554,7 +556,7 @@ def _starts_empty(config: ServerConfig) -> bool:
     return not has_others and not config.restores_backups
 
 
-def _waits_for_founders(config: ServerConfig) -> bool:
+def _waits_for_initial_members(config: ServerConfig) -> bool:
     """True for a new member that asks its peers before it founds a cluster with them."""
     return config.asks_before_start and not config.existing and len(config.initial_cluster) > 1 and is_new(config)
 

@@ -20,7 +20,7 @@ from ostraka.database.access.signed_commands import (
     WithdrawConsent,
 )
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.cluster.bootstrap import found_if_empty
+from ostraka.database.cluster.bootstrap import bootstrap_if_empty
 from ostraka.database.cluster.consent import MAX_STATEMENTS
 from ostraka.database.cluster.member_changes import (
     CHANGE_CONSENT_LIFETIME,
@@ -59,7 +59,7 @@ def four():
     """The cluster of a founding file, in which no voter has announced a version yet."""
     four = Changing(upgraded=())
     four.table = DictTable()
-    found_if_empty(four.table, {"ann": key_of(ANN)})
+    bootstrap_if_empty(four.table, {"ann": key_of(ANN)})
     four.restart()
     return four
 
@@ -77,7 +77,7 @@ def test_a_founded_cluster_has_users_before_its_first_entry(four):
     assert four.do(1, c.Put(b"k")) == four.send(STRANGER, OpenSession(1)) == errors.USER_EMPTY
     assert four.sign(ANN, c.Put(b"k")) == c.PutDone(2)
     four.agree(c.UserDelete("ann"))
-    found_if_empty(four.table, {"ann": key_of(ANN)})
+    bootstrap_if_empty(four.table, {"ann": key_of(ANN)})
     four.restart()
     assert four.sign(ANN, c.Put(b"k")) == errors.USER_EMPTY
 

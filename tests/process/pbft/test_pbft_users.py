@@ -58,7 +58,7 @@ def check_member_changes(cluster):
     until(lambda: as_owner(cluster, "n2", add, second).returncode == 0, "the member is added", cluster)
 
 
-def check_whole_backup(cluster, location):
+def check_complete_backup(cluster, location):
     saved = as_owner(cluster, "n3", f"backup save {location} --timeout={DURING_FAULTS}")
     assert saved.returncode == 0 and "unconfirmed" not in saved.stderr, saved.stderr
     with_password = ostraka(cluster.endpoints, "backup", "restore", str(location), "--user=root:secret")
@@ -101,5 +101,5 @@ def test_users_are_keys_and_organisations_decide_together(start, tmp_path):
         assert ann.save_backup(tmp_path / "backup.db") and key.encode() in (tmp_path / "backup.db").read_bytes()
     with_raft = run([*OSTRAKA, "snapshot", "restore", f"{tmp_path}/backup.db", f"--data-dir={tmp_path}/restored"])
     assert "nobody could log in" in with_raft.stderr
-    check_whole_backup(cluster, tmp_path / "whole")
+    check_complete_backup(cluster, tmp_path / "whole")
     check_member_changes(cluster)

@@ -29,12 +29,12 @@ from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TlsError
 from ostraka.mirror.clusters import Target
 from ostraka.text import printable
 
-FOUNDING_TIMEOUT: Final = 20.0  # Seconds for each step of a founding, unless the client's timeout is longer.
+BOOTSTRAP_TIMEOUT: Final = 20.0  # Seconds for each step of a founding, unless the client's timeout is longer.
 POLL_INTERVAL: Final = 0.25  # Seconds.
 POLL_TIMEOUT: Final = 1.0  # Seconds.
 
 
-def let_found(
+def allow_bootstrap(
     client: Client,
     consent: Consent,
     reporter: Reporter,
@@ -77,12 +77,12 @@ def let_found(
 
 
 def step_timeout(client: Client) -> float:
-    return max(FOUNDING_TIMEOUT, calls_of(client).timeout)
+    return max(BOOTSTRAP_TIMEOUT, calls_of(client).timeout)
 
 
 def _await_version(client: Client) -> bool:
     """Give a new cluster time to raise its command version. True if it can store a choice. Raises OstrakaError."""
-    deadline = time.monotonic() + FOUNDING_TIMEOUT
+    deadline = time.monotonic() + BOOTSTRAP_TIMEOUT
     while not Feature.FOUNDING_CHOICES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
         if time.monotonic() >= deadline:  # It has a member of an earlier release.
             return False
@@ -132,7 +132,7 @@ def restore_newest(client: Client) -> str:
 
 def _report(client: Client) -> str:
     """The event of the member that has restored. It reaches the others some seconds later."""
-    deadline = time.monotonic() + FOUNDING_TIMEOUT
+    deadline = time.monotonic() + BOOTSTRAP_TIMEOUT
     with suppress(OstrakaError):
         while time.monotonic() < deadline:
             reply = client.call(EVENTS, etcd.MonitoringRequest())

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.admin.backup.lost_cluster import restore_lost
-from ostraka.admin.backup.scheduled_saves import IncrementalSave, RegularSave
+from ostraka.admin.backup.scheduled_saves import IncrementalSave, ScheduledSave
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.spool import Spool
@@ -29,7 +29,7 @@ from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.complete.links import Chains, chain_of
 from ostraka.backup.complete.locations import Directory, Location, location_of
 from ostraka.backup.complete.lost import own_backups
-from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, Upkeep
+from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, ScheduleState
 from ostraka.backup.complete.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
 from ostraka.backup.complete.schedule import (
     JOB_VARIABLE,
@@ -87,7 +87,7 @@ class _Report(Reporter):
         self.warnings.append(text)
 
 
-def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Report | None = None) -> str:
+def save_scheduled(job: BackupJob, cache: SaverCache | None = None, report: _Report | None = None) -> str:
     """Save a regular backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
     real_path = os.path.realpath(location.path) if isinstance(location, Directory) else ""
@@ -108,8 +108,10 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     retention = Retention(location, series, name, found, Rule(job.keep, job.period))
     coverage = retention.coverage(record.seen)  # Before this save deletes any backup for space.
     record.seen = coverage.seen()
-    upkeep = coverage.with_losses(next_schedule_state(list(retention.own().values()), int(job.time), job.period))
-    writer = _chain_writer(location, name, job, upkeep, found, stamps, cache)
+    schedule_state = coverage.with_losses(
+        next_schedule_state(list(retention.own().values()), int(job.time), job.period)
+    )
+    writer = _chain_writer(location, name, job, schedule_state, found, stamps, cache)
     try:
         if any(each.endswith(UNFINISHED) for each in found.names):
             with suppress(OSError):  # The store may forbid deletions.
@@ -119,10 +121,10 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
             record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
         with Client([job.endpoint], timeout=job.call_timeout, token=job.token) as client:
             arguments = client, location, name, retention, job.member_space, report
-            save = IncrementalSave(*arguments, writer) if writer else RegularSave(*arguments)
+            save = IncrementalSave(*arguments, writer) if writer else ScheduledSave(*arguments)
             manifest = save.run()
         manifest.is_empty = save.is_empty
-        manifest.upkeep = replace(upkeep, rows=writer.rows_of(manifest.parts) if writer else "")
+        manifest.upkeep = replace(schedule_state, rows=writer.rows_of(manifest.parts) if writer else "")
         stamps = location.stamps()
         _require_files(location, name, manifest, set(stamps))
         _store_manifest(location, name, manifest, series, job)
@@ -157,7 +159,7 @@ def _chain_writer(
     location: Location,
     name: str,
     job: BackupJob,
-    upkeep: Upkeep,
+    schedule_state: ScheduleState,
     found: Survey,
     stamps: dict[str, str],
     cache: SaverCache,
@@ -167,7 +169,7 @@ def _chain_writer(
     memory = msgspec.msgpack.decode(cache.memory, type=WriterMemory) if cache.memory else WriterMemory()
     bases = bases_of(job.series, found.manifests)
     spool = Spool(Path(job.record).with_name("spool"), memory.spooled)
-    return ChainWriter(location, stamps, name, upkeep, bases, memory, spool)
+    return ChainWriter(location, stamps, name, schedule_state, bases, memory, spool)
 
 
 def _damage(checks: ChainChecks, retention: Retention, stamps: dict[str, str]) -> str:
@@ -294,7 +296,7 @@ def main() -> int:
             if job.restores:
                 description = "; ".join([restore_lost(job, report), *report.warnings])
             else:
-                description = save_regular(job, cache, report)
+                description = save_scheduled(job, cache, report)
         _print(SaverOutput(description=description))
     except (OstrakaError, OSError) as error:
         sys.stderr.write(str(error))

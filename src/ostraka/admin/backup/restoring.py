@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
-from ostraka.admin.backup.empty_cluster import POLL_TIMEOUT, begun_source, let_found
+from ostraka.admin.backup.empty_cluster import POLL_TIMEOUT, allow_bootstrap, begun_source
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter
@@ -69,7 +69,7 @@ def restore_backup(
         chosen._warn(reporter)
         return chosen
 
-    choose_and_restore(client, choose, lambda own: let_found(own, Consent(), reporter), incomplete, reporter)
+    choose_and_restore(client, choose, lambda own: allow_bootstrap(own, Consent(), reporter), incomplete, reporter)
 
 
 def choose_and_restore(

@@ -42,7 +42,7 @@ class _MeasuredError(Exception):
     """A file has room now, but its content must be read again."""
 
 
-class RegularSave(ClusterSave):
+class ScheduledSave(ClusterSave):
     """A save without the history, which no restore loads. It leaves the member the room that it needs."""
 
     _metadata = (*ClusterSave._metadata, (WITHOUT_HISTORY, "1"))
@@ -87,7 +87,7 @@ class RegularSave(ClusterSave):
         return True
 
 
-class IncrementalSave(RegularSave):
+class IncrementalSave(ScheduledSave):
     """A save that streams the changes of each part into its chain."""
 
     def __init__(

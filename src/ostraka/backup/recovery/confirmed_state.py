@@ -26,7 +26,7 @@ from ostraka.consensus.pbft.messages import Committed, Kept, Prepared
 from ostraka.consensus.pbft.state import ExecutedBatches
 from ostraka.consensus.quorum import faulty
 from ostraka.database.call_journal import CallRecorder
-from ostraka.database.cluster.bootstrap import found_if_empty
+from ostraka.database.cluster.bootstrap import bootstrap_if_empty
 from ostraka.database.machine import Database
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, Index
@@ -113,7 +113,7 @@ def _continue(survivor: Survivor, log: CertifiedLog) -> MemberState:
     if survivor.applied is None and birth.index:
         raise StorageError("the table lacks the state with which this member was restored")
     meta = survivor.applied or genesis(Members(birth.voters, keys=birth.first_keys()))
-    found_if_empty(table, birth.administrators)
+    bootstrap_if_empty(table, birth.administrators)
     database, executed = Database(table, True, CallRecorder), ExecutedBatches(meta.ledger)
     configuration = meta.epoch // VIEWS_PER_CONFIGURATION
     while (found := log.after(meta, configuration)) is not None:

@@ -10,7 +10,7 @@ from typing import Final
 from rich.filesize import decimal
 
 from ostraka.admin import Backup, Catalog, retire_series, save_backup
-from ostraka.admin.backup.empty_cluster import let_found
+from ostraka.admin.backup.empty_cluster import allow_bootstrap
 from ostraka.admin.backup.restoring import choose_and_restore
 from ostraka.api.waiting import Consent
 from ostraka.backup.complete.locations import Archived
@@ -146,7 +146,7 @@ def restore(arguments: Sequence[str]) -> int:
             empty_cluster.confirm_older_backup()
         return backup
 
-    found = partial(let_found, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout)
+    found = partial(allow_bootstrap, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout)
     with open_client(options) as client:
         try:
             backup = choose_and_restore(client, choose, found, options.incomplete, TERMINAL)

@@ -28,7 +28,7 @@ def start_empty(arguments: Sequence[str]) -> int:
     add_without_option(parser)
     options = parser.parse_args(arguments)
     with _open(options) as client:
-        empty_cluster.let_found(client, Consent(options.without), TERMINAL, empty_cluster.step_timeout(client))
+        empty_cluster.allow_bootstrap(client, Consent(options.without), TERMINAL, empty_cluster.step_timeout(client))
         empty_cluster.choose(client, Choice.EMPTY)
     print_result(options.output, "the cluster has begun without data; earlier backups are kept", choice="empty")
     return DONE
@@ -54,7 +54,7 @@ def restore_newest(options: argparse.Namespace) -> int:
 
     with _open(options) as client:
         consent = Consent(options.without, needs_backup=True)
-        empty_cluster.let_found(client, consent, TERMINAL, empty_cluster.step_timeout(client), review)
+        empty_cluster.allow_bootstrap(client, consent, TERMINAL, empty_cluster.step_timeout(client), review)
         # The members may have had a consent before their search ended, from this command or from an earlier one.
         review(empty_cluster.restore_findings(client))
         report = empty_cluster.restore_newest(client)

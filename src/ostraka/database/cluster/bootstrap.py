@@ -18,7 +18,7 @@ from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.model.machine import Table
 
 
-def found_if_empty(table: Table, administrators: Mapping[str, bytes] | None) -> None:
+def bootstrap_if_empty(table: Table, administrators: Mapping[str, bytes] | None) -> None:
     """Write the first state into a table without one. `administrators`: None: there is no founding file."""
     if administrators is not None and table.get(STATE_KEY) is None:
         found(table, administrators)

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.cluster.bootstrap import found_if_empty
+from ostraka.database.cluster.bootstrap import bootstrap_if_empty
 from ostraka.database.commands import Failure, MemberInfo, encode
 from ostraka.errors import (
     Corruption,
@@ -43,7 +43,7 @@ from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.backup.auto_restore import AutoRestore
-from ostraka.server.backup.pruning import BackupThinning
+from ostraka.server.backup.pruning import BackupPruning
 from ostraka.server.backup.schedule import BackupSchedule
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.monitoring.monitor import Monitor
@@ -121,7 +121,7 @@ class ServerNode:
             dice=platform.dice,
             addresses=bootstrap.initial_addresses(birth),
             metrics=platform.metrics,
-            upkeep=platform.flush_policy,
+            flush_policy=platform.flush_policy,
             signer=platform.signer,
             largest_row=config.max_request_bytes,
             call_last=platform.call_last,
@@ -148,10 +148,10 @@ class ServerNode:
         config, host, platform = self.config, self.host, self._platform
         consensus, settings = config.engine, config.engine_settings(platform.scale, platform.log_scale)
         self._initial_keys = tuple([(node, birth.keys[node]) for node in birth.voters if consensus.signs])
-        self._has_founding_file = birth.administrators is not None
+        self._has_bootstrap_file = birth.administrators is not None
 
         def machine(table: Table) -> Machine:
-            found_if_empty(table, birth.administrators)
+            bootstrap_if_empty(table, birth.administrators)
             return platform.make_machine(consensus.signs, table)
 
         if config.is_data_node:
@@ -208,7 +208,7 @@ class ServerNode:
                 tell(None)
                 return
             roster = wire.Roster(listed, self._initial_keys)
-            if self._has_founding_file:
+            if self._has_bootstrap_file:
                 roster = wire.CertifiedRoster(
                     listed, roster.first, changes=encode(self.group.certificates.first_states()[1:])
                 )
@@ -352,9 +352,9 @@ class ServerNode:
         early = EarlyCompaction(
             member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
         )
-        if self._backups is not None and platform.backup_thinner is not None:
-            thinning = BackupThinning(member, disk, self._backups.series, platform.backup_thinner)
-            early.thin_backups = thinning.thin_now
+        if self._backups is not None and platform.backup_pruner is not None:
+            thinning = BackupPruning(member, disk, self._backups.series, platform.backup_pruner)
+            early.prune_backups = thinning.prune_now
             disk.on_checked.append(thinning.check)
         disk.on_checked.extend([early.check, lambda is_full: short.check()])
         disk.start()
@@ -393,7 +393,7 @@ class ServerNode:
         if self.config.corruption_checks.at_start:
             yield from self.corruption_check.check_first()
         if self._restore is not None:
-            yield from self._restore.hear_founders()
+            yield from self._restore.hear_initial_members()
         self.member.begin_serving()
         if self._restore is not None and self._platform.restorer is not None:
             for admit in self.on_first_calls:

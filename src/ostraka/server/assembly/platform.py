@@ -20,8 +20,8 @@ from ostraka.node.metrics import NodeMetrics
 from ostraka.node.signing import Signer
 from ostraka.server.audit.file import AuditFile
 from ostraka.server.auth.passwords import RunInThread, run_at_once
-from ostraka.server.backup.auto_restore import Founding, Restorer
-from ostraka.server.backup.pruning import BackupThinner
+from ostraka.server.backup.auto_restore import PendingRestore, Restorer
+from ostraka.server.backup.pruning import BackupPruner
 from ostraka.server.backup.series_writer import BackupSaver
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
@@ -59,9 +59,11 @@ class Platform:
         self.page_cache_bytes = 0  # See `Member`.
         self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
         self.backup_saver: BackupSaver | None = None  # None: no regular backups.
-        self.backup_thinner: BackupThinner | None = None  # None: no regular backups in a directory.
+        self.backup_pruner: BackupPruner | None = None  # None: no regular backups in a directory.
         self.restorer: Restorer | None = None
-        self.lost_backup: Founding | None = None  # See `AutoRestore`. None: this node does not wait for a restore.
+        self.lost_backup: PendingRestore | None = (
+            None  # See `AutoRestore`. None: this node does not wait for a restore.
+        )
 
     def make_machine(self, byzantine: bool, table: Table) -> Machine:
         """The state machine of the default group."""

@@ -46,7 +46,7 @@ _ASKING: Final = Problem(
 )
 
 
-class Founding(NamedTuple):
+class PendingRestore(NamedTuple):
     """The result of a founder's search for backups."""
 
     saved_at: float  # The time of its newest backup; 0: it has no reason to keep the cluster closed.
@@ -63,14 +63,14 @@ class Restorer(Protocol):
     def stop(self) -> None:
         """Abort a running restore, without a call of `done`."""
 
-    def end_founding(self) -> None:
+    def end_bootstrap(self) -> None:
         """Let later starts serve at once."""
 
 
 class AutoRestore:
     """The wait of one founder. It begins with the construction."""
 
-    def __init__(self, member: Member, founding: Founding) -> None:
+    def __init__(self, member: Member, founding: PendingRestore) -> None:
         self._member: Final = member
         self._found: Final[dict[NodeId, float]] = {member.id: founding.saved_at}
         self._is_automatic: Final = founding.is_automatic
@@ -82,7 +82,7 @@ class AutoRestore:
         if founding.warning:  # At once, since an operator's command looks for it before it gives its order.
             member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", founding.warning))
 
-    def hear_founders(self) -> Waits[None]:
+    def hear_initial_members(self) -> Waits[None]:
         """Wait until all founders have told what they have found."""
         while not self._is_filled() and None in self._reports().values():
             yield Pause(CHECK_INTERVAL)
@@ -107,7 +107,7 @@ class AutoRestore:
             self._next_attempt = 0
         while self._next_attempt is None:  # The first regular backup needs the same socket.
             yield Pause(CHECK_INTERVAL)
-        restorer.end_founding()
+        restorer.end_bootstrap()
         host.report(_KEY, None)
         host.report(_WARNING_KEY, None)
         member.is_founding = False

@@ -19,18 +19,18 @@ from ostraka.backup.keeping.rules import Rule
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
-from ostraka.server.backup.pruning import OnThinned, Thinned
-from ostraka.server.backup.saver import RegularBackups
+from ostraka.server.backup.pruning import OnPruned, Pruned
+from ostraka.server.backup.saver import ScheduledBackups
 from ostraka.server.backup.surveys import call_in_thread
 from ostraka.server.process.config import BackupSettings
 
 _Result = TypeVar("_Result")
 
 
-class DirectoryThinner:
+class DirectoryPruner:
     """Implements `BackupThinner`."""
 
-    def __init__(self, settings: BackupSettings, backups: RegularBackups, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, settings: BackupSettings, backups: ScheduledBackups, loop: asyncio.AbstractEventLoop) -> None:
         self._location: Final = Directory(Path(str(settings.directory)))
         self._rule: Final = Rule(settings.keep, settings.period // SECOND)
         self._backups: Final = backups
@@ -41,16 +41,16 @@ class DirectoryThinner:
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         self._in_thread(partial(reports_same_space, self._location.path, self._backups.space()), done)
 
-    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnThinned) -> None:
+    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
         space = self._backups.space(for_history)
 
-        def delete() -> Thinned:
+        def delete() -> Pruned:
             checks = ChainChecks(self._location, self._location.stamps(), self._checked | self._backups.checked_files())
             self._checked = checks.files
             retention = Retention(self._location, series, "", found, self._rule)
             before = retention.coverage(seen).seen()
             BackupRoom(self._location.path, space, retention, checks.is_whole).yield_to_member()
-            return Thinned(retention.evicted, retention.coverage(before).shortfall(), before)
+            return Pruned(retention.evicted, retention.coverage(before).shortfall(), before)
 
         self._in_thread(delete, done)
 

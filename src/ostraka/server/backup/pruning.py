@@ -27,33 +27,33 @@ from ostraka.server.tasks.short_history import REPORT_INTERVAL
 GRACE_PERIOD: Final[Duration] = 600 * SECOND  # A shorter shortage may be due to temporary files, as those of an undo.
 RETRY_INTERVAL: Final[Duration] = 5 * SECOND  # The pause after an attempt that has deleted nothing.
 COMPARISON_TIMEOUT: Final[Duration] = 2 * SECOND  # A mount that hangs is not the member's disk.
-THINNING_TIMEOUT: Final[Duration] = 120 * SECOND
+PRUNING_TIMEOUT: Final[Duration] = 120 * SECOND
 POLL_INTERVAL: Final[Duration] = 20 * MILLISECOND
 
 
-class Thinned(NamedTuple):
+class Pruned(NamedTuple):
     deleted: int  # The number of backups.
     shortfall: str  # See `Coverage.shortfall`.
     seen: SeenBackups  # See `Coverage.seen`.
 
 
-OnThinned = Callable[[Thinned | NotExecuted], None]
+OnPruned = Callable[[Pruned | NotExecuted], None]
 
 
-class BackupThinner(Protocol):
+class BackupPruner(Protocol):
     """The part of a platform that deletes backups for space. If the location hangs, `done` may never be called."""
 
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         """Find out whether the location reports the same free space as the member's disk."""
 
-    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnThinned) -> None:
+    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
         """Delete backups until the member has its `needed_room`."""
 
 
-class BackupThinning:
+class BackupPruning:
     """Decides when a member thins backups. `backup.keeping.room` decides how many go."""
 
-    def __init__(self, member: Member, disk: DiskSpaceMonitor, series: SeriesWriter, thinner: BackupThinner) -> None:
+    def __init__(self, member: Member, disk: DiskSpaceMonitor, series: SeriesWriter, thinner: BackupPruner) -> None:
         self._member: Final = member
         self._disk: Final = disk
         self._series: Final = series
@@ -78,7 +78,7 @@ class BackupThinning:
             self._for_history = 0
             self._task.start()
 
-    def thin_now(self, for_history: int) -> Waits[None]:
+    def prune_now(self, for_history: int) -> Waits[None]:
         """Return once the backups have given the room that they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
         if self._disk.room_beyond_puts() < needed_room(self._member, for_history):
@@ -109,7 +109,7 @@ class BackupThinning:
         if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
             return 0
         thin = partial(self._thinner.thin, self._for_history, series, found, self._series.record.seen)
-        thinned: Thinned = yield within(clock, THINNING_TIMEOUT, Wait(thin))
+        thinned: Pruned = yield within(clock, PRUNING_TIMEOUT, Wait(thin))
         if thinned.deleted:
             record = self._series.record
             record.shortfall, record.seen = thinned.shortfall, thinned.seen  # With `seen`, the schedule reviews them.

@@ -27,7 +27,7 @@ from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.membership.bootstrap import as_founder, founding_file, read_keys
+from ostraka.server.process.membership.bootstrap import as_initial_member, bootstrap_file, read_keys
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 
@@ -49,7 +49,7 @@ def restore_backup(
     The id of the new cluster is a hash of the backup and the options. So a member with another initial state, or
     without one, is refused by all others. Raises ConfigurationError, StorageError, OSError.
     """
-    founding = founding_file(config)
+    founding = bootstrap_file(config)
     origin = blake2b(f"{'' if founding else config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
     # Existing founding files have the hash of the pages themselves, which takes a third of a restore's time.
     for block in file.blocks() if founding else [file.digest()]:
@@ -157,7 +157,7 @@ def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | No
 
     `cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags.
     """
-    founded, own_id, birth = as_founder(config, read_keys(config)[1])
+    founded, own_id, birth = as_initial_member(config, read_keys(config)[1])
     if found is not None:
         own_id, peers = found.member, found.peer_urls
         birth = msgspec.structs.replace(birth, voters=tuple(sorted(peers)), peer_urls=peers)

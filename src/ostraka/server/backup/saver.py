@@ -54,12 +54,12 @@ FOLDER: Final = "saved-backups"  # In the data directory.
 SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the other members from saving.
 
 
-class RegularBackups:
+class ScheduledBackups:
     """Starts the processes of regular backups. Implements `BackupSaver` and `Restorer`."""
 
     def __init__(self, listener: Listener, config: ServerConfig, birth: Birth) -> None:
         began_empty = birth.voters and not birth.index
-        self._founded_at: Final = (config.data_dir / BIRTH_FILE).stat().st_mtime if began_empty else 0
+        self._bootstrapped_at: Final = (config.data_dir / BIRTH_FILE).stat().st_mtime if began_empty else 0
         self._listener: Final = listener
         self._config: Final = config
         self._location: Final = str(config.backups.directory)
@@ -106,7 +106,7 @@ class RegularBackups:
             self._run(replace(self._job(0, []), restores=True, is_ordered=is_ordered), done)
         )
 
-    def end_founding(self) -> None:
+    def end_bootstrap(self) -> None:
         with suppress(OSError):  # The next start comes to the same result.
             backup_search.end(self._config)
 
@@ -116,7 +116,7 @@ class RegularBackups:
         voters = [url for each in known_members(member) or () if not each.learner for url in each.peer_urls[:1]]
         flags = ClusterFlags(f"{member.cluster_id:x}", config.token, voters)
         is_decided = member.group.query(ReadMirror()).epoch or member.group.query(ReadChoice()).choice
-        founded_at = 0 if is_decided else self._founded_at
+        founded_at = 0 if is_decided else self._bootstrapped_at
         own = config.name, str(self._record)
         timeout = CALL_TIMEOUT + extra_election_time(config.settings) / SECOND
         return BackupJob(

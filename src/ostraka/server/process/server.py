@@ -26,8 +26,8 @@ from ostraka.model.paths import is_url
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.assembly.node import ServerNode
-from ostraka.server.backup.pruner import DirectoryThinner
-from ostraka.server.backup.saver import RegularBackups
+from ostraka.server.backup.pruner import DirectoryPruner
+from ostraka.server.backup.saver import ScheduledBackups
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
 from ostraka.server.connections.sockets import BACKLOG
@@ -181,10 +181,10 @@ class Server:
         if config.auto_join and not config.is_data_node:
             network.on_newcomer = AutoJoin(node.member, config.token, hello_of(config), credentials).consider
         if config.backups.directory is not None:
-            platform.backup_saver = platform.restorer = backups = RegularBackups(self.listener, config, birth)
+            platform.backup_saver = platform.restorer = backups = ScheduledBackups(self.listener, config, birth)
             self._closers.append(backups.stop)
             if not is_url(str(config.backups.directory)):
-                platform.backup_thinner = DirectoryThinner(config.backups, backups, self.listener.loop)
+                platform.backup_pruner = DirectoryPruner(config.backups, backups, self.listener.loop)
         if config.process == 1 and has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
 

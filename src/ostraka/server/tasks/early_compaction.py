@@ -61,7 +61,7 @@ class EarlyCompaction:
         keeps_snapshot_room: Callable[[], bool] = lambda: False,
         on_dropped: OnDropped = lambda keyspace, revision: None,
     ) -> None:
-        self.thin_backups: Callable[[int], Waits[None]] | None = None  # See `BackupThinning.thin_now`.
+        self.prune_backups: Callable[[int], Waits[None]] | None = None  # See `BackupThinning.thin_now`.
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
@@ -232,8 +232,8 @@ class EarlyCompaction:
 
     def _await_backups(self, for_history: int = 0) -> Waits[None]:
         """Let older backups go first. This is the last step before a decision, which needs the new figures."""
-        if self.thin_backups is not None:
-            yield from self.thin_backups(for_history)
+        if self.prune_backups is not None:
+            yield from self.prune_backups(for_history)
             self._member.disk_headroom = self._disk.headroom()
 
     def _is_freed_space_taken(self) -> bool:

@@ -61,10 +61,10 @@ class SlowOrganisations(Verifying):
         if len(world.nodes) != 4:
             raise ValueError("the workload membership needs four members: use it with --nodes 4")
         self._steps: Final = world.dice("organisations")
-        self._is_founded: Final = world.seed % 2 == 1
-        self._may_enable_users = self._is_founded
+        self._has_bootstrap_file: Final = world.seed % 2 == 1
+        self._may_enable_users = self._has_bootstrap_file
         self._traitor: Final = world.nodes[0]  # The first primary.
-        if self._is_founded:
+        if self._has_bootstrap_file:
             world.judge.replay.begin_at(Feature.FOUNDING_FILES.version)
             for member in world.members.values():
                 assert member.birth is not None, "it is a founder"
@@ -92,7 +92,7 @@ class SlowOrganisations(Verifying):
     def set_up(self) -> None:
         world = self.world
         world.wait_until(self._can_have_users, "members have announced their version")
-        if not self._is_founded:
+        if not self._has_bootstrap_file:
             self._try_for_a_second_seat()
         world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
         self._join(self._replace_the_traitor())
@@ -157,9 +157,11 @@ class SlowOrganisations(Verifying):
         """Start the new member with the list that it believes. The traitor answers first."""
         world, first = self.world, self.world.config.members
         keys = frozenset([key for _, key in first.keys])
-        if not self._is_founded:  # The worst plain list: as if the new key had replaced that of a correct member.
+        if (
+            not self._has_bootstrap_file
+        ):  # The worst plain list: as if the new key had replaced that of a correct member.
             keys = keys - {key_of(world.nodes[0])} | {key_of(SUCCESSOR)}
-        trusted = Voters(CLUSTER, 0, keys, self._is_founded, _is_valid)
+        trusted = Voters(CLUSTER, 0, keys, self._has_bootstrap_file, _is_valid)
         answers, believed = JoinAnswers(trusted, key_of(SUCCESSOR)), list[JoinInfo]()
 
         def told(roster: wire.Roster | None) -> None:

@@ -21,14 +21,14 @@ from ostraka.errors import OstrakaError
 from ostraka.files import WholeFile
 from ostraka.model.ids import SECOND
 from ostraka.model.paths import is_url
-from ostraka.server.backup.auto_restore import Founding
+from ostraka.server.backup.auto_restore import PendingRestore
 from ostraka.server.process import loop_clock
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup, passed_over
 from ostraka.storage.disk import make_directories
 from ostraka.transport.urls import endpoint, is_valid
 
-FOUNDING_FILE: Final = "founding"
+PENDING_FILE: Final = "founding"
 """In the data directory. It has `Founding.saved_at`, and perhaps `_ASKS` and a line with `Founding.warning`."""
 UNKNOWN_TIME: Final = 1.0  # In place of a backup's time, it only keeps the cluster closed.
 SEARCH_TIMEOUT = 3.0  # Seconds after which a location counts as silent. The search goes on.
@@ -121,8 +121,8 @@ def _tip(location: str, name: str, manifest: Manifest) -> Tip:
 def saved_members(config: ServerConfig, found: Search) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The additions to `Notice.members` and `Notice.removed` that follow from a backup."""
     voters = found.voters
-    is_founded_by_flags = found.cluster == f"{config.cluster_id:x}"
-    removed = replaced(config, voters) if is_founded_by_flags and is_among(config, voters) else []
+    is_cluster_of_flags = found.cluster == f"{config.cluster_id:x}"
+    removed = replaced(config, voters) if is_cluster_of_flags and is_among(config, voters) else []
     quorum = min(len(voters) // 2 + 1, config.settings.phase2_quorum or len(voters))
     later = unlisted(config, voters)
     # Fewer later voters can't serve by themselves, and may have been removed since.
@@ -157,27 +157,27 @@ def begin(config: ServerConfig, found: Search, plan: Plan | None) -> None:
             UNKNOWN_TIME  # A wrong clock or an incomplete backup must not make this member the one that restores.
         )
     make_directories(config.data_dir.absolute())
-    with WholeFile(config.data_dir / FOUNDING_FILE) as new:
+    with WholeFile(config.data_dir / PENDING_FILE) as new:
         new.file.write(str(saved_at).encode() + (_ASKS if asks else b""))
         if plan and (warning := passed_over(plan.founders)):
             new.file.write(f"\n{warning}".encode(errors="replace"))
         new.finish()
 
 
-def pending(config: ServerConfig) -> Founding | None:
+def pending(config: ServerConfig) -> PendingRestore | None:
     """The recorded result; None if this member does not wait for a restore. Raises OSError."""
     if not config.restores_backups:
         end(config)
     try:
-        line, _, warning = (config.data_dir / FOUNDING_FILE).read_bytes().partition(b"\n")
+        line, _, warning = (config.data_dir / PENDING_FILE).read_bytes().partition(b"\n")
         is_automatic = config.auto_restore and not line.endswith(_ASKS)
-        return Founding(float(line.removesuffix(_ASKS)), is_automatic, warning.decode(errors="replace"))
+        return PendingRestore(float(line.removesuffix(_ASKS)), is_automatic, warning.decode(errors="replace"))
     except FileNotFoundError:
         return None
     except ValueError:
-        return Founding(UNKNOWN_TIME, is_automatic=False)
+        return PendingRestore(UNKNOWN_TIME, is_automatic=False)
 
 
 def end(config: ServerConfig) -> None:
     """Delete the record. Raises OSError."""
-    (config.data_dir / FOUNDING_FILE).unlink(missing_ok=True)
+    (config.data_dir / PENDING_FILE).unlink(missing_ok=True)

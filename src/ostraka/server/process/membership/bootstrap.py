@@ -45,7 +45,7 @@ _PROVEN: Final = "proven by signatures\n"  # The file's second line with PBFT. E
 log = logging.getLogger("ostraka.server")
 
 
-class Founder(NamedTuple):
+class InitialMember(NamedTuple):
     """A first member of a new cluster."""
 
     cluster: int
@@ -160,15 +160,15 @@ def _signed_answers(config: ServerConfig) -> JoinAnswers | None:
     return JoinAnswers(trusted, read_node_key(config.node_key).public)
 
 
-def founding_file(config: ServerConfig) -> KeyFile | None:
+def bootstrap_file(config: ServerConfig) -> KeyFile | None:
     """The founding file, if `--cluster-keys` is one. Raises ConfigurationError."""
     file = None if config.cluster_keys is None else read_key_file(config.cluster_keys)
     return file if file is not None and file.is_founding else None
 
 
-def as_founder(config: ServerConfig, keys: Mapping[NodeId, bytes] = MappingProxyType({})) -> Founder:
+def as_initial_member(config: ServerConfig, keys: Mapping[NodeId, bytes] = MappingProxyType({})) -> InitialMember:
     """This member as a founder. `keys`: see `read_keys`. Raises ConfigurationError."""
-    file, ids, cluster = founding_file(config), config.member_ids(), config.cluster_id
+    file, ids, cluster = bootstrap_file(config), config.member_ids(), config.cluster_id
     if file is not None:
         if file.members.keys() != ids.keys() or file.members[config.name] != keys.get(config.member_id):
             raise ConfigurationError(
@@ -180,7 +180,7 @@ def as_founder(config: ServerConfig, keys: Mapping[NodeId, bytes] = MappingProxy
         keys = {ids[name]: key for name, key in file.members.items()}
     peers = {ids[name]: urls for name, urls in config.initial_cluster.items()}
     birth = Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol, dict(keys))
-    return Founder(cluster, ids[config.name], _with_administrators(birth, file))
+    return InitialMember(cluster, ids[config.name], _with_administrators(birth, file))
 
 
 def _with_administrators(birth: Birth, file: KeyFile | None) -> Birth:
@@ -198,7 +198,7 @@ def read_keys(config: ServerConfig) -> tuple[NodeKey | None, Mapping[NodeId, byt
     from ostraka.transport.keys import read_cluster_keys, read_node_key  # Only signatures need that library.
 
     mine = read_node_key(config.node_key)
-    if not is_new(config) or founding_file(config) is not None:
+    if not is_new(config) or bootstrap_file(config) is not None:
         return mine, {config.member_id: mine.public}
     keys = read_cluster_keys(config.cluster_keys)
     if unknown := [name for name in config.initial_cluster if name not in keys]:
@@ -248,18 +248,18 @@ def load_or_create_identity(
         identity = Identity(joined.cluster, node.id, node.disk)
         birth = Birth("", (), peers, config.name, config.protocol, machine=node.machine)
     elif joined is None and not config.existing:
-        if (file := founding_file(config)) is not None and file.restored:
+        if (file := bootstrap_file(config)) is not None and file.restored:
             raise ConfigurationError(
                 f"{config.cluster_keys} founds a cluster from a backup, and {config.data_dir} has no data: run "
                 "`ostraka snapshot restore` first; a later member needs --initial-cluster-state existing"
             )
-        cluster, own_id, birth = as_founder(config, keys)
+        cluster, own_id, birth = as_initial_member(config, keys)
         identity = Identity(cluster, own_id, disk_id)
     else:
         assert joined is not None, "a new member first asks the others for the list of members"
         own_id = find_member(config, joined)
         identity = Identity(joined.cluster, own_id, disk_id)
-        file, first = founding_file(config), dict(joined.first)
+        file, first = bootstrap_file(config), dict(joined.first)
         if file is not None:
             first = {node: file.members[name] for name, node in file.member_ids().items()}
         peers = {
@@ -307,7 +307,7 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
     if config.is_data_node or birth.machine:
         _check_data_node(config, found, birth)
         return
-    if (file := founding_file(config)) is not None and file.cluster_id != found.cluster:
+    if (file := bootstrap_file(config)) is not None and file.cluster_id != found.cluster:
         began_with = "a plain list of keys" if birth.administrators is None else "another founding file"
         raise WrongIdentity(
             f"{config.data_dir} belongs to cluster {found.cluster:016x}, which began with {began_with}, so "
@@ -325,8 +325,8 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
             f"are those of {config.name} at {','.join(mine)}: start with the flags of {birth.name}, or with another "
             "data directory"
         )
-    has_other_founders = birth.administrators is None and {*config.member_ids().values()} != {*birth.voters}
-    if mine != tuple(sorted(here)) or (birth.voters and has_other_founders):
+    has_other_voters = birth.administrators is None and {*config.member_ids().values()} != {*birth.voters}
+    if mine != tuple(sorted(here)) or (birth.voters and has_other_voters):
         log.info(
             "%s holds data: its own record of the members counts, and --initial-cluster is ignored", config.data_dir
         )

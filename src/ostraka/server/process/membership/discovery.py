@@ -226,7 +226,7 @@ class EmptyMember:
             if config.auto_join:
                 return await self._apply(url, joined)
             return waits_for("an operator to add it to the running cluster", str(error))
-        if (file := bootstrap.founding_file(config)) is not None:
+        if (file := bootstrap.bootstrap_file(config)) is not None:
             return None if own_id in file.member_ids().values() and not config.existing else joined
         if own_id == config.member_id and not (config.existing and config.engine.signs):
             if joined.cluster == identity.cluster_id(each.member for each in joined.members):

@@ -30,8 +30,8 @@ class Build:
         return System(OSTRAKA, self.version, (str(self.python), "-P", "-m", "ostraka.cli", "serve"))
 
     def __str__(self) -> str:
-        place = self.source or self.python.parents[1]
-        return f"{self.version}, {'compiled' if self.is_compiled else 'not compiled'}, in {place}"
+        directory = self.source or self.python.parents[1]
+        return f"{self.version}, {'compiled' if self.is_compiled else 'not compiled'}, in {directory}"
 
 
 def add_beside_option(parser: argparse.ArgumentParser) -> None:
@@ -79,9 +79,9 @@ def _describe(python: Path, source: Path | None) -> Build:
 
 def _check_out(name: str) -> Path:
     commit = _commit_of(name)
-    place = releases.ROOT / "build" / f"source-{commit}"
-    place.mkdir(parents=True, exist_ok=True)
-    return releases.check_out(commit, place, "src") / "src"
+    directory = releases.ROOT / "build" / f"source-{commit}"
+    directory.mkdir(parents=True, exist_ok=True)
+    return releases.check_out(commit, directory, "src") / "src"
 
 
 def _install(name: str) -> Path:

@@ -22,28 +22,28 @@ from ostraka.checkers.models import Independent, Register
 from ostraka.checkers.registers import check_registers
 
 
-def moments(dice: random.Random, count: int, clients: int) -> Iterator[tuple[int, int, int]]:
+def moments(rng: random.Random, count: int, clients: int) -> Iterator[tuple[int, int, int]]:
     """Client, call time and answer time of each operation, in the order in which they take effect."""
     plans = []
     for client in range(clients):
         now = 0
         for _ in range(count // clients):
-            call = now + 1 + dice.randrange(20)
-            effect = call + dice.randrange(50)
-            now = effect + dice.randrange(50)
+            call = now + 1 + rng.randrange(20)
+            effect = call + rng.randrange(50)
+            now = effect + rng.randrange(50)
             plans.append((effect, client, call, now))
     return ((client, call, answer) for _, client, call, answer in sorted(plans))
 
 
 def reads_and_writes(count: int, keys: int, clients: int) -> list[Operation]:
     """Half of the operations write one of five values."""
-    dice = random.Random("registers")
+    rng = random.Random("registers")
     cells: dict[int, int] = {}
     history = []
-    for client, call, answer in moments(dice, count, clients):
-        key = dice.randrange(keys)
-        if dice.getrandbits(1):
-            cells[key] = dice.randrange(5)
+    for client, call, answer in moments(rng, count, clients):
+        key = rng.randrange(keys)
+        if rng.getrandbits(1):
+            cells[key] = rng.randrange(5)
             history.append(Operation(client, "write", (key, cells[key]), None, call, answer))
         else:
             history.append(Operation(client, "read", (key, None), (key, cells.get(key)), call, answer))
@@ -52,16 +52,16 @@ def reads_and_writes(count: int, keys: int, clients: int) -> list[Operation]:
 
 def transactions(count: int, clients: int) -> list[Operation]:
     """Transactions of one to four operations on five keys. Each key is used for 200 transactions."""
-    dice = random.Random("lists")
+    rng = random.Random("lists")
     lists: dict[int, tuple[int, ...]] = {}
     history = []
-    for number, (client, call, answer) in enumerate(moments(dice, count, clients)):
+    for number, (client, call, answer) in enumerate(moments(rng, count, clients)):
         steps: list[tuple[str, int, object]] = []
-        for place in range(1 + dice.randrange(4)):
-            key = number // 200 * 5 + dice.randrange(5)
-            if dice.getrandbits(1):
-                lists[key] = (*lists.get(key, ()), 10 * number + place)
-                steps.append(("append", key, 10 * number + place))
+        for index in range(1 + rng.randrange(4)):
+            key = number // 200 * 5 + rng.randrange(5)
+            if rng.getrandbits(1):
+                lists[key] = (*lists.get(key, ()), 10 * number + index)
+                steps.append(("append", key, 10 * number + index))
             else:
                 steps.append(("r", key, lists.get(key, ())))
         history.append(Operation(client, "txn", tuple(steps), tuple(steps), call, answer))
@@ -80,10 +80,10 @@ def on_registers(history: Sequence[Operation]) -> list[Operation]:
 def with_a_stale_read(history: Sequence[Operation], stale: Callable[[Operation], object]) -> list[Operation]:
     """The same history, but one late operation returns an old value."""
     changed = list(history)
-    for place in range(len(history) * 9 // 10, len(history)):
-        told = stale(history[place])
-        if told != history[place].result:
-            changed[place] = msgspec.structs.replace(history[place], result=told)
+    for index in range(len(history) * 9 // 10, len(history)):
+        told = stale(history[index])
+        if told != history[index].result:
+            changed[index] = msgspec.structs.replace(history[index], result=told)
             return changed
     raise AssertionError("nobody read anything")
 

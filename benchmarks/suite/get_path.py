@@ -41,9 +41,9 @@ def calls(path: str, messages: list[bytes], metadata: dict[str, str] | None = No
     """The frames of these unary calls, on one connection."""
     headers = block(None, path) + metadata_block((metadata or {}).items())
     return [
-        f.frame(f.HEADERS, f.END_HEADERS, 2 * place + 1, (b"" if place else b"\x20") + headers)
-        + f.frame(f.DATA, f.END_STREAM, 2 * place + 1, f.PREFIX.pack(0, len(message)) + message)
-        for place, message in enumerate(messages)
+        f.frame(f.HEADERS, f.END_HEADERS, 2 * index + 1, (b"" if index else b"\x20") + headers)
+        + f.frame(f.DATA, f.END_STREAM, 2 * index + 1, f.PREFIX.pack(0, len(message)) + message)
+        for index, message in enumerate(messages)
     ]
 
 
@@ -92,9 +92,9 @@ async def print_costs() -> None:
         while filling.streams:
             await asyncio.sleep(0.001)
         tune_garbage_collector()
-        dice = random.Random(1)
+        rng = random.Random(1)
         for kind, serializable in (("serializable", True), ("linearizable", False)):
-            asked = [etcd.RangeRequest(key=dice.choice(KEYS), serializable=serializable) for _ in range(CALLS)]
+            asked = [etcd.RangeRequest(key=rng.choice(KEYS), serializable=serializable) for _ in range(CALLS)]
             messages = [each.SerializeToString() for each in asked]
             for at_once in (16, 2):
                 each = await cost(router, "/etcdserverpb.KV/Range", messages, at_once)

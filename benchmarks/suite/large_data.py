@@ -68,8 +68,8 @@ class Writers:
     def load(self) -> None:
         count = max(min(TXN_BYTES // self.size, TXN_PUTS), 1)
 
-        def caller(place: int) -> None:
-            for first in range(place * count, self.keys, CALLERS * count):
+        def caller(index: int) -> None:
+            for first in range(index * count, self.keys, CALLERS * count):
                 puts = [Put(key(each), self.value(each)) for each in range(first, min(first + count, self.keys))]
                 if not self._send(self.client.txn().then(*puts).commit):
                     raise LoadFailed(f"a transaction has failed: {self.failures}")

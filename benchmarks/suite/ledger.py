@@ -73,7 +73,7 @@ def entry(index: int, size: int, in_batch: int, has_ids: bool) -> Entry:
     """A log entry with this number of batches."""
     requests = []
     for number in range(index * size, (index + 1) * size):
-        ids = {place: (os.urandom(16), 1, 1) for place in range(in_batch * has_ids)}
+        ids = {index: (os.urandom(16), 1, 1) for index in range(in_batch * has_ids)}
         batch = Decide(TxnId(1, 1, 1, number), ((GROUP, index),))
         requests.append(Request(encode(CommitBatch(batch, 0, in_batch, (), (), (), (), (), ids, {}, (), {}))))
     return Entry(index, 1, index * MILLISECOND, Kind.REQUESTS, (Batch(1, 1, index, pack(tuple(requests))),))

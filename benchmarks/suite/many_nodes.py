@@ -49,10 +49,10 @@ class ManyNodes:
             data_nodes=nodes - 3,
             zones=3,
             faults=(),
-            workload=lambda world, dice: NoClients(world, dice, 0, 1, 1, 1),
+            workload=lambda world, rng: NoClients(world, rng, 0, 1, 1, 1),
             settings=Settings(),
         )
-        self.dice, self.groups = world.dice("benchmark"), groups
+        self.rng, self.groups = world.rng("benchmark"), groups
         self.cpu: Counter[NodeId] = Counter()  # Nanoseconds.
         self.frames = self.puts = 0
         world.faults_ended = True
@@ -110,7 +110,7 @@ class ManyNodes:
         if error is not None:
             raise SystemExit(f"a put has failed: {error}")
         self.puts += 1
-        keyspace, key = self.keyspace(node), b"%04d/%d" % (self.dice.randrange(self.groups), self.dice.getrandbits(20))
+        keyspace, key = self.keyspace(node), b"%04d/%d" % (self.rng.randrange(self.groups), self.rng.getrandbits(20))
         keyspace.run(keyspace.coordinator.execute(Put(key, VALUE)), partial(self.keep_putting, node))
 
     def latency(self, node: NodeId, request: Put | Range) -> float:
@@ -159,10 +159,10 @@ def print_latencies() -> None:
     print("\n| caller without replicas | put, ms | in theory | get, ms | in theory |\n|---|---:|---:|---:|---:|")
     for name, hops in (("in the zone of both leaders", 0), ("in another zone", 1)):
         node, key = next(
-            (node, b"%04d" % place)
-            for place, owners in enumerate(cluster.places)
+            (node, b"%04d" % index)
+            for index, owners in enumerate(cluster.places)
             for node in zones
-            if place and node not in (*ledger, *owners)
+            if index and node not in (*ledger, *owners)
             if (zones[node] != zones[ledger[0]]) == (zones[node] != zones[owners[0]]) == hops
         )
         # A put needs the way to two leaders, and a quorum of each. A get needs only a quorum of the ledger.

@@ -63,7 +63,7 @@ class Rounds:
         self.nodes, self.client, self.size = cluster.nodes, client, size
         self.batch = batch
         self.revisions = [0] * objects  # The revision of each object.
-        self.dice = random.Random(1)
+        self.rng = random.Random(1)
         self.slowest = 0.0
         self.failures: Counter[str] = Counter()
         self.disk = self.memory = 0  # The highest values so far.
@@ -80,7 +80,7 @@ class Rounds:
                         await self.client.compact(max(self.revisions))
                 # Each object belongs to one caller, so no comparison fails.
                 callers = max(CALLERS // self.batch, MIN_CALLERS)
-                shares = [[each for each in numbers if each % callers == place] for place in range(callers)]
+                shares = [[each for each in numbers if each % callers == index] for index in range(callers)]
                 await asyncio.gather(*map(self._write, shares))
             ended.set()
         await asyncio.to_thread(await_idle, self.nodes, POSTPONED_WITHIN)
@@ -103,7 +103,7 @@ class Rounds:
                     self.revisions[numbers[first]] = (await self.client.txn().then(*puts).commit()).revision
 
     def _put(self, number: int) -> Put:
-        start = self.dice.randrange(len(NOISE) - self.size)
+        start = self.rng.randrange(len(NOISE) - self.size)
         return Put(key_of(number), NOISE[start : start + self.size])
 
     async def _update(self, number: int) -> None:
@@ -158,12 +158,12 @@ def main() -> str | None:
             everything = range(options.objects)
             updates = round(options.objects * share / (1 - share))
             await rounds.measure("the load", [list(everything)])
-            await rounds.measure("round 1", [rounds.dice.choices(everything, k=updates)])
+            await rounds.measure("round 1", [rounds.rng.choices(everything, k=updates)])
             # Space returns in bursts, so a line has enough rounds to update as many objects as there are.
             count = max(round(options.objects / updates), 1)
             for first in range(2, 2 + options.rounds * count, count):
                 name = f"round {first}" if count == 1 else f"rounds {first} to {first + count - 1}"
-                await rounds.measure(name, [rounds.dice.choices(everything, k=updates) for _ in range(count)])
+                await rounds.measure(name, [rounds.rng.choices(everything, k=updates) for _ in range(count)])
             return rounds
 
     for name in [options.only or "ostraka"] if options.only or options.sharded else ["ostraka", "etcd"]:

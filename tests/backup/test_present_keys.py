@@ -21,28 +21,28 @@ pytestmark = pytest.mark.medium
 
 
 @pytest.fixture(params=range(share(12)))
-def dice(request, monkeypatch):
+def rng(request, monkeypatch):
     if request.param % 2:
         monkeypatch.setattr(present_keys, "MAX_KEPT_BYTES", 50)
-        monkeypatch.setattr(present_keys, "RUN_PLACES", 3)
+        monkeypatch.setattr(present_keys, "RUN_LOCATIONS", 3)
     return Random(request.param)
 
 
-def test_the_default_keyspace(dice):
-    state = state_at(APPLIED, random_database(dice).table)
+def test_the_default_keyspace(rng):
+    state = state_at(APPLIED, random_database(rng).table)
     from_history = backup(state._replace(has_present_rows=False), has_history=False)
     assert b"".join(backup(state, has_history=False)) == b"".join(from_history)
 
 
-def test_each_revision_of_a_sharded_keyspace_with_a_moved_range(dice):
+def test_each_revision_of_a_sharded_keyspace_with_a_moved_range(rng):
     keyspace = LocalKeyspace()
     keyspace.host.store.use_newest_format()
     coordinator, run = keyspace.coordinator, keyspace.run
     run(coordinator.change_ranges(Split(b"c")))
     for number in range(30):
-        one, other = dice.sample([b"a", b"c", b"d", b"m", b"x"], 2)
-        put = Put(one, dice.randbytes(dice.choice((0, 10, 300, 20_000))))
-        last = run(coordinator.execute(dice.choice((put, DeleteRange(one), Txn((), (put, Put(other))))))).revision
+        one, other = rng.sample([b"a", b"c", b"d", b"m", b"x"], 2)
+        put = Put(one, rng.randbytes(rng.choice((0, 10, 300, 20_000))))
+        last = run(coordinator.execute(rng.choice((put, DeleteRange(one), Txn((), (put, Put(other))))))).revision
         if number == 15:
             run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
             run(coordinator.tidy())

@@ -116,7 +116,7 @@ def test_the_number_of_lapsed_claims_is_limited(monkeypatch):
     cluster = ready(3, bucket(COUNTER, 2, 2, 2))
     change_other_keys(cluster, 1, 20, may_be_retry=True)
     requests = cluster.members[1].replica.requests
-    lapsed = {each for each in range(20) if requests.has_lapsed(request_ids.place_of(1, b"other", b"%d" % each))}
+    lapsed = {each for each in range(20) if requests.has_lapsed(request_ids.request_key_of(1, b"other", b"%d" % each))}
     assert set(range(13, 17)) <= lapsed <= set(range(9, 17))
 
 

@@ -11,7 +11,7 @@ from ostraka.buckets.requests import Session
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import encoded
 from ostraka.buckets.state.formats import Numbers, Remembered
-from ostraka.buckets.state.request_ids import RememberedRequests, place_of
+from ostraka.buckets.state.request_ids import RememberedRequests, request_key_of
 from ostraka.buckets.state.store import Store, row_key
 from ostraka.buckets.values import Cell
 from ostraka.model.buckets import RingMember
@@ -43,7 +43,7 @@ def test_messages_have_stable_bytes():
 
 
 def test_request_ids_of_earlier_releases_are_adopted():
-    table, place = SortedTable(), place_of(1, b"key", b"id")
+    table, place = SortedTable(), request_key_of(1, b"key", b"id")
     table.put(b"q" + (1).to_bytes(8, "big"), place)
     table.put(place, encode(Remembered((1, 2))))
     for _ in range(2):

@@ -361,7 +361,7 @@ def test_a_retry_is_not_acknowledged_for_a_write_of_which_only_the_id_is_left():
     """Earlier releases kept the ids of the writes that they had dropped."""
     cluster = ready(3, bucket(SET, 2, 2, 2))
     cluster.ask(1, add(b"earlier"))
-    cluster.members[1].replica.requests.remember(request_ids.place_of(1, b"key", b"id"), (7, 7), cluster.now)
+    cluster.members[1].replica.requests.remember(request_ids.request_key_of(1, b"key", b"id"), (7, 7), cluster.now)
     for member in cluster.members:
         assert isinstance(cluster.ask(member, add(b"x", request=b"id", age=1)), OutcomeUnknown)
 

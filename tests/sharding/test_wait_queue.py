@@ -7,7 +7,7 @@ from ostraka.model.ids import SECOND
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.footprints import Claim
-from ostraka.sharding.groups.wait_queue import PLACE_LIFETIME
+from ostraka.sharding.groups.wait_queue import ENTRY_LIFETIME
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.reservations import end_and_commit, reserve
 
@@ -93,7 +93,7 @@ def test_a_place_survives_a_restart_with_its_deadline(group):
     group.now = 7 * SECOND
     group.do(place(5, writes=(ALL,)))
     group.machine = make_ledger_shard(group.table)
-    group.now += PLACE_LIFETIME - 1
+    group.now += ENTRY_LIFETIME - 1
     assert isinstance(group.do(prepare(txn(1), writes="b")), c.Busy)
     group.now += 1
     assert isinstance(group.do(prepare(txn(1), writes="b")), c.Prepared) and not list(group.table.scan(b"q", b"r"))
@@ -103,7 +103,7 @@ def test_the_places_of_a_dead_coordinator_end_together(keyspace):
     keyspace.finish(*[keyspace.start(propose(RIGHT, place(50 + at, (), (key(b"z"),), 0))) for at in range(20)])
     began = keyspace.clock.time
     keyspace.run(node(2).execute(Put(b"z")))
-    assert PLACE_LIFETIME <= keyspace.clock.time - began < 2 * PLACE_LIFETIME
+    assert ENTRY_LIFETIME <= keyspace.clock.time - began < 2 * ENTRY_LIFETIME
 
 
 def test_a_waiter_keeps_its_place_until_its_end_wakes_the_next(keyspace):
@@ -177,7 +177,7 @@ def test_a_waiter_that_needs_a_silent_group_frees_the_keys_of_other_groups(keysp
     keyspace.pause()
     began = keyspace.clock.time
     keyspace.run(node(2).execute(Put(b"a")))
-    assert 0 < keyspace.clock.time - began < 2 * PLACE_LIFETIME
+    assert 0 < keyspace.clock.time - began < 2 * ENTRY_LIFETIME
 
 
 def test_a_reservation_waits_for_its_turn_and_its_commit_passes_the_waiters(keyspace):

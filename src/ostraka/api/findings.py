@@ -102,10 +102,10 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     reported = [finding for each in nodes for finding in each.findings]
     is_pbft = any(each.health and each.health.tolerated_faults for each in nodes)
     down_findings = [_down(each, is_pbft) for each in down]
-    places: dict[Finding, set[str]] = {}
+    locations: dict[Finding, set[str]] = {}
     for each in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):
-        places.setdefault(replace(each, where=()), set()).update(each.where)
-    found = [replace(each, where=tuple(sorted(where))) for each, where in places.items()]
+        locations.setdefault(replace(each, where=()), set()).update(each.where)
+    found = [replace(each, where=tuple(sorted(where))) for each, where in locations.items()]
     return sorted(found, key=lambda each: not each.outage)
 
 

@@ -46,7 +46,7 @@ def live_cell(bucket: Bucket, row: Row, wall_clock: int) -> Cell:
 
     entries = []
     for entry in row.cell.entries:
-        _place, dot, _content = entry
+        _path, dot, _content = entry
         _actor, written_at = dot
         if written_at > cutoff or counters.is_mark(entry):
             entries.append(entry)
@@ -104,7 +104,7 @@ def _cutoff(bucket: Bucket, row: Row, wall_clock: int) -> Count:
         horizon = min(horizon, _horizon(bucket, max(end * NUMBER_INTERVAL, ttl_changed)))
     if bucket.type is ValueType.MAP and lifetimes and _end_of(lifetimes[0]) <= cutoff:
         # A bounded counter can't be removed, so its lifetime never ends.
-        endless = [start_of(lifetimes, dot[1]) for place, dot, _ in row.cell.entries if _BOUNDED in place[1::2]]
+        endless = [start_of(lifetimes, dot[1]) for path, dot, _ in row.cell.entries if _BOUNDED in path[1::2]]
         return min([cutoff, *endless])
     return cutoff
 

@@ -11,7 +11,7 @@ import msgspec
 from ostraka.buckets.causality import Actor, Context, Dot
 from ostraka.buckets.requests import BucketRequest, Changed, Failed, Found, Scanned, Session
 from ostraka.buckets.values import Cell, Delta
-from ostraka.buckets.values.cells import Place
+from ostraka.buckets.values.cells import EntryPath
 from ostraka.buckets.values.deferred import Removal
 from ostraka.buckets.values.lifetimes import Lifetimes
 from ostraka.model.buckets import Bucket, Ring
@@ -252,7 +252,7 @@ class AskRights(Message, frozen=True, tag=20):
     key: bytes
     actor: Actor
     amount: int
-    place: Place = ()  # The place of the counter in a map.
+    place: EntryPath = ()  # The place of the counter in a map.
 
 
 class RightsGiven(Message, frozen=True, tag=21):

@@ -29,8 +29,8 @@ def join(*sessions: Session | None) -> Session:
     """Merge sessions. The result has seen all writes that any of them has seen."""
     found: _Contexts = {}
     for session in sessions:
-        for place, context in contexts_of(session).items():
-            found[place] = joined(found.get(place, {}), context)
+        for partition_id, context in contexts_of(session).items():
+            found[partition_id] = joined(found.get(partition_id, {}), context)
     return _session(found)
 
 
@@ -38,7 +38,9 @@ def dependencies(session: Session | None) -> Session:
     """The writes that the readers of this session's next write inherit."""
     if session is None:
         return NOTHING_SEEN
-    return _session({place: context for place, context in contexts_of(session).items() if place[1] >= 0})
+    return _session(
+        {partition_id: context for partition_id, context in contexts_of(session).items() if partition_id[1] >= 0}
+    )
 
 
 def after_seeing(
@@ -55,7 +57,9 @@ def after_seeing(
         if part >= 0 and not includes(present := found.get((number, part), {}), inherited):
             found.setdefault((number, ~part), present)
             found[number, part] = joined(present, inherited)
-    return _session({place: context for place, context in found.items() if place[0] not in deleted})
+    return _session(
+        {partition_id: context for partition_id, context in found.items() if partition_id[0] not in deleted}
+    )
 
 
 def contexts_of(session: Session | None) -> _Contexts:
@@ -63,7 +67,7 @@ def contexts_of(session: Session | None) -> _Contexts:
 
 
 def _session(contexts: _Contexts) -> Session:
-    return Session(tuple([(*place, contexts[place]) for place in sorted(contexts)]))
+    return Session(tuple([(*partition_id, contexts[partition_id]) for partition_id in sorted(contexts)]))
 
 
 def seen_itself(contexts: _Contexts, bucket: Count, partition: int) -> Context:

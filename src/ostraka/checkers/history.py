@@ -165,37 +165,37 @@ def operations(events: Iterable[Event]) -> list[Operation]:
     """
     open_calls: dict[Process, tuple[int, Event]] = {}
     done: list[Operation] = []
-    for place, event in enumerate(events):
+    for index, event in enumerate(events):
         process = event.process
         if process == "nemesis":
             continue
         if event.type is Type.INVOKE:
             if process == "":
-                process = Unnamed(f"#{place}")
+                process = Unnamed(f"#{index}")
             elif process in open_calls:
                 raise HistoryError(
-                    f"{where(events, place)}: process {process} calls {event.f!r} before its call in "
+                    f"{where(events, index)}: process {process} calls {event.f!r} before its call in "
                     f"{where(events, open_calls[process][0])} was answered: after a call without an answer, use a new "
                     "process"
                 )
-            open_calls[process] = (place, event)
+            open_calls[process] = (index, event)
             continue
         if process == "":
-            process = _matching_process(events, place, event, open_calls)
+            process = _matching_process(events, index, event, open_calls)
         called, invocation = open_calls.pop(process, (0, None))
         if invocation is None:
             if event.type is Type.INFO:
                 continue  # This is not an operation, but another event that was recorded.
             raise HistoryError(
-                f"{where(events, place)}: process {process} has an answer ({event.type}) without a call: "
+                f"{where(events, index)}: process {process} has an answer ({event.type}) without a call: "
                 "each operation begins with an event of type invoke"
             )
         if invocation.f != event.f:
             raise HistoryError(
-                f"{where(events, place)}: {event.f!r} answers process {process}'s call of {invocation.f!r} in "
+                f"{where(events, index)}: {event.f!r} answers process {process}'s call of {invocation.f!r} in "
                 f"{where(events, called)}"
             )
-        done.append(_operation(process, invocation, called, event, place))
+        done.append(_operation(process, invocation, called, event, index))
     done += [_operation(process, call, called, None, None) for process, (called, call) in open_calls.items()]
     done.sort(key=lambda operation: operation.called)
     if done and isinstance(done[0].process, Unnamed) and all(ends(a) < b.called for a, b in pairwise(done)):
@@ -206,7 +206,7 @@ def operations(events: Iterable[Event]) -> list[Operation]:
 
 
 def _matching_process(
-    events: Iterable[Event], place: int, event: Event, open_calls: Mapping[Process, tuple[int, Event]]
+    events: Iterable[Event], index: int, event: Event, open_calls: Mapping[Process, tuple[int, Event]]
 ) -> Process:
     """The process whose call this event completes: the only open call with the same `f`, and perhaps the same value."""
     candidates = {process: call for process, (_, call) in open_calls.items() if call.f == event.f}
@@ -214,18 +214,18 @@ def _matching_process(
         candidates = {process: call for process, call in candidates.items() if call.value == event.value}
     if len(candidates) > 1:
         raise HistoryError(
-            f"{where(events, place)}: several calls of {event.f!r} are open, and it is not clear which one this "
+            f"{where(events, index)}: several calls of {event.f!r} are open, and it is not clear which one this "
             "answers: name the `process` in each event"
         )
     return next(iter(candidates), "")
 
 
-def _operation(process: Process, invocation: Event, called: int, event: Event | None, place: int | None) -> Operation:
+def _operation(process: Process, invocation: Event, called: int, event: Event | None, index: int | None) -> Operation:
     kind = Type.INFO if event is None else event.type
     result = event.value if event is not None and kind is Type.OK else None
     if isinstance(invocation.value, Keyed) and kind is Type.OK and not isinstance(result, Keyed):
         result = Keyed((invocation.value[0], result))
-    answered = place if kind in (Type.OK, Type.FAIL) else None
+    answered = index if kind in (Type.OK, Type.FAIL) else None
     return Operation(process, invocation.f, invocation.value, result, called, answered, kind)
 
 
@@ -307,7 +307,7 @@ def _maps(forms: Iterable[Any]) -> Iterator[tuple[Mapping[Any, Any], int]]:
 def _from_log(text: str) -> Iterator[tuple[Mapping[Any, Any], int]]:
     """The events in Jepsen's log or history.txt. Other lines are ignored in the log, and refused in history.txt."""
     others = any(line[1] for line in _LOG_LINE.finditer(text))
-    place = 0
+    offset = 0
     for number, line in enumerate(text.split("\n"), 1):
         found = _LOG_LINE.match(line)
         if found is not None:
@@ -315,10 +315,10 @@ def _from_log(text: str) -> Iterator[tuple[Mapping[Any, Any], int]]:
                 forms = edn.read_all(f"{found[2]} :{found[3]} {found[4]}", lambda _, form: form)
             except edn.EdnError as error:
                 raise HistoryError(f"line {number}: {str(error).partition(': ')[2]}") from error
-            yield dict(zip(("process", "type", "f", "value"), forms, strict=False)), place
+            yield dict(zip(("process", "type", "f", "value"), forms, strict=False)), offset
         elif line.strip() and not others:
             raise HistoryError(f"line {number}: this is not an event: process, type ({', '.join(Type)}), f and value")
-        place += len(line) + 1
+        offset += len(line) + 1
 
 
 _TYPES: Final = {str(each): each for each in Type}
@@ -337,32 +337,32 @@ def _events(text: str, found: Iterable[tuple[Mapping[Any, Any], int]], f: str | 
     """Make events from maps. The first map may be a heading with other fields, which is ignored."""
     events = FileEvents(text)
     heading: Mapping[Any, Any] | None = None
-    for fields, place in found:
+    for fields, position in found:
         if not fields.keys() >= _MAIN_FIELDS:
-            fields = _normalize_names(fields, text, place)
+            fields = _normalize_names(fields, text, position)
             if not events and heading is None and not fields.keys() & _MAIN_FIELDS:
                 heading = fields
                 continue
-        events.append(_event(fields, text, place, f))
-        events.places.append(place)
+        events.append(_event(fields, text, position, f))
+        events.places.append(position)
     if heading is not None and not events:
         raise _event_error(text, 0, "`type` is missing", heading)
     _check_missing_fields(events)
     return events
 
 
-def _normalize_names(fields: Mapping[Any, Any], text: str, place: int) -> dict[str, Any]:
+def _normalize_names(fields: Mapping[Any, Any], text: str, offset: int) -> dict[str, Any]:
     """The fields with names in lower case and without a namespace."""
     normalized: dict[str, Any] = {}
     for name, value in fields.items():
         short = str(name).strip().lower().rpartition("/")[2].removeprefix(":")
         if short in normalized and short in _MAIN_FIELDS:
-            raise _event_error(text, place, f"`{short}` occurs twice", fields)
+            raise _event_error(text, offset, f"`{short}` occurs twice", fields)
         normalized[short] = value
     return normalized
 
 
-def _event(fields: Mapping[Any, Any], text: str, place: int, f: str | None) -> Event:
+def _event(fields: Mapping[Any, Any], text: str, offset: int, f: str | None) -> Event:
     get = fields.get
     kind, process, f, value, time, index = (
         get("type"),
@@ -375,19 +375,19 @@ def _event(fields: Mapping[Any, Any], text: str, place: int, f: str | None) -> E
     known = _TYPES.get(kind if isinstance(kind, str) else "") or _TYPES.get(str(kind).strip().lower().removeprefix(":"))
     if known is None:
         why = f"`type` is {show(freeze(kind))}" if "type" in fields else "`type` is missing"
-        raise _event_error(text, place, why, fields)
+        raise _event_error(text, offset, why, fields)
     if process is None:
         process = ""
     elif type(process) is not int and not isinstance(process, str):
-        raise _event_error(text, place, f"`process` is {show(freeze(process))}, not a whole number or a name", fields)
+        raise _event_error(text, offset, f"`process` is {show(freeze(process))}, not a whole number or a name", fields)
     if not isinstance(f, str):
         raise _event_error(
-            text, place, "`f` is missing" if f is None else f"`f` is {show(freeze(f))}, not a name", fields
+            text, offset, "`f` is missing" if f is None else f"`f` is {show(freeze(f))}, not a name", fields
         )
     if value is None:
         if "value" not in fields and f in _NEEDS_VALUE.get(known, ()) and not _omits_nil(known, f, fields):
             why = f"`value` is missing: an event of type {known} and f {f!r} needs one (null is allowed)"
-            raise _event_error(text, place, why, fields)
+            raise _event_error(text, offset, why, fields)
     else:
         value = freeze(value)
     if get("key") is not None and f != "txn":
@@ -403,9 +403,9 @@ def _omits_nil(kind: Type, f: str, fields: Mapping[Any, Any]) -> bool:
     return kind is Type.OK and f in _MAY_OMIT_NIL and fields.keys() <= {*_FIELDS, "key"}
 
 
-def _event_error(text: str, place: int, why: str, fields: Mapping[Any, Any]) -> HistoryError:
+def _event_error(text: str, offset: int, why: str, fields: Mapping[Any, Any]) -> HistoryError:
     names = ", ".join(map(str, fields)) or "no fields"
-    return HistoryError(f"line {documents.line_at(text, place)}: {why}; the event has {names}: {_FORMAT_HELP}")
+    return HistoryError(f"line {documents.line_at(text, offset)}: {why}; the event has {names}: {_FORMAT_HELP}")
 
 
 def _check_missing_fields(events: FileEvents) -> None:
@@ -457,8 +457,8 @@ def _to_json_value(value: Any) -> Any:
 def to_edn(events: Iterable[Event]) -> str:
     """The events as EDN, as Jepsen writes it: a map in each line, with keywords for `type` and `f`."""
     lines = []
-    for place, event in enumerate(events):
-        form: dict[Any, Any] = {edn.Keyword("index"): place if event.index is None else event.index}
+    for position, event in enumerate(events):
+        form: dict[Any, Any] = {edn.Keyword("index"): position if event.index is None else event.index}
         for name in _FIELDS[1:]:
             value = getattr(event, name)
             if value is None and name in ("time", "error"):

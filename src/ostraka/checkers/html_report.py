@@ -40,25 +40,25 @@ def page(
     explanation: Explanation | None = None,
 ) -> str:
     """Create the page. `holds`: the result of the check, or None if it is unknown. `report`: the printed lines."""
-    places = {(each.process, each.called): place for place, each in enumerate(history)}
+    indexes = {(each.process, each.called): index for index, each in enumerate(history)}
     everyone = sorted({each.process for each in history}, key=lambda each: (isinstance(each, str), each))
     processes = {process: lane for lane, process in enumerate(everyone)}
 
     def find(operation: Operation) -> int:
-        return places[operation.process, operation.called]
+        return indexes[operation.process, operation.called]
 
     unexplained = [] if explanation is None else [find(each) for each in explanation.unexplained]
     data: dict[str, Any] = {
         "title": title,
         "holds": holds,
-        "reason": _reason(report, [history[place] for place in unexplained]),
+        "reason": _reason(report, [history[index] for index in unexplained]),
         "report": "\n".join(report),
         "processes": [str(process) for process in processes],
         "calls": [[processes[each.process], each.called, each.answered, _kind(each), _text(each)] for each in history],
         "steps": []
         if explanation is None
         else [
-            [places[each.process, each.called], each.moment, _state(each.key, each.state)]  # type: ignore[index]
+            [indexes[each.process, each.called], each.moment, _state(each.key, each.state)]  # type: ignore[index]
             for each in explanation.steps
         ],
         "unexplained": unexplained,

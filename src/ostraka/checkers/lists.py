@@ -296,9 +296,9 @@ class _Lists:
                 if before is not None:
                     graph.add(before[0], writer, Kind.WW, key, before[1], element)
                 before = final[key] = writer, element
-        place = {key: {element: i for i, element in enumerate(version)} for key, version in self.versions.items()}
+        index_of = {key: {element: i for i, element in enumerate(version)} for key, version in self.versions.items()}
         self.unread_appenders = {
-            key: [n for n in writers if n in self.committed and self.last_append[n, key] not in place.get(key, {})]
+            key: [n for n in writers if n in self.committed and self.last_append[n, key] not in index_of.get(key, {})]
             for key, writers in self.appenders.items()
         }
         for key, later in self.unread_appenders.items():
@@ -452,14 +452,14 @@ def _find_shortest_cycle(
 def _explain(what: str, cycle: list[Edge], graph: Graph, history: Sequence[Operation]) -> Anomaly:
     """An anomaly that explains a cycle with one sentence for each edge."""
     numbers = [edge.before for edge in cycle]
-    place = {number: i for i, number in enumerate(dict.fromkeys(numbers))}
+    index_of = {number: i for i, number in enumerate(dict.fromkeys(numbers))}
     story = [
         f"{name(history[edge.before])} < {name(history[edge.after])}, since "
         + _explain_edge(edge.kind, history[edge.before], history[edge.after], *graph.why(edge))
         for edge in cycle
     ]
-    edges = tuple(Edge(place[edge.before], place[edge.after], edge.kind) for edge in cycle)
-    return Anomaly(what, tuple(story), tuple(history[number] for number in place), edges)
+    edges = tuple(Edge(index_of[edge.before], index_of[edge.after], edge.kind) for edge in cycle)
+    return Anomaly(what, tuple(story), tuple(history[number] for number in index_of), edges)
 
 
 def _explain_edge(kind: Kind, before: Operation, after: Operation, *why: Value) -> str:

@@ -322,15 +322,15 @@ class Registers:
 
     def _explain(self, what: str, cycle: list[Edge], graph: Graph) -> Anomaly:
         """An anomaly that explains a cycle with one sentence for each edge."""
-        place = {number: i for i, number in enumerate(dict.fromkeys(edge.before for edge in cycle))}
+        index_of = {number: i for i, number in enumerate(dict.fromkeys(edge.before for edge in cycle))}
         story = []
         for edge in cycle:
             before, after = self.history[edge.before], self.history[edge.after]
             story.append(
                 f"{name(before)} < {name(after)}, since {self._explain_edge(edge.kind, before, after, graph.why(edge))}"
             )
-        edges = tuple(Edge(place[edge.before], place[edge.after], edge.kind) for edge in cycle)
-        return Anomaly(what, tuple(story), tuple(self.history[number] for number in place), edges)
+        edges = tuple(Edge(index_of[edge.before], index_of[edge.after], edge.kind) for edge in cycle)
+        return Anomaly(what, tuple(story), tuple(self.history[number] for number in index_of), edges)
 
     def _explain_edge(self, kind: Kind, before: Operation, after: Operation, why: tuple[Value, ...]) -> str:
         """A sentence that explains why one transaction precedes another one. `why`: the values from `Graph.why`."""

@@ -221,11 +221,11 @@ class _Sessions:
     def answered_reads(self) -> Iterator[tuple[list[int], int, int]]:
         """All answered reads, each with its session and its index there."""
         for session in self.by_process.values():
-            for place, number in enumerate(session):
+            for position, number in enumerate(session):
                 operation = self.operations[number]
                 if operation.f == "read" and operation.type is Type.OK:
                     self.check_deadline()
-                    yield session, place, number
+                    yield session, position, number
 
 
 # Terry's guarantees.
@@ -233,8 +233,8 @@ class _Sessions:
 
 def _read_your_writes(sessions: _Sessions) -> Breach | None:
     """Check that a session's reads show its own earlier writes, or newer ones."""
-    for session, place, read in sessions.answered_reads():
-        for write in reversed(session[:place]):
+    for session, position, read in sessions.answered_reads():
+        for write in reversed(session[:position]):
             if sessions.is_write(write) and sessions.misses(read, write):
                 story = f"the read does not show {show(sessions.values[write])}, which the same session wrote before"
                 source = [sessions.source[read]] if read in sessions.source else []
@@ -244,8 +244,8 @@ def _read_your_writes(sessions: _Sessions) -> Breach | None:
 
 def _monotonic_reads(sessions: _Sessions) -> Breach | None:
     """Check that a session's reads never show an older value than its earlier reads."""
-    for session, place, read in sessions.answered_reads():
-        for earlier in reversed(session[:place]):
+    for session, position, read in sessions.answered_reads():
+        for earlier in reversed(session[:position]):
             write = sessions.source.get(earlier)
             if write is not None and sessions.misses(read, write):
                 story = f"the session read {show(sessions.values[write])}, and later an older value"
@@ -258,7 +258,7 @@ def _monotonic_writes(sessions: _Sessions) -> Breach | None:
     return _find_missing_cause(
         sessions,
         Guarantee.MONOTONIC_WRITES,
-        lambda session, place: [(each, each) for each in session[:place] if sessions.is_write(each)],
+        lambda session, position: [(each, each) for each in session[:position] if sessions.is_write(each)],
         "the same session wrote before that",
     )
 
@@ -268,7 +268,9 @@ def _writes_follow_reads(sessions: _Sessions) -> Breach | None:
     return _find_missing_cause(
         sessions,
         Guarantee.WRITES_FOLLOW_READS,
-        lambda session, place: [(each, sessions.source[each]) for each in session[:place] if each in sessions.source],
+        lambda session, position: [
+            (each, sessions.source[each]) for each in session[:position] if each in sessions.source
+        ],
         "the writer's session had read before that",
     )
 
@@ -284,15 +286,17 @@ def _find_missing_cause(
     `causes` gives the causes of a write, from its session and its index there. Each cause is a pair: the operation of
     that session, and the write that it made or read.
     """
-    place_of = {number: place for session in sessions.by_process.values() for place, number in enumerate(session)}
+    position_of = {
+        number: position for session in sessions.by_process.values() for position, number in enumerate(session)
+    }
     session_of = {number: session for session in sessions.by_process.values() for number in session}
-    for session, place, read in sessions.answered_reads():
-        for earlier in session[:place]:
+    for session, position, read in sessions.answered_reads():
+        for earlier in session[:position]:
             effect = sessions.source.get(earlier)
             if effect is None:
                 continue
             sessions.check_deadline()
-            for operation, cause in causes(session_of[effect], place_of[effect]):
+            for operation, cause in causes(session_of[effect], position_of[effect]):
                 if sessions.misses(read, cause):
                     story = (
                         f"a session that has read {show(sessions.values[effect])} does not show "
@@ -508,33 +512,35 @@ def _has_one_order(operations: Sequence[Operation], model: Model, limit: _Search
         if not limit.allows():
             return None
         limit.configurations_left -= 1
-        places, state = stack.pop()
-        places = _skip_reads(chains, places, state, model)
+        positions, state = stack.pop()
+        positions = _skip_reads(chains, positions, state, model)
         waiting = [
-            (chain[place], n) for n, (chain, place) in enumerate(zip(chains, places, strict=True)) if place < len(chain)
+            (chain[position], n)
+            for n, (chain, position) in enumerate(zip(chains, positions, strict=True))
+            if position < len(chain)
         ]
         if not waiting:
             return True
         for operation, n in sorted(waiting, key=lambda each: -each[0].called):  # The earliest call is tried first.
-            next_places = (*places[:n], places[n] + 1, *places[n + 1 :])
+            next_positions = (*positions[:n], positions[n] + 1, *positions[n + 1 :])
             not_executed = [state] if operation.answered is None else []
             for after in (*not_executed, model.step(state, operation)):
-                if after is not IMPOSSIBLE and (next_places, after) not in seen:
-                    seen.add((next_places, after))
-                    stack.append((next_places, after))
+                if after is not IMPOSSIBLE and (next_positions, after) not in seen:
+                    seen.add((next_positions, after))
+                    stack.append((next_positions, after))
     return False
 
 
 def _skip_reads(
-    chains: Sequence[Sequence[Operation]], places: tuple[int, ...], state: object, model: Model
+    chains: Sequence[Sequence[Operation]], positions: tuple[int, ...], state: object, model: Model
 ) -> tuple[int, ...]:
     """Advance each process over the reads that this state allows. They do not change the state, so no order is lost."""
-    next_places = list(places)
+    next_positions = list(positions)
     for number, chain in enumerate(chains):
         while (
-            next_places[number] < len(chain)
-            and model.observes(chain[next_places[number]])
-            and model.step(state, chain[next_places[number]]) is not IMPOSSIBLE
+            next_positions[number] < len(chain)
+            and model.observes(chain[next_positions[number]])
+            and model.step(state, chain[next_positions[number]]) is not IMPOSSIBLE
         ):
-            next_places[number] += 1
-    return tuple(next_places)
+            next_positions[number] += 1
+    return tuple(next_positions)

@@ -176,14 +176,14 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Print a usage error, and exit."""
         arguments = self._arguments
-        for place, text in enumerate(arguments):
+        for index, text in enumerate(arguments):
             if text == "--":
                 break
             name = text.partition("=")[0]
             action = self._option_string_actions.get(name)
-            known = action is not None and (action.nargs == 0 or "=" in text or place < len(arguments) - 1)
+            known = action is not None and (action.nargs == 0 or "=" in text or index < len(arguments) - 1)
             if text.startswith("-") and text != "-" and not text[1].isdigit() and not known:
-                command = f"{self.prog} {shlex.join([*arguments[:place], '--', *arguments[place:]])}"
+                command = f"{self.prog} {shlex.join([*arguments[:index], '--', *arguments[index:]])}"
                 shown = name if name in SECRET_OPTIONS else text
                 message += f"\n{shown} was read as an option. If it is a key or a value, put -- before it"
                 if not any(each.partition("=")[0] in SECRET_OPTIONS for each in arguments):

@@ -272,29 +272,29 @@ class AsyncValue:
     _types: ClassVar[tuple[str, ...]]  # The types of buckets whose values have these methods.
 
     def __init__(self, place: _Row | _Field) -> None:
-        self._place: Final = place
+        self._location: Final = place
 
     @property
     def owners(self) -> int | None:
         """The number of the key's owners that took part in this object's last call; None: unknown."""
-        return self._place.owners
+        return self._location.owners
 
     async def delete(self, *, timeout: Seconds | None = None) -> None:
         """Delete the value as this object has seen it. Concurrent changes are kept."""
-        await self._place.change(etcd.BucketOperation(delete=True), timeout, replaces=True, omit_value=True)
+        await self._location.change(etcd.BucketOperation(delete=True), timeout, replaces=True, omit_value=True)
 
     async def _read(self, timeout: Seconds | None) -> Any:
-        return self._checked(await self._place.read(timeout))
+        return self._checked(await self._location.read(timeout))
 
     async def _change(self, timeout: Seconds | None, replaces: bool = False, **operation: Any) -> Any:
-        return self._checked(await self._place.change(etcd.BucketOperation(**operation), timeout, replaces))
+        return self._checked(await self._location.change(etcd.BucketOperation(**operation), timeout, replaces))
 
     async def _change_only(self, timeout: Seconds | None, **operation: Any) -> None:
-        await self._place.change(etcd.BucketOperation(**operation), timeout, omit_value=True)
+        await self._location.change(etcd.BucketOperation(**operation), timeout, omit_value=True)
 
     def _checked(self, found: Any) -> Any:
         if found is not None and found.type not in self._types:
-            raise Refused(f"{self._place.name} has the type {found.type}, and this object is for {self._types[0]}")
+            raise Refused(f"{self._location.name} has the type {found.type}, and this object is for {self._types[0]}")
         return found
 
 
@@ -380,7 +380,7 @@ class AsyncRegister(AsyncValue):
         found = await self.siblings(timeout=timeout)
         if len(found) > 1:
             raise Refused(
-                f"{self._place.name} has {len(found)} siblings, since it was written concurrently: read siblings(), "
+                f"{self._location.name} has {len(found)} siblings, since it was written concurrently: read siblings(), "
                 "and resolve them with assign()"
             )
         return found[0] if found else None
@@ -393,23 +393,23 @@ class AsyncMap(AsyncValue):
 
     def counter(self, name: Key, kind: str = "counter") -> AsyncCounter:
         """The counter in a field. `kind`: its type."""
-        return AsyncCounter(_Field(self._place, as_bytes(name), kind))
+        return AsyncCounter(_Field(self._location, as_bytes(name), kind))
 
     def flag(self, name: Key, kind: str = "flag") -> AsyncFlag:
         """The flag in a field."""
-        return AsyncFlag(_Field(self._place, as_bytes(name), kind))
+        return AsyncFlag(_Field(self._location, as_bytes(name), kind))
 
     def set(self, name: Key, kind: str = "set") -> AsyncSet:
         """The set in a field."""
-        return AsyncSet(_Field(self._place, as_bytes(name), kind))
+        return AsyncSet(_Field(self._location, as_bytes(name), kind))
 
     def register(self, name: Key, kind: str = "register") -> AsyncRegister:
         """The register in a field."""
-        return AsyncRegister(_Field(self._place, as_bytes(name), kind))
+        return AsyncRegister(_Field(self._location, as_bytes(name), kind))
 
     def map(self, name: Key) -> AsyncMap:
         """The map in a field."""
-        return AsyncMap(_Field(self._place, as_bytes(name), "map"))
+        return AsyncMap(_Field(self._location, as_bytes(name), "map"))
 
     async def value(self, *, timeout: Seconds | None = None) -> dict[bytes, Plain]:
         """All fields by name. If some have the same name and different types, the type follows: `visits:set`."""

@@ -77,14 +77,14 @@ def diagnose(
     deadline = time.monotonic() + access.timeout
     results = {each: _examine(each, open_client, access.timeout, deadline) for each in endpoints}
     statuses = {each: result for each, result in results.items() if not isinstance(result, tuple | Finding)}
-    places: dict[Finding, list[str]] = {}  # Waiting members usually say the same.
+    locations: dict[Finding, list[str]] = {}  # Waiting members usually say the same.
     found = []
     for endpoint, result in results.items():
         if isinstance(result, Finding):
-            places.setdefault(replace(result, where=()), []).append(endpoint)
+            locations.setdefault(replace(result, where=()), []).append(endpoint)
         elif isinstance(result, tuple):
             found.append(Finding("endpoint", result[0], result[1], where=(endpoint,)))
-    found += [replace(each, outage=not statuses, where=tuple(where)) for each, where in places.items()]
+    found += [replace(each, outage=not statuses, where=tuple(where)) for each, where in locations.items()]
     if len({each.header.cluster_id for each in statuses.values()}) > 1:
         shown = ", ".join(f"{endpoint}: {each.header.cluster_id:x}" for endpoint, each in statuses.items())
         what = f"the endpoints belong to different clusters ({shown})"

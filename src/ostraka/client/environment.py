@@ -62,7 +62,7 @@ def defaults(config: File = None, has_address: bool = False) -> Defaults:
 def _warn_of_two_addresses(exported: str, path: str, in_file: str) -> None:
     """Warn once if the variable and the default file name different databases."""
     try:
-        used, ignored = _places(exported), _places(in_file)
+        used, ignored = _endpoints(exported), _endpoints(in_file)
     except ValueError:  # The text may contain a password.
         return
     if set(used).isdisjoint(ignored):  # Otherwise the variable chooses some members of the file's cluster.
@@ -72,7 +72,7 @@ def _warn_of_two_addresses(exported: str, path: str, in_file: str) -> None:
         )
 
 
-def _places(address: str) -> list[str]:
+def _endpoints(address: str) -> list[str]:
     """The whole path of a directory, or endpoints without their schemes. Raises ValueError."""
     found = parse_address(address)
     return [str(found)] if isinstance(found, Path) else [each.rpartition("://")[2] for each in found]

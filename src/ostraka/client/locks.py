@@ -175,7 +175,7 @@ class AsyncQueuedKey:
                     if not self._turn.is_set():
                         self._require_time()
                         await wait_for_any(self._turn.wait(), self.lost.wait())
-                        self._require_place()
+                        self._require_queued()
                 self._enqueuing = asyncio.ensure_future(self._enqueue())
                 self._enqueuing.add_done_callback(_mark_retrieved)  # The caller may be cancelled before an error.
                 await asyncio.shield(self._enqueuing)
@@ -225,7 +225,7 @@ class AsyncQueuedKey:
             queue = pairs if self.key.startswith(self._blockers) else (await self._read(Get(self.key))).kvs
             if all(pair.key != self.key for pair in queue):
                 raise NotOwner(f"the key in the queue of {self.name!r} was deleted by another client")
-            self._require_place()
+            self._require_queued()
             if not ahead:
                 return revision
             self._require_time()
@@ -235,7 +235,7 @@ class AsyncQueuedKey:
         if not self._may_wait:
             raise Taken(f"waiting for {self.name!r} took longer than 0 s")
 
-    def _require_place(self) -> None:
+    def _require_queued(self) -> None:
         if self.lost.is_set():
             raise NotOwner(f"the place in the queue of {self.name!r} was lost: {self.lost.reason}")
 
@@ -582,7 +582,7 @@ class AsyncObservation:
                 return leader
 
 
-def _range(done: TxnResult, place: int) -> RangeResult:
-    response = done.responses[place]
+def _range(done: TxnResult, index: int) -> RangeResult:
+    response = done.responses[index]
     assert isinstance(response, RangeResult), "the server answers each operation with its own kind"
     return response

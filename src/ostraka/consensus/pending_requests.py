@@ -240,12 +240,12 @@ class PendingRequests:
         """Find the batches of this replica's callers in decided entries."""
         found = []
         for entry in entries:
-            for place, batch in enumerate(entry.batches):
+            for position, batch in enumerate(entry.batches):
                 if batch.origin == self.node and batch.life == self.life:
                     waiting = self.submitted.pop(batch.number, None)
                     if waiting is not None:
                         self.own_bytes -= len(batch.requests)
-                        found.append(Named(entry.index, place, waiting.tokens))
+                        found.append(Named(entry.index, position, waiting.tokens))
         return tuple(found)
 
     def lose_submitted(self) -> None:

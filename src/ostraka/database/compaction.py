@@ -107,9 +107,9 @@ def _sweep_deletions(table: TrackedTable, rows: list[bytes], bound: bytes, are_k
     scanned = _last_deletions(table.table, rows)
     originals: list[bytes] = []
     copies: list[bytes] = []
-    for place, row in enumerate(rows):
-        name = scanned[place] if place < len(scanned) else b"d" + key_of(row)
-        is_last = place < len(scanned) or table.table.peek(name) == row
+    for index, row in enumerate(rows):
+        name = scanned[index] if index < len(scanned) else b"d" + key_of(row)
+        is_last = index < len(scanned) or table.table.peek(name) == row
         # A kept deletion can remain after its range has left the group. If the range returns, the replaced change may
         # be the newest one that has been copied so far. Then it is the key's present version, and must stay.
         present = None if is_last else table.table.peek(b"c" + name[1:])

@@ -404,8 +404,8 @@ def delete_rows(table: Table, present: list[bytes], revision: int, sub: int) -> 
         if owner := stored_lease(old, pair_offset(old)):
             lease.move_key(table, key, owner, 0)
         delete(b"c" + key)
-    for place, row in enumerate(rows):
-        put(b"d" + keys[place], row)
+    for index, row in enumerate(rows):
+        put(b"d" + keys[index], row)
     for row in rows:
         put(b"h" + change_id_of(row), row)
     return keys

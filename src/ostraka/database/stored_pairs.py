@@ -66,9 +66,9 @@ def _version_offset(row: bytes, at: int) -> int:
 
 def add_stored_key(parts: list[bytes], row: bytes, at: int, with_value: bool) -> None:
     """Append the existing key at this offset, as a field of `etcdserverpb.RangeResponse`."""
-    place = len(parts)
+    index = len(parts)
     parts.append(b"")
-    parts[place] = _field(_KVS, add_stored_pair(parts, row, at, with_value))
+    parts[index] = _field(_KVS, add_stored_pair(parts, row, at, with_value))
 
 
 def add_stored_pair(parts: list[bytes], row: bytes, at: int, with_value: bool) -> int:

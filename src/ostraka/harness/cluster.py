@@ -227,8 +227,8 @@ class Cluster:
         self.launch(node, flags)
         return node
 
-    def _zone_of(self, place: int) -> str:
-        return self.zones[place % len(self.zones)] if self.zones else ""
+    def _zone_of(self, index: int) -> str:
+        return self.zones[index % len(self.zones)] if self.zones else ""
 
     def start(self) -> None:
         """Start all nodes and wait until each serves. Raises ClusterFailed, PortTaken."""
@@ -320,8 +320,8 @@ class Cluster:
             MemberProcess(f"n{number}", address, self.directory, self.tls)
             for number, address in enumerate(addresses, start=1)
         ]
-        for place, node in enumerate(self.nodes):
-            node.zone = self._zone_of(place)
+        for index, node in enumerate(self.nodes):
+            node.zone = self._zone_of(index)
 
     def _saved_addresses(self) -> list[Address] | None:
         path = self.directory / ADDRESSES

@@ -48,14 +48,14 @@ async def read_hello(reader: asyncio.StreamReader) -> bytes:
 
 def take_frames(received: bytearray) -> list[bytes]:
     """Remove the complete frames from these bytes of a connection after its handshake, and return them."""
-    frames, place = [], 0
-    while (begin := place + FRAME_HEADER.size) <= len(received):
-        end = begin + FRAME_HEADER.unpack_from(received, place)[0]
+    frames, offset = [], 0
+    while (begin := offset + FRAME_HEADER.size) <= len(received):
+        end = begin + FRAME_HEADER.unpack_from(received, offset)[0]
         if end > len(received):
             break
         frames.append(bytes(received[begin:end]))
-        place = end
-    del received[:place]
+        offset = end
+    del received[:offset]
     return frames
 
 

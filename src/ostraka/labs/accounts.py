@@ -46,8 +46,8 @@ class Transfer:
 class Accounts(Clients):
     """The clients of the two accounts, and the state of the groups that hold them."""
 
-    def __init__(self, world: World, dice: object) -> None:
-        super().__init__(world, dice)
+    def __init__(self, world: World, rng: object) -> None:
+        super().__init__(world, rng)
         self._seen: Final[dict[GroupId, Index]] = {}
         self.decision = ""  # The ledger's latest one.
         self._observed: Final[list[OpenKeyspace]] = []
@@ -91,8 +91,8 @@ class Accounts(Clients):
     @staticmethod
     def _name(keyspace: OpenKeyspace, number: GroupId) -> str:
         """The name of a group: the ledger, or the group of an account."""
-        place = keyspace.keyspace.groups.index(number)
-        return f"group of {ACCOUNTS[place - 1]}" if place else "ledger"
+        index = keyspace.keyspace.groups.index(number)
+        return f"group of {ACCOUNTS[index - 1]}" if index else "ledger"
 
     def _executed(self, name: str, number: GroupId, group: Group, entry: Entry, outcome: Outcome) -> None:
         if entry.index <= self._seen.get(number, 0):

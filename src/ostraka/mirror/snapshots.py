@@ -134,8 +134,8 @@ def _with_hidden_changes(
     """
     together = max(BATCH_CHANGES, ceil(len(versions) / max(compacted - first, 1)))
     added = (
-        (KeyValue(key, first if version else 0, first + place // together, version, b""), True)
-        for place, (key, version) in enumerate(versions.items())
+        (KeyValue(key, first if version else 0, first + index // together, version, b""), True)
+        for index, (key, version) in enumerate(versions.items())
     )
     waiting = set(versions)
     for pair, is_added in merge(added, zip(pairs, repeat(False)), key=lambda each: each[0].mod_revision):

@@ -48,23 +48,23 @@ class Difference(NamedTuple):
 
     def __str__(self) -> str:
         """The reason for a refusal. It shows no contents, which may be secret."""
-        place = "`$" + "".join(f".{step}" if isinstance(step, str) else f"[{step}]" for step in self.path) + "`"
+        location = "`$" + "".join(f".{step}" if isinstance(step, str) else f"[{step}]" for step in self.path) + "`"
         before, after = type(self.before), type(self.after)
         if before is float and not math.isfinite(self.before):
-            return f"JSON can't represent {self.before} at {place}: use None or a Decimal"
+            return f"JSON can't represent {self.before} at {location}: use None or a Decimal"
         if hasattr(before, "get_secret_value"):
-            return f"pydantic would save stars for the secret at {place}: give it a field_serializer"
+            return f"pydantic would save stars for the secret at {location}: give it a field_serializer"
         if before is dict and (fields := fields_of(after)):
-            return f"the dict at {place} has keys that {after.__name__} lacks: it has only {', '.join(fields)}"
+            return f"the dict at {location} has keys that {after.__name__} lacks: it has only {', '.join(fields)}"
         if before is not after:
             return (
-                f"the {before.__name__} at {place} would return as {after.__name__}: declare its exact class, "
+                f"the {before.__name__} at {location} would return as {after.__name__}: declare its exact class, "
                 "and give each class of a union a tag (msgspec) or a Literal field (pydantic)"
             )
         if before in (datetime, time) and _zone(self.before) != _zone(self.after):
-            return f"the time at {place} would lose its zone: convert it to UTC"
+            return f"the time at {location} would lose its zone: convert it to UTC"
         return (
-            f"the {before.__name__} at {place} would return with other contents: check its declared type, "
+            f"the {before.__name__} at {location} would return with other contents: check its declared type, "
             "and that no validator, serializer or __post_init__ changes it"
         )
 

@@ -31,7 +31,7 @@ def is_url(given: str) -> bool:
     return _URL.match(given) is not None
 
 
-def s3_place(given: str, option: str) -> tuple[str, str] | None:
+def parse_s3_url(given: str, option: str) -> tuple[str, str] | None:
     """The bucket and the prefix of a URL; None for a path. Raises ConfigurationError."""
     if given and "://" not in given and not is_url(given):
         return None

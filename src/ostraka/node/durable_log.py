@@ -133,10 +133,10 @@ class DurableLog:
                 driver.id, effect.message, own.life, own.generation, own.began, durable, era, applied, earlier, retains
             )
         if effect.after > driver.saved:
-            place = len(driver.unsent)
-            while place and driver.unsent[place - 1][0] > effect.after:
-                place -= 1  # Insert this message before those that wait for a later save.
-            driver.unsent.insert(place, (effect.after, to, frame))
+            position = len(driver.unsent)
+            while position and driver.unsent[position - 1][0] > effect.after:
+                position -= 1  # Insert this message before those that wait for a later save.
+            driver.unsent.insert(position, (effect.after, to, frame))
             return
         for member in to:
             self._host.network.send(member, frame)
@@ -263,7 +263,7 @@ class DurableLog:
 
     def shorten(self) -> None:
         """Append the entries of groups with few writes again, so that old segments of the log can be deleted."""
-        max_size = None if self.wal.holders(MAX_SEGMENTS) else self._host.upkeep.segment_size // 64
+        max_size = None if self.wal.holders(MAX_SEGMENTS) else self._host.flush_policy.segment_size // 64
         for group_id in self.wal.holders(MAX_SEGMENTS_FOR_SHORT_LOGS):
             driver = self._writer_of(group_id)  # A group that was not opened yet needs all its records.
             records = None if driver is None else driver.log_records(max_size)

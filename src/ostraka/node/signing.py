@@ -39,7 +39,7 @@ class GroupSigner:
     def __init__(self, signer: Signer, cluster: int, group: GroupId) -> None:
         self._signer: Final = signer
         self._domain: Final = domain(cluster, group)
-        self._place: Final = (cluster, group)
+        self._cluster_and_group: Final = (cluster, group)
         self.convicted: Final[set[NodeId]] = set()
 
     def sign(self, data: bytes) -> bytes:
@@ -53,4 +53,4 @@ class GroupSigner:
         key = dict(members.keys).get(found.culprit)
         if key is not None and found.culprit not in self.convicted:
             self.convicted.add(found.culprit)
-            keep_proof(disk, Proof(found.culprit, key, *self._place, found.proof))
+            keep_proof(disk, Proof(found.culprit, key, *self._cluster_and_group, found.proof))

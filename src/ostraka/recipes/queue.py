@@ -536,12 +536,12 @@ class AsyncItem(MustBeEntered):
         self._trace = b""  # The next attempt needs it.
         failures = failures_of(taken.pair.key) + bool(error)
         delay = backoff(queue._retry_delay, failures, MAX_RETRY_DELAY) if error else 0.0
-        place, in_background = queue._keys.new(delay, failures, taken.pair.key), queue._client._calls.in_background
+        new_key, in_background = queue._keys.new(delay, failures, taken.pair.key), queue._client._calls.in_background
         if delay and not taken.is_moved:
             queue._unclaimed[taken.pair.key] = taken
             in_background(queue._return_later(taken, delay))
         elif taken.worker is not None:
-            await asyncio.wait([in_background(taken.worker.return_item(taken, place, error))], timeout=REVOKE_TIMEOUT)
+            await asyncio.wait([in_background(taken.worker.return_item(taken, new_key, error))], timeout=REVOKE_TIMEOUT)
 
     def _is_held(self) -> bool:
         if self._transaction is not None and self._transaction.revision:

@@ -199,7 +199,7 @@ class QueueWorker(AsyncQueuedKey):
         own, limit = keys.taking + b"%x" % lease, self._rivals + SPARE_CANDIDATES
         firsts = [Get(start, end, limit=limit, keys_only=True) for start, end in self._ranges]
         found = await self._commit(Txn().then(*firsts, Get(prefix=keys.taking, keys_only=True), Put(own, b"", lease)))
-        delayed, ready, announced = ([pair.key for pair in _range(found, place).kvs] for place in range(3))
+        delayed, ready, announced = ([pair.key for pair in _range(found, index).kvs] for index in range(3))
         self._rivals = sum(key != own and is_key_of(keys.taking, key) for key in announced)
         items = sorted((key for key in delayed + ready if keys.is_due(key) and key not in self._skipped), key=name_of)
         if self._rivals < min(len(items), limit):
@@ -275,7 +275,7 @@ class QueueWorker(AsyncQueuedKey):
         for found in (await self._read(Get(pair.key))).kvs:
             await self._move(txn.then(Delete(pair.key)), found.value, self._keys.ready + name, error)
 
-    async def return_item(self, taken: TakenItem, place: bytes, error: str = "") -> None:
+    async def return_item(self, taken: TakenItem, new_key: bytes, error: str = "") -> None:
         """Move an item of this worker to a key in the queue. `error`: the reason, if its attempt has failed.
 
         If this fails until the worker's lease is lost, another worker returns the item.
@@ -283,7 +283,7 @@ class QueueWorker(AsyncQueuedKey):
         while taken.key:
             try:
                 if taken.is_moved:
-                    await self._move(taken.removal(), taken.pair.value, place, error)
+                    await self._move(taken.removal(), taken.pair.value, new_key, error)
                 else:  # It keeps its place.
                     await self._commit(Txn().when(CreateRevision(taken.key) == taken.token).then(Delete(taken.key)))
                 return
@@ -292,14 +292,14 @@ class QueueWorker(AsyncQueuedKey):
                     return
             await clocks.sleep(FULL_PAUSE)
 
-    async def _move(self, removal: Txn, value: bytes, place: bytes, error: str) -> None:
+    async def _move(self, removal: Txn, value: bytes, new_key: bytes, error: str) -> None:
         """Move an item to this place, or to the failed items if this error has ended its last attempt."""
-        if not error or self._max_attempts is None or failures_of(place) < self._max_attempts:
-            await self._commit(removal.then(Put(place, value)))
+        if not error or self._max_attempts is None or failures_of(new_key) < self._max_attempts:
+            await self._commit(removal.then(Put(new_key, value)))
             return
-        txn = removal.then(Put(self._keys.failed + name_of(place), value))
+        txn = removal.then(Put(self._keys.failed + name_of(new_key), value))
         try:
-            moved = await self._commit(txn.then(Put(self._keys.errors + name_of(place), error)))
+            moved = await self._commit(txn.then(Put(self._keys.errors + name_of(new_key), error)))
         except TooLarge:
             moved = await self._commit(txn)
         if moved.succeeded:

@@ -263,9 +263,9 @@ def next_change(
             return split
     change = _balance(ranges, targets, parts, loads)
     if isinstance(change, Split):
-        place = bisect_right(starts, change.key) - 1
-        if _is_sequential(ranges[place], parts[place], earlier):
-            change = _move_on(ranges[place], written[starts[place]], sizes, targets)
+        index = bisect_right(starts, change.key) - 1
+        if _is_sequential(ranges[index], parts[index], earlier):
+            change = _move_on(ranges[index], written[starts[index]], sizes, targets)
     return change or _merge(ranges, data, loads)
 
 
@@ -296,8 +296,8 @@ def _balance(
     difference = by_group[most] - by_group[least]
     if sum(loads) < MIN_WRITTEN or by_group[most] <= TOLERANCE * by_group[least]:
         return None
-    mine = [place for place, owned in enumerate(ranges) if owned.owners[-1][1] == most and loads[place]]
-    best = min(mine, key=lambda place: abs(loads[place] - difference / 2))
+    mine = [index for index, owned in enumerate(ranges) if owned.owners[-1][1] == most and loads[index]]
+    best = min(mine, key=lambda index: abs(loads[index] - difference / 2))
     if loads[best] < 0.9 * difference:  # Otherwise the target would become the most loaded group.
         return BeginMove(ranges[best].start, ranges[best].epoch, least)
     return _split_in_half(ranges[best], parts[best])
@@ -318,8 +318,8 @@ def _merge(ranges: Sequence[OwnedRange], data: Sequence[GroupId], loads: Sequenc
     """Merge two neighbours without writes, if there are many ranges."""
     if len(ranges) <= MAX_RANGES_PER_GROUP * len(data):
         return None
-    for place in range(1, len(ranges)):
-        before, owned = ranges[place - 1], ranges[place]
-        if not loads[place - 1] and not loads[place] and before.owners == owned.owners:
+    for index in range(1, len(ranges)):
+        before, owned = ranges[index - 1], ranges[index]
+        if not loads[index - 1] and not loads[index] and before.owners == owned.owners:
             return Merge(owned.start)
     return None

@@ -107,6 +107,6 @@ def _deletions_by_owner(footprint: Footprint, snapshot: Snapshot) -> dict[GroupI
         raise Refused(f"the request deletes more than {MAX_PIECES} ranges: divide it; nothing was done")
     found: dict[GroupId, list[DeletedRange]] = {}
     subs = DELETION_SUBS // max(len(pieces), 1)
-    for place, (group, keys, lease) in enumerate(pieces):
-        found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + place * subs))
+    for index, (group, keys, lease) in enumerate(pieces):
+        found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + index * subs))
     return found

@@ -28,12 +28,12 @@ from ostraka.sharding.commands import (
     waiter_of,
 )
 from ostraka.sharding.footprints import Claim, enqueue_commands
-from ostraka.sharding.groups.wait_queue import PLACE_LIFETIME
+from ostraka.sharding.groups.wait_queue import ENTRY_LIFETIME
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.steps import Ask, Released, Signal, Start, Wait, Work, all_of
 
-RENEWAL_INTERVAL: Final[Duration] = PLACE_LIFETIME // 4
+RENEWAL_INTERVAL: Final[Duration] = ENTRY_LIFETIME // 4
 """The time after which a waiter renews its places. These entries also let the places of dead waiters expire."""
 
 
@@ -96,43 +96,43 @@ class Queuing:
         """
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         turn = QueuedAttempt(txn or self.new_txn(0))
-        places = enqueue_commands(claim, snapshot, turn.waiter, age)
-        yield Start(self._keep_places(turn, places))
+        entries = enqueue_commands(claim, snapshot, turn.waiter, age)
+        yield Start(self._renew_entries(turn, entries))
         try:
             if limit:
-                yield Start(self._await_turn(turn, places))
+                yield Start(self._await_turn(turn, entries))
                 yield Wait(turn.reached, limit)
             else:
-                yield from self._await_turn(turn, places)
+                yield from self._await_turn(turn, entries)
         except Exception as error:  # Not `finally`, which the garbage collector would run, too.
             turn.ended.give()
             raise error
         return turn
 
-    def _await_turn(self, turn: QueuedAttempt, places: list[tuple[GroupId, Enqueue]]) -> Work[None]:
-        yield Wait(turn.placed, PLACE_LIFETIME)
-        for group, place in places:
-            yield from self._wait_in(group, place, turn)
+    def _await_turn(self, turn: QueuedAttempt, entries: list[tuple[GroupId, Enqueue]]) -> Work[None]:
+        yield Wait(turn.placed, ENTRY_LIFETIME)
+        for group, entry in entries:
+            yield from self._wait_in(group, entry, turn)
         turn.reached.give()
 
-    def _wait_in(self, group: GroupId, place: Enqueue, turn: QueuedAttempt) -> Work[None]:
+    def _wait_in(self, group: GroupId, entry: Enqueue, turn: QueuedAttempt) -> Work[None]:
         while not turn.ended.happened:
-            busy: Busy | None = yield Ask(group, place)
+            busy: Busy | None = yield Ask(group, entry)
             if busy is None:
                 return
             if busy.holder == waiter_of(busy.holder):
-                yield Released(group, busy.holder, PLACE_LIFETIME)
+                yield Released(group, busy.holder, ENTRY_LIFETIME)
                 continue
             # Other holders end soon, but a reservation lasts as long as its client likes.
-            may_abort = busy.holder.node == RESERVER and place.age.first_start < busy.first_start
-            age = (place.age.first_start, place.waiter) if may_abort else None
+            may_abort = busy.holder.node == RESERVER and entry.age.first_start < busy.first_start
+            age = (entry.age.first_start, entry.waiter) if may_abort else None
             yield from wait_for_holder(self._ledger, group, busy, age)
 
-    def _keep_places(self, turn: QueuedAttempt, places: list[tuple[GroupId, Enqueue]]) -> Work[None]:
+    def _renew_entries(self, turn: QueuedAttempt, entries: list[tuple[GroupId, Enqueue]]) -> Work[None]:
         """Renew all places together. So a request that needs a silent group soon stops blocking the other groups."""
         try:
             while not turn.ended.happened:
-                replies = yield from all_of([propose(group, place, persistent=True) for group, place in places])
+                replies = yield from all_of([propose(group, entry, persistent=True) for group, entry in entries])
                 for reply in replies:
                     if isinstance(reply, Enqueued):
                         self._arrivals = max(self._arrivals, reply.last_arrival)
@@ -140,5 +140,5 @@ class Queuing:
                 yield Wait(turn.ended, RENEWAL_INTERVAL)
         except NotExecuted:
             pass
-        for group, _ in places:
+        for group, _ in entries:
             yield Start(propose(group, Dequeue(turn.waiter), persistent=True))

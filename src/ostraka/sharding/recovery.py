@@ -124,11 +124,11 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
     if not holders:
         return
     outcomes = list((yield Ask(ledger, ReadOutcomes(tuple(holders)))))
-    undecided = [place for place, outcome in enumerate(outcomes) if outcome is None]
-    works = tuple([propose(ledger, Abort(holders[place])) for place in undecided])
+    undecided = [index for index, outcome in enumerate(outcomes) if outcome is None]
+    works = tuple([propose(ledger, Abort(holders[index])) for index in undecided])
     aborts: list[Reply | Exception] = yield Together(works)
-    for place, reply in zip(undecided, aborts, strict=True):
-        outcomes[place] = reply
+    for position, reply in zip(undecided, aborts, strict=True):
+        outcomes[position] = reply
     known = [
         (holder, outcome.for_groups)
         for holder, outcome in zip(holders, outcomes, strict=True)

@@ -23,10 +23,10 @@ _start: Final = attrgetter("start")
 def owner_at(owned: OwnedRange, at: Timestamp) -> GroupId:
     """The group that owned a range at a timestamp."""
     owners = owned.owners
-    place = len(owners) - 1
-    while place and owners[place][0] > at:
-        place -= 1
-    return owners[place][1]
+    index = len(owners) - 1
+    while index and owners[index][0] > at:
+        index -= 1
+    return owners[index][1]
 
 
 def owner_of(ranges: Sequence[OwnedRange], key: bytes, at: Timestamp = NOW) -> GroupId:
@@ -41,10 +41,10 @@ def pieces_of(ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp = NO
     first = bisect_right(ranges, start, key=_start) - 1
     if start < stop and (stop <= ranges[first].end or not ranges[first].end):  # The usual case: one piece.
         return [(owner_at(ranges[first], at), wanted)]
-    for place in range(first, len(ranges)):
+    for index in range(first, len(ranges)):
         if stop and start >= stop:
             break
-        owned = ranges[place]
+        owned = ranges[index]
         group = owner_at(owned, at)
         end = owned.end if not stop or (owned.end and owned.end < stop) else stop
         if pieces and pieces[-1][0] == group:
@@ -62,13 +62,13 @@ def first_piece(
     start, stop = wanted
     first = bisect_right(ranges, start, key=_start) - 1
     last = (bisect_left(ranges, stop, first, key=_start) if stop else len(ranges)) - 1
-    place, end, step = (last, first, -1) if backwards else (first, last, 1)
-    group = owner_at(ranges[place], at)
-    while place != end and owner_at(ranges[place + step], at) == group:
-        place += step
-    if place == end:
+    index, end, step = (last, first, -1) if backwards else (first, last, 1)
+    group = owner_at(ranges[index], at)
+    while index != end and owner_at(ranges[index + step], at) == group:
+        index += step
+    if index == end:
         return group, wanted
-    return group, KeyRange(ranges[place].start, stop) if backwards else KeyRange(start, ranges[place].end)
+    return group, KeyRange(ranges[index].start, stop) if backwards else KeyRange(start, ranges[index].end)
 
 
 def parts_by_owner(

@@ -102,7 +102,7 @@ class Ticket:
         self.attempts_left = BATCH_ATTEMPTS
         self.needs_general_way = False
         self.first_start: Timestamp = 0  # The start of its first batch.
-        self.obstacle: Blocker | None = None  # Its next batch must wait for this key.
+        self.blocker: Blocker | None = None  # Its next batch must wait for this key.
         self.silent_group: GroupId | None = None  # Its next attempt must wait for this group.
         self.age: Age | None = None  # None: it has never waited.
         self.is_overdue = False  # See `waiting_batches`.
@@ -112,11 +112,11 @@ class Ticket:
         """True if it may try another batch."""
         return self.attempts_left > 0 and not self.needs_general_way
 
-    def wait_for(self, obstacle: Blocker) -> None:
+    def wait_for(self, blocker: Blocker) -> None:
         """Try again in a batch that waits for its turn. The present attempt does not count, but earlier ones do."""
-        if self.obstacle is None:
+        if self.blocker is None:
             self.attempts_left += 1
-        self.obstacle = obstacle
+        self.blocker = blocker
 
     def keys_in(self, part: Compare | DeleteRange | Range) -> list[bytes]:
         """The single keys for which a comparison or an operation stands."""
@@ -229,7 +229,7 @@ class Execution:
         self._written: Final[set[bytes]] = set()
         self._revision = PROVISIONAL
 
-    def add(self, place: int, ticket: Ticket) -> None:
+    def add(self, index: int, ticket: Ticket) -> None:
         """Execute the next ticket, if that is possible."""
         command, written, before = ticket.command, self._written, self._revision
         if ticket.reads and not written.isdisjoint(ticket.reads):
@@ -240,7 +240,7 @@ class Execution:
         is_dependent = bool(ticket.wanted) and not written.isdisjoint(ticket.wanted)
         first, stop = 0, ticket.first_branch
         if not isinstance(command, Txn):
-            self.results[place] = self._execute(ticket, command, before, place)
+            self.results[index] = self._execute(ticket, command, before, index)
         else:
             # The true revisions of earlier tickets are only known to be above the start.
             if is_dependent and any(
@@ -252,19 +252,19 @@ class Execution:
                 ticket.needs_general_way = True
                 return
             responses = [
-                self._execute(ticket, each, before, place)
+                self._execute(ticket, each, before, index)
                 for each in (command.success if succeeded else command.failure)
             ]
-            self.results[place] = TxnDone(self._revision, succeeded, tuple(responses))
+            self.results[index] = TxnDone(self._revision, succeeded, tuple(responses))
             if not succeeded:
                 first, stop = stop, len(ticket.writes)
         if is_dependent:
-            self.dependent.append(place)
+            self.dependent.append(index)
         if self._revision == before:
-            self.unchanged.append(place)
+            self.unchanged.append(index)
         elif stop - first < len(ticket.writes):
             self.unused.extend(
-                [place * MAX_PART_KEYS + at for at in range(len(ticket.writes)) if not first <= at < stop]
+                [index * MAX_PART_KEYS + at for at in range(len(ticket.writes)) if not first <= at < stop]
             )
 
     def _has_unlisted_write(self, listing: Listing) -> bool:
@@ -284,9 +284,9 @@ class Execution:
         found = self._found(ticket, compare)
         return all(holds(compare, pair) for pair in found) if found else holds(compare, None)
 
-    def _execute(self, ticket: Ticket, operation: Operation | None, before: Timestamp, place: int) -> Response:
+    def _execute(self, ticket: Ticket, operation: Operation | None, before: Timestamp, index: int) -> Response:
         if isinstance(operation, Put):
-            return self._put(operation, before, place)
+            return self._put(operation, before, index)
         assert isinstance(operation, (DeleteRange, Range)), "a ticket has only these operations"
         found = self._found(ticket, operation)
         if isinstance(operation, Range):
@@ -297,13 +297,13 @@ class Execution:
             self._pairs[pair.key] = None
         return DeleteDone(self._revision, len(found), found if operation.prev_kv else ())
 
-    def _put(self, operation: Put, before: Timestamp, place: int) -> PutDone:
+    def _put(self, operation: Put, before: Timestamp, index: int) -> PutDone:
         key = operation.key
         old = self._pairs.get(key)
         revision = self._revision = before + 1
         self._written.add(key)
         if operation.lease:
-            self.leased.append((place, key, Leased(None, operation.lease)))
+            self.leased.append((index, key, Leased(None, operation.lease)))
         if key in self._pairs:
             created, version = (revision, 0) if old is None else (old.create_revision, old.version)
             self._pairs[key] = KeyValue(key, created, revision, version + 1, operation.value, operation.lease)

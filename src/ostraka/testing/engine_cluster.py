@@ -126,11 +126,11 @@ class EngineCluster:
         member.now_saved = 0
         member.clock = self.random.randint(0, 10**12)
         records = [self.record(self.encode(record)) for record in member.disk]
-        dice: Dice = Random(self.random.getrandbits(64))
+        rng: Dice = Random(self.random.getrandbits(64))
         member.engine = self.consensus.restore(
             n,
             self.settings,
-            dice,
+            rng,
             partial(sign_as, n),
             records,
             member.state[0],
@@ -300,10 +300,10 @@ class EngineCluster:
             assert entry == self.chosen[entry.index - 1], (
                 f"n{member.id} has {entry}, not {self.chosen[entry.index - 1]}"
             )
-            for place, batch in enumerate(entry.batches):
+            for position, batch in enumerate(entry.batches):
                 requests = unpack(batch.requests)
                 executed += tuple(request.payload for request in requests)
-                tokens = named.pop((entry.index, place), ())
+                tokens = named.pop((entry.index, position), ())
                 assert not tokens or len(tokens) == len(requests)
                 for token, request in zip(tokens, requests, strict=False):
                     assert self.payload[token] == request.payload
@@ -410,8 +410,8 @@ class EngineCluster:
         if member.engine is None:
             return None
         token = self.token(member)
-        places = [place for place, payload in enumerate(self.executed, 1) if payload in self.acknowledged]
-        self.floor[token] = places[-1] if places else 0
+        positions = [position for position, payload in enumerate(self.executed, 1) if payload in self.acknowledged]
+        self.floor[token] = positions[-1] if positions else 0
         self.happens(member, member.life, events.Read((token,)))
         return token
 

@@ -39,9 +39,9 @@ class ExportedDatabases:
         for environment in sorted(self._environments):
             with suppress(ValueError, ConfigurationError):  # Nobody can use an invalid address.
                 exported = self._address_in(*environment)
-                places = self._places(exported)
+                endpoints = self._endpoints(exported)
                 shown = exported if isinstance(exported, str) else ",".join(exported)
-                found += [(shown, test) for test, address in noted if places & self._places(address)]
+                found += [(shown, test) for test, address in noted if endpoints & self._endpoints(address)]
         return found
 
     def _address_in(self, endpoints: str, config: str) -> str | list[str]:
@@ -57,7 +57,7 @@ class ExportedDatabases:
             return str(self._working_directory / os.path.expanduser(text))
         return split_endpoints(text)
 
-    def _places(self, address: str | list[str]) -> set[str]:
+    def _endpoints(self, address: str | list[str]) -> set[str]:
         """The directory or the servers of an address, each in one spelling."""
         if isinstance(address, str):
             return {os.path.realpath(address)}

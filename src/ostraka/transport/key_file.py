@@ -67,20 +67,20 @@ def read_key_file(path: Path) -> KeyFile:
     administrators: dict[str, bytes] = {}
     settings: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
-        place = f"--cluster-keys: {path}, line {number}"
+        location = f"--cluster-keys: {path}, line {number}"
         if not line or line.startswith("#"):
             continue
         if found := _SETTING.fullmatch(line):
             if settings.setdefault(found[1], found[2]) != found[2]:
-                raise ConfigurationError(f"{place}: an earlier line has another value for {found[1]}: keep one")
+                raise ConfigurationError(f"{location}: an earlier line has another value for {found[1]}: keep one")
         elif found := _KEY.fullmatch(line):
             keys, name, key = administrators if found[1] else members, found[2], bytes.fromhex(found[3])
             if name in keys or key in (*members.values(), *administrators.values()):
-                raise ConfigurationError(f"{place}: this name or key is there twice")
+                raise ConfigurationError(f"{location}: this name or key is there twice")
             keys[name] = key
         else:
             raise ConfigurationError(
-                f"{place}: {line!r} is not a name and 64 hexadecimal digits, nor `cluster=NAME` or "
+                f"{location}: {line!r} is not a name and 64 hexadecimal digits, nor `cluster=NAME` or "
                 f"`administrator=NAME KEY`; {MADE_BY}"
             )
     if (administrators or settings) and "cluster" not in settings:

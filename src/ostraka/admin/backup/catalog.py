@@ -190,12 +190,12 @@ class Catalog:
         text = str(location)
         named = Path(text).name if names_manifest(text) else ""
         self._text: Final = text.removesuffix(named) or "."
-        place = location_of(self._text)
-        files = set(place.names())
+        storage = location_of(self._text)
+        files = set(storage.names())
         names = sorted([name for name in files if names_manifest(name) and named in ("", name)])
-        found, unreadable = read_manifests(place, names)
+        found, unreadable = read_manifests(storage, names)
         self.backups: Final[list[Backup]] = [
-            Backup(f"{self._text.rstrip('/')}/{name}", place, found[name]) for name in found
+            Backup(f"{self._text.rstrip('/')}/{name}", storage, found[name]) for name in found
         ]
         """The readable backups, the oldest first."""
         self.unreadable: Final[dict[str, StorageError]] = unreadable

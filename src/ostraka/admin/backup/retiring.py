@@ -22,14 +22,14 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
     `delete`: also delete them. `force`: even if their cluster may still be saving.
     Raises Refused, OSError, or OutcomeUnknown if it is interrupted: call it again.
     """
-    place = location_of(str(location))
-    found = survey(place)
+    storage = location_of(str(location))
+    found = survey(storage)
     backups = of_series(series.lower(), found.manifests)
     if not backups:
         raise Refused(f"{location} has no backup of the series {series!r}: see `ostraka backup list`; nothing was done")
     others = [each for name, each in found.unretired.items() if name not in backups]
     has_data = not all(each.is_empty for each in backups.values())
-    checks = ChainChecks(place, place.stamps(), {})
+    checks = ChainChecks(storage, storage.stamps(), {})
     if delete and has_data and not any(not each.is_empty and checks.is_whole(each) for each in others):
         raise Refused(
             f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
@@ -45,12 +45,12 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
     try:
         for name in tips_of(backups):
             with suppress(FileExistsError):
-                place.create(backup_of(name) + RETIRED, b"Delete this file to undo `ostraka backup retire`.\n")
+                storage.create(backup_of(name) + RETIRED, b"Delete this file to undo `ostraka backup retire`.\n")
         if delete:
-            found = survey(place, found)
+            found = survey(storage, found)
             # The tips go last, so the series stays retired if this is interrupted.
             names = sorted(backups, key=lambda name: (backups[name].past.number, backups[name].began))
-            delete_backups(place, {name: backups[name].parts for name in names}, found)
+            delete_backups(storage, {name: backups[name].parts for name in names}, found)
     except OSError as error:
         raise OutcomeUnknown(f"{error}; correct that, and run the command again") from error
     return len(backups)

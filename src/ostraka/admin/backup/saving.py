@@ -68,32 +68,32 @@ def save_backup(client: Client, location: str | Path, *, reporter: Reporter = LO
     If sharded keyspaces or buckets fail, the rest is still saved: see `Backup.missing`. Raises NotExecuted if no backup
     was saved, or OutcomeUnknown.
     """
-    place, prefix = location_of(str(location)), f"ostraka-{secrets.token_hex(8)}-"
+    storage, prefix = location_of(str(location)), f"ostraka-{secrets.token_hex(8)}-"
 
     def file_name(part: Part, revision: int) -> str:
         return f"{prefix}{part.name}.{'jsonl' if part.kind == 'bucket' else 'db'}"
 
-    _require_free(place)
+    _require_free(storage)
     try:
         endpoints = [] if isinstance(calls_of(client), QuorumCalls) else [_usable_endpoint(client)]
         with another_client(client, endpoints, keyspace="") as member:
-            manifest = ClusterSave(member, place, file_name, reporter).run()
-        _require_free(place)
+            manifest = ClusterSave(member, storage, file_name, reporter).run()
+        _require_free(storage)
     except BaseException as error:
-        _delete_parts(place, lambda name: name.startswith(prefix))
+        _delete_parts(storage, lambda name: name.startswith(prefix))
         if isinstance(error, NotExecuted | OutcomeUnknown | OSError):
             raise NotExecuted(f"no backup was saved: {error}") from error
         raise
     for part in manifest.parts:
         part.id = 0  # The first format has none.
     try:
-        place.create(MANIFEST, manifest.encode())
+        storage.create(MANIFEST, manifest.encode())
     except FileExistsError:
         raise Refused(f"no backup was saved: {_TAKEN}") from None
     except OSError as error:
         raise OutcomeUnknown(f"{error}; `ostraka backup verify` shows if the backup was saved") from error
-    _delete_parts(place, lambda name: not name.startswith(prefix))  # They are left from saves that were killed.
-    return Backup(f"{str(location).rstrip('/')}/{MANIFEST}", place, manifest.sealed())
+    _delete_parts(storage, lambda name: not name.startswith(prefix))  # They are left from saves that were killed.
+    return Backup(f"{str(location).rstrip('/')}/{MANIFEST}", storage, manifest.sealed())
 
 
 def _require_free(location: Location) -> None:

@@ -64,8 +64,8 @@ class ScheduledSave(ClusterSave):
     def _room_in(self, directory: Path) -> BackupRoom:
         """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
         if self._room is None:
-            place = directory if self._retention else directory.parent
-            self._room = BackupRoom(place, self._space, self._retention, self._is_whole)
+            storage = directory if self._retention else directory.parent
+            self._room = BackupRoom(storage, self._space, self._retention, self._is_whole)
         return self._room
 
     def _has_space(self, directory: Path, size: int) -> bool:

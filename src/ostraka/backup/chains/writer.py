@@ -21,7 +21,7 @@ from ostraka.backup.chains.spool import Spool, SpoolFile, spool_key
 from ostraka.backup.chains.stream import KEYS, Header, Page, frame
 from ostraka.backup.complete.links import chain_digest, chain_of, next_name, position_of
 from ostraka.backup.complete.locations import Directory, Location
-from ostraka.backup.complete.manifest import ChainState, Manifest, Part, Upkeep
+from ostraka.backup.complete.manifest import ChainState, Manifest, Part, ScheduleState
 from ostraka.backup.complete.names import backup_of, stem_of
 from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.database.commands import Series
@@ -81,9 +81,9 @@ def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[st
 
 
 def _ends_of(backup: Manifest) -> list[ChainEnd]:
-    upkeep = backup.upkeep or Upkeep(time=0)
-    digests = dict(enumerate(upkeep.rows.split(",")))
-    return [ChainEnd(part, upkeep.time, digests.get(place, "")) for place, part in enumerate(backup.parts)]
+    schedule_state = backup.upkeep or ScheduleState(time=0)
+    digests = dict(enumerate(schedule_state.rows.split(",")))
+    return [ChainEnd(part, schedule_state.time, digests.get(index, "")) for index, part in enumerate(backup.parts)]
 
 
 class ChainWriter:
@@ -94,7 +94,7 @@ class ChainWriter:
         location: Location,
         stamps: Mapping[str, str],
         backup: str,
-        upkeep: Upkeep,
+        schedule_state: ScheduleState,
         bases: dict[tuple[str, int], ChainEnd],
         memory: WriterMemory,
         spool: Spool,
@@ -102,8 +102,8 @@ class ChainWriter:
         self._location: Final = location
         self.backup: Final = backup
         self.spool: Final = spool
-        self._upkeep: Final = upkeep
-        self._time: Final = datetime.fromtimestamp(upkeep.clock, UTC)
+        self._schedule_state: Final = schedule_state
+        self._time: Final = datetime.fromtimestamp(schedule_state.clock, UTC)
         self._bases: Final = bases
         self.checks: Final = ChainChecks(location, stamps, memory.files)
         files = [each.part.file for each in bases.values()]
@@ -192,12 +192,12 @@ class ChainWriter:
         Even a chain without changes ends, since a store may delete or unlock old files. No backup then needs a file
         that is twice as old as the period. A store goes by the time of day, so this age does, too.
         """
-        state, now = end.part.chain, self._upkeep.time
+        state, now = end.part.chain, self._schedule_state.time
         assert state is not None, "it is a link"
         links, changes = position_of(end.part.file), end.part.size - state.full_size
         if changes > state.full_size or links + 1 >= MAX_LINKS:
             return True
-        period, age = self._upkeep.period, abs(self._time - state.began)
+        period, age = self._schedule_state.period, abs(self._time - state.began)
         if not (period and end.time):
             return age >= MAX_CHAIN_AGE
         if age.total_seconds() >= max(period // 2, HOUR):

@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 from ostraka.backup.scratch import scratch_directory
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
-from ostraka.model.paths import NEEDS_BOTO3, S3_ENCRYPTION, s3_encryption, s3_place
+from ostraka.model.paths import NEEDS_BOTO3, S3_ENCRYPTION, parse_s3_url, s3_encryption
 
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
@@ -102,11 +102,11 @@ def in_parallel(request: Callable[[Item], Result], items: Sequence[Item]) -> lis
     def work() -> None:
         while not errors:
             try:
-                place, item = waiting.popleft()
+                index, item = waiting.popleft()
             except IndexError:
                 return
             try:
-                results[place] = request(item)
+                results[index] = request(item)
             except BaseException as error:  # noqa: BLE001 - The caller's thread raises it.
                 errors.append(error)
 
@@ -119,13 +119,13 @@ def in_parallel(request: Callable[[Item], Result], items: Sequence[Item]) -> lis
         each.join()
     if errors:
         raise errors[0]
-    return [results[place] for place in range(len(items))]
+    return [results[index] for index in range(len(items))]
 
 
 def location_of(text: str) -> Location:
     """The location with this path or URL. Raises ConfigurationError, OSError."""
-    place = s3_place(text, "the location")
-    return Directory(Path(text)) if place is None else S3Prefix(*place)
+    index = parse_s3_url(text, "the location")
+    return Directory(Path(text)) if index is None else S3Prefix(*index)
 
 
 class Directory:

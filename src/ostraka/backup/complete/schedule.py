@@ -10,7 +10,7 @@ import msgspec
 from ostraka.backup.complete.manifest import Manifest
 from ostraka.database.commands import Series
 from ostraka.files import WholeFile
-from ostraka.model.paths import is_url, s3_place
+from ostraka.model.paths import is_url, parse_s3_url
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
 JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
@@ -118,4 +118,4 @@ def read_record(path: Path, location: str, real_path: str = "") -> BackupRecord:
 
 
 def _normalized(location: str) -> tuple[str, str] | Path | None:
-    return s3_place(location, "--backup-dir") if is_url(location) else Path(location).absolute()
+    return parse_s3_url(location, "--backup-dir") if is_url(location) else Path(location).absolute()

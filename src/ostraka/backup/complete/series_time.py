@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
 
-from ostraka.backup.complete.manifest import Manifest, Upkeep
+from ostraka.backup.complete.manifest import Manifest, ScheduleState
 
 HOUR: Final = 3600
 DAY: Final = 24 * HOUR
@@ -27,24 +27,24 @@ def times_of(backups: Sequence[Manifest]) -> list[int]:
     Those of earlier releases record none. They may have been thinned, so a gap of a day between them is no jump.
     """
     times: list[int] = []
-    for place, each in enumerate(backups):
+    for index, each in enumerate(backups):
         if each.upkeep:
             times.append(each.upkeep.time)
-        elif place:
-            times.append(times[-1] + _step(backups[place - 1], _clock(each), DAY))
+        elif index:
+            times.append(times[-1] + _step(backups[index - 1], _clock(each), DAY))
         else:
             times.append(_clock(each))
     return list(accumulate(reversed(times), min))[::-1]
 
 
-def next_schedule_state(backups: Sequence[Manifest], clock: int, period: int) -> Upkeep:
+def next_schedule_state(backups: Sequence[Manifest], clock: int, period: int) -> ScheduleState:
     """The times of the backup that follows these. `clock`: the time of day."""
     time = owed_since = clock
     if backups:
         times, last = times_of(backups), backups[-1]
         time = times[-1] + _step(last, clock, IDLE_INTERVAL)
         owed_since = max(last.upkeep.owed_since if last.upkeep and last.period else times[0], time - period)
-    return Upkeep(time, skipped=clock - time, period=period, owed_since=owed_since if period else 0)
+    return ScheduleState(time, skipped=clock - time, period=period, owed_since=owed_since if period else 0)
 
 
 def _step(before: Manifest, clock: int, usual: int) -> int:

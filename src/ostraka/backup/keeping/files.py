@@ -67,8 +67,8 @@ def beside_unreadable(found: Survey) -> set[str]:
     neighbours: set[str] = set()
     for names in by_series.values():
         for unreadable in found.unreadable:
-            place = bisect(names, time_of(unreadable), key=time_of)
-            neighbours.update(names[max(place - 1, 0) : place + 1])
+            index = bisect(names, time_of(unreadable), key=time_of)
+            neighbours.update(names[max(index - 1, 0) : index + 1])
     return neighbours
 
 

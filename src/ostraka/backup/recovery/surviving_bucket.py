@@ -90,10 +90,12 @@ class SurvivingBuckets:
             scans += [_new_hints(each.scan(bucket.number, partition), clocks) for each in hints]
             earlier = [self._set_aside[each] for each in owners if each in self._set_aside]
             scans += [_new_hints(each.store.scan(start, stop), clocks) for each in earlier]
-            for place, found in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
+            for stored_key, found in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
                 cell = live_cell(bucket, _merged(found), time.time_ns())
                 if not is_deleted(cell):
-                    yield etcd.BucketPair(key=key_in(place), value=value_message(bucket.type, value(bucket.type, cell)))
+                    yield etcd.BucketPair(
+                        key=key_in(stored_key), value=value_message(bucket.type, value(bucket.type, cell))
+                    )
 
 
 def _rows_in(runs: list[list[Record]]) -> list[Rows]:
@@ -104,9 +106,9 @@ def _rows_in(runs: list[list[Record]]) -> list[Rows]:
 
 def _new_hints(hints: Iterable[tuple[bytes, bytes]], clocks: Sequence[Knowledge]) -> Iterator[tuple[bytes, bytes]]:
     """The hints, at the places of their rows. Those that an owner has had are left out: it may have deleted the key."""
-    for place, hint in hints:
+    for stored_key, hint in hints:
         if not any(each.whole and includes(each.seen, decoded(hint).cell.context) for each in clocks):
-            yield ROW + place[1:], hint
+            yield ROW + stored_key[1:], hint
 
 
 def _merged(rows: Iterable[tuple[bytes, bytes]]) -> Row:

@@ -24,12 +24,12 @@ from ostraka.storage.table.row_cache import ROW_OVERHEAD_BYTES
 MAX_KEPT_BYTES = 32 << 20
 """Maximum size of the rows that stay in memory, and of the sorted places. Further places go to a temporary file."""
 
-RUN_PLACES = 250_000
+RUN_LOCATIONS = 250_000
 """Number of places that are sorted together."""
 
-_PLACE: Final = Struct(">12sII")
+_LOCATION: Final = Struct(">12sII")
 """The place of a row: its change id, the number of its table, and the size of its value in the file."""
-_READ_BYTES: Final = 1000 * _PLACE.size
+_READ_BYTES: Final = 1000 * _LOCATION.size
 
 
 class PresentKeys(SizedRows):
@@ -44,26 +44,26 @@ class PresentKeys(SizedRows):
 
     def add(self, table: TableView, rows: Iterable[Row]) -> None:
         """Add rows or stubs of this table, in any order. Raises StorageError."""
-        number, pack = len(self._tables), _PLACE.pack
+        number, pack = len(self._tables), _LOCATION.pack
         self._tables.append(table)
-        places: list[bytes] = []
+        locations: list[bytes] = []
         for _, row in paced(iter(rows)):
             change_id = mvcc.change_id_of(row)
-            places.append(pack(change_id, number, value_bytes(row)))
+            locations.append(pack(change_id, number, value_bytes(row)))
             if self._room > 0 and not mvcc.is_stub(row):
                 self._kept[change_id] = row
                 self._room -= len(row) + ROW_OVERHEAD_BYTES
-            if len(places) == RUN_PLACES:
-                self._write_run(places)
-                places = []
-        self._write_run(places)
+            if len(locations) == RUN_LOCATIONS:
+                self._write_run(locations)
+                locations = []
+        self._write_run(locations)
 
     def sizes(self) -> Iterator[tuple[bytes, int]]:
-        for _, _, size in self._places():
+        for _, _, size in self._locations():
             yield NAME, size
 
     def __iter__(self) -> Iterator[Row]:
-        for change_id, number, _ in self._places():
+        for change_id, number, _ in self._locations():
             row = self._kept.get(change_id) or self._tables[number].get(b"h" + change_id)
             if row is None:
                 raise Corruption(f"the history lacks the change {change_id.hex()} of a present key: ask another member")
@@ -72,21 +72,21 @@ class PresentKeys(SizedRows):
     def close(self) -> None:
         self._file.close()
 
-    def _write_run(self, places: list[bytes]) -> None:
+    def _write_run(self, locations: list[bytes]) -> None:
         start = self._file.tell()
         try:
-            self._file.write(b"".join(sorted(places)))
+            self._file.write(b"".join(sorted(locations)))
         except OSError as error:
             raise StorageError(f"the backup's keys can't be sorted: {error}: set TMPDIR to a disk with room") from error
         self._runs.append((start, self._file.tell()))
 
-    def _places(self) -> Iterator[tuple[bytes, int, int]]:
+    def _locations(self) -> Iterator[tuple[bytes, int, int]]:
         return paced(iter(merge(*[self._read_run(start, end) for start, end in self._runs])))
 
     def _read_run(self, start: int, end: int) -> Iterator[tuple[bytes, int, int]]:
         for offset in range(start, end, _READ_BYTES):
             self._file.seek(offset)
-            yield from _PLACE.iter_unpack(self._file.read(min(_READ_BYTES, end - offset)))
+            yield from _LOCATION.iter_unpack(self._file.read(min(_READ_BYTES, end - offset)))
 
 
 def rows_at(table: TableView, starts: list[bytes], is_wanted: list[bool], revision: int) -> Iterator[Row]:
@@ -97,9 +97,9 @@ def rows_at(table: TableView, starts: list[bytes], is_wanted: list[bool], revisi
     """
     last, short = mvcc.last_change_id(revision), mvcc.without_values(table)
     bounds = [*[b"c" + start for start in starts], b"d"]
-    for place, wanted in enumerate(is_wanted):
+    for index, wanted in enumerate(is_wanted):
         if wanted:
-            for name, row in short.scan(bounds[place], bounds[place + 1]):
+            for name, row in short.scan(bounds[index], bounds[index + 1]):
                 if mvcc.change_id_of(row) <= last:
                     yield name, row
     for _, later in of_ranges(table.scan(b"h" + mvcc.encode_change_id(revision + 1, 0), b"i"), starts, is_wanted):

@@ -39,16 +39,16 @@ class Handoff:
     def run(self) -> None:
         """Plan a round for each partition with hints."""
         hinted = self._replica.durable_hints.counts
-        for place in sorted(self._reached.keys() - hinted.keys()):
-            del self._reached[place]
+        for partition_id in sorted(self._reached.keys() - hinted.keys()):
+            del self._reached[partition_id]
         self._waiting.update(dict.fromkeys(sorted(hinted.keys() - self._running)))
         self._begin_rounds()
 
     def _begin_rounds(self) -> None:
         while self._waiting and len(self._running) < MAX_ROUNDS:
-            place = next(iter(self._waiting))
-            del self._waiting[place]
-            self._begin(*place)
+            partition_id = next(iter(self._waiting))
+            del self._waiting[partition_id]
+            self._begin(*partition_id)
 
     def _begin(self, number: Count, partition: int) -> None:
         replica, hints = self._replica, self._replica.durable_hints
@@ -103,7 +103,7 @@ class _Round:
         max_bytes = min([replica.peers.message_bytes(each) for each in self._owners]) // MAX_ROUNDS
         self._batch, self._is_last = page(hints, BATCH_ROWS, max_bytes)
         self._sent_at = replica.now
-        rows = tuple([(key_in(place), decoded(value)) for place, value in self._batch])
+        rows = tuple([(key_in(stored_key), decoded(value)) for stored_key, value in self._batch])
         seen = self._clock if self._is_last else {}
 
         def question(number: Count, owner: NodeId) -> HandOff:
@@ -113,7 +113,7 @@ class _Round:
         poll(replica, self._owners, question, self._on_answers, POLL_TIMEOUT + MAX_ROUNDS * transfer)
 
     def _size(self) -> int:
-        return sum([len(place) + len(value) for place, value in self._batch])
+        return sum([len(stored_key) + len(value) for stored_key, value in self._batch])
 
     def _on_answers(self, answers: Answers) -> None:
         replica, hints = self._replica, self._replica.durable_hints

@@ -147,8 +147,10 @@ def begin_without_data(replica: BucketReplica, bucket: Bucket, partition: int) -
     while not data.drop(bucket.number, partition, DROP_ROWS):
         pass
     _forget(replica, bucket.number, partition)
-    for place, _ in replica.requests.executed(bucket.number, partition):
-        replica.requests.remember(place, None, replica.now)  # Its write is dropped. Perhaps no other owner has it.
+    for request_key, _ in replica.requests.executed(bucket.number, partition):
+        replica.requests.remember(
+            request_key, None, replica.now
+        )  # Its write is dropped. Perhaps no other owner has it.
         if bucket.has_stand_ins:  # The write may live on in a hint.
             replica.requests.lose(replica.now)
 

@@ -13,7 +13,7 @@ from ostraka.buckets.messages import Store, Stored, Write, Written
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import decoded
-from ostraka.buckets.state.kept_hints import BATCH_ROWS, hint_place
+from ostraka.buckets.state.kept_hints import BATCH_ROWS, hint_key
 from ostraka.buckets.state.store import key_in
 from ostraka.buckets.tasks import Task
 from ostraka.model.events import Message
@@ -74,7 +74,7 @@ class _Delivery(Task):
             self._replica.deliveries.discard(self._home)
             return
         self._sent, self._sent_at = batch, self._replica.now
-        rows = tuple((place[21:], decoded(value)) for place, value in batch)
+        rows = tuple((stored_key[21:], decoded(value)) for stored_key, value in batch)
         bucket = int.from_bytes(batch[0][0][9:13], "big")
         self._replica.send(self._home, Store(self.number, self._replica.epoch, bucket, rows))
         self._replica.tasks.wake(self, self._replica.now + _DELIVERY_TIMEOUT + window.time_for(_size_of(batch)))
@@ -102,7 +102,7 @@ class _Delivery(Task):
             if self._home not in owners or replica.id not in owners:
                 continue
             if (value := replica.data.store.get(row)) is not None:
-                batch.append((hint_place(self._home, row), value))
+                batch.append((hint_key(self._home, row), value))
                 size += len(value)
         return batch
 
@@ -115,4 +115,4 @@ class _Delivery(Task):
 
 
 def _size_of(batch: list[tuple[bytes, bytes]]) -> int:
-    return sum([len(place) + len(value) for place, value in batch])
+    return sum([len(stored_key) + len(value) for stored_key, value in batch])

@@ -205,7 +205,9 @@ class Comparison(OpenComparison):
         if (change := data.changed_row(own - theirs)) is not None:
             self._missing[key_in(change[0])] = len(change[1])
         elif not theirs and data.trees[self._bucket].count(node) <= MAX_REPLY_ROWS:
-            self._missing.update((key_in(place), len(value)) for place, value in data.below(self._bucket, node))
+            self._missing.update(
+                (key_in(stored_key), len(value)) for stored_key, value in data.below(self._bucket, node)
+            )
         else:
             self._waiting.append(node)
 
@@ -239,8 +241,8 @@ class Comparison(OpenComparison):
             if (clocks := self._clocks.get(partition)) is not None:
                 replica.data.knowledge(self._bucket, partition).adopt(clocks.seen, clocks.purged)
                 replica.data.changed(self._bucket, partition)
-                for place, dot in clocks.requests:
-                    replica.requests.remember(place, dot, replica.now)
+                for request_key, dot in clocks.requests:
+                    replica.requests.remember(request_key, dot, replica.now)
         replica.handover.compared(self._settings, self._peer, done, self.began, replica.now)
 
 
@@ -272,13 +274,13 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
 
 def _note_visit(replica: BucketReplica, sender: NodeId, message: Compare) -> Visit:
     """Remember that the peer compares, and end a comparison in the other direction that should give way."""
-    place = message.bucket, sender
-    visit = replica.visits.setdefault(place, Visit())
+    visit_key = message.bucket, sender
+    visit = replica.visits.setdefault(visit_key, Visit())
     if visit.number == message.number:  # The next request confirms the last answer.
         replica.peers.windows[sender].answered(visit.sent_bytes, replica.now - visit.last)
     visit.number, visit.last = message.number, replica.now
-    own = replica.comparisons.get(place)
-    if own is not None and own.is_regular and replica.tasks.is_open(own) and _gives_way(replica, *place):
+    own = replica.comparisons.get(visit_key)
+    if own is not None and own.is_regular and replica.tasks.is_open(own) and _gives_way(replica, *visit_key):
         replica.tasks.end(own)
     return visit
 
@@ -305,16 +307,16 @@ def _differences(
             theirs = _split(node.rows)
             present = {_digest(*row): row for row in data.below(message.bucket, node.node)}
             wanted |= theirs - present.keys()
-            for place, value in (row for each, row in present.items() if each not in theirs):
+            for stored_key, value in (row for each, row in present.items() if each not in theirs):
                 if _is_full(len(rows), size, max_bytes):
                     nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next answer has the other rows.
                     break
-                size += len(place) + len(value)
-                rows.append((key_in(place), decoded(value)))
+                size += len(stored_key) + len(value)
+                rows.append((key_in(stored_key), decoded(value)))
         elif node.rows is None and (change := data.changed_row(tree.sum(node.node) - node.sum)) is not None:
-            place, value = change  # The sender lacks only this change.
-            size += len(place) + len(value)
-            rows.append((key_in(place), decoded(value)))
+            stored_key, value = change  # The sender lacks only this change.
+            size += len(stored_key) + len(value)
+            rows.append((key_in(stored_key), decoded(value)))
         else:
             sums = [each.to_bytes(_DIGEST_BYTES, "big") for each in tree.sums_below(node.node)]
             parents.append((node.node, b"".join(sums)))
@@ -326,5 +328,5 @@ def _split(digests: bytes) -> set[bytes]:
     return {digests[start : start + _DIGEST_BYTES] for start in range(0, len(digests), _DIGEST_BYTES)}
 
 
-def _digest(place: bytes, value: bytes) -> bytes:
-    return digest(place, value).to_bytes(_DIGEST_BYTES, "big")
+def _digest(stored_key: bytes, value: bytes) -> bytes:
+    return digest(stored_key, value).to_bytes(_DIGEST_BYTES, "big")

@@ -33,16 +33,20 @@ Then = Callable[[OstrakaError | None], None]
 
 def when_caught_up(replica: BucketReplica, bucket: Bucket, partition: int, session: Session | None, then: Then) -> None:
     """Call `then` once the replica has the session's writes in this partition."""
-    contexts, place = contexts_of(session), (bucket.number, partition)
+    contexts, partition_id = contexts_of(session), (bucket.number, partition)
     used = (each[1] >= 0 and bool(seen_itself(contexts, *each)) for each in contexts)
     if len(contexts) > MAX_PARTITIONS and sum(used) > MAX_PARTITIONS:
         text = f"the session has seen more than {MAX_PARTITIONS} partitions; nothing was done"
         then(Refused(f"{text}; begin a new session"))
         return
-    needed, own, seen = contexts.get(place, {}), seen_itself(contexts, *place), replica.knowledge(*place).seen
+    needed, own, seen = (
+        contexts.get(partition_id, {}),
+        seen_itself(contexts, *partition_id),
+        replica.knowledge(*partition_id).seen,
+    )
     receipt = contexts.get((bucket.number, RECEIPTS), {}).get(replica.id, 0)
     has_writes = includes(seen, needed) or (
-        includes(seen, own) and includes(joined(seen, replica.lost.get(place, {})), needed)
+        includes(seen, own) and includes(joined(seen, replica.lost.get(partition_id, {})), needed)
     )
     if has_writes and honours_receipt(replica, bucket, partition, receipt):
         then(None)

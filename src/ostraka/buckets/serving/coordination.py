@@ -34,7 +34,7 @@ from ostraka.buckets.serving.rights import spends
 from ostraka.buckets.serving.stand_ins import StandIn
 from ostraka.buckets.state.data import MAX_ROW_BYTES
 from ostraka.buckets.state.open_asks import NO_CLIENT
-from ostraka.buckets.state.request_ids import place_of
+from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.tasks import MAX_TASKS, Task
 from ostraka.buckets.values.types import stored_size
 from ostraka.buckets.values.write import RESTORE_FACTOR
@@ -81,8 +81,8 @@ def handle(
         kind = MembersChanged if forwarded else TooFewReplicas if request.bucket in replica.data.deleted else Refused
         reply(kind(f"{text}; nothing was done"))
         return
-    if (objection := _rejection_reason(bucket, request)) is not None:
-        reply(Refused(objection))
+    if (rejection := _rejection_reason(bucket, request)) is not None:
+        reply(Refused(rejection))
         return
     if len(replica.tasks) >= MAX_TASKS:
         reply(Overloaded(f"this member has {MAX_TASKS} requests in progress; nothing was done; try again later"))
@@ -108,7 +108,7 @@ def handle(
         reply(TooFewReplicas("no member stores buckets; nothing was done; add members to the ring"))
     else:
         if isinstance(request, Change) and not request.request:  # The network may deliver the message twice.
-            name = replica.dice.getrandbits(128).to_bytes(16, "big")
+            name = replica.rng.getrandbits(128).to_bytes(16, "big")
             request = msgspec.structs.replace(request, request=name)
         task = _Forwarding(replica, bucket, partition, request, wall_clock, reply, token)
         replica.tasks.begin(task, replica.now)
@@ -228,7 +228,7 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
 
 def _was_executed(replica: BucketReplica, request: Change) -> bool:
     """True if this member knows the request's write, as a former stand-in does. The owner must then ask it."""
-    found = replica.requests.find(place_of(request.bucket, request.key, request.request))
+    found = replica.requests.find(request_key_of(request.bucket, request.key, request.request))
     return found is not None and found.dot is not None
 
 
@@ -320,10 +320,10 @@ class _Forwarding(Task):
         self._sent += 1
         replica.asks.note_sent(self._token)
         if isinstance(request, Change) and request.may_be_retry:  # The owner may be cut off before it tells anyone.
-            place = place_of(request.bucket, request.key, request.request)
-            if not replica.requests.was_retried(place):  # A claim would hide that the id is forgotten.
-                replica.requests.claim(place, node, 0, replica.now)
-                replica.requests.note_ageless(place)
+            request_key = request_key_of(request.bucket, request.key, request.request)
+            if not replica.requests.was_retried(request_key):  # A claim would hide that the id is forgotten.
+                replica.requests.claim(request_key, node, 0, replica.now)
+                replica.requests.note_ageless(request_key)
         pause = ATTEMPT_TIMEOUT if self._candidates or self._allows_stand_in else REQUEST_TIMEOUT - waited
         if self._bucket.available and isinstance(request, Change):
             pause += 2 * SLOPPY_TIMEOUT  # The coordinator may wait for silent members before and after its write.

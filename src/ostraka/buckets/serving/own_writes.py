@@ -18,7 +18,7 @@ from ostraka.buckets.sessions import dependencies
 from ostraka.buckets.state.data import changed_by, is_within_limit, new_row
 from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.peers import MAX_SKEW
-from ostraka.buckets.state.request_ids import place_of
+from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.values import Cell, Delta, change
 from ostraka.buckets.values.deferred import Removal, removals
 from ostraka.buckets.values.lifetimes import Lifetimes
@@ -75,7 +75,9 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     known.add(actor, count, origin.previous)
     data.changed(bucket.number, partition)
     if request.request:
-        replica.requests.remember(place_of(bucket.number, request.key, request.request), (actor, count), replica.now)
+        replica.requests.remember(
+            request_key_of(bucket.number, request.key, request.request), (actor, count), replica.now
+        )
     return OwnWrite(origin, row, delta, after, needs_row)
 
 

@@ -62,12 +62,14 @@ def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> 
 
     def note(answers: Answers) -> None:
         replica.asks_clocks = False
-        for index, place in enumerate(asked):
-            bucket = place[0]
-            receipts = {node: answers[node].receipts.get(bucket, 0) if node in answers else 0 for node in owners[place]}
+        for index, partition_id in enumerate(asked):
+            bucket = partition_id[0]
+            receipts = {
+                node: answers[node].receipts.get(bucket, 0) if node in answers else 0 for node in owners[partition_id]
+            }
             if all(receipts.values()):
-                stable = common([answers[node].clocks[index] for node in owners[place]])
-                replica.stable[place] = joined(replica.stable.get(place, {}), stable)
+                stable = common([answers[node].clocks[index] for node in owners[partition_id]])
+                replica.stable[partition_id] = joined(replica.stable.get(partition_id, {}), stable)
                 replica.receipts[bucket] = joined(replica.receipts.get(bucket, {}), receipts)
 
     replica.asks_clocks = True

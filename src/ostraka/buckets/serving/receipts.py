@@ -20,7 +20,7 @@ def issue_receipt(replica: BucketReplica, bucket: Bucket) -> Count:
     if not all(_has_compared(replica, bucket, each) for each in replica.shared_partitions(bucket, replica.id)):
         return 0
     receipt = max(_last_receipt(replica, bucket), replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL) + 1
-    replica.data.store.put(_place(bucket), receipt.to_bytes(8, "big"))
+    replica.data.store.put(_receipt_key(bucket), receipt.to_bytes(8, "big"))
     return receipt
 
 
@@ -35,8 +35,8 @@ def _has_compared(replica: BucketReplica, bucket: Bucket, partition: int) -> boo
 
 
 def _last_receipt(replica: BucketReplica, bucket: Bucket) -> Count:
-    return int.from_bytes(replica.data.store.get(_place(bucket)) or b"", "big")
+    return int.from_bytes(replica.data.store.get(_receipt_key(bucket)) or b"", "big")
 
 
-def _place(bucket: Bucket) -> bytes:
+def _receipt_key(bucket: Bucket) -> bytes:
     return RECEIPT + bucket.number.to_bytes(4, "big")

@@ -22,7 +22,7 @@ from ostraka.buckets.messages import AskRequest, NewerRing, RequestKnown, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change, quorum_sizes
-from ostraka.buckets.state.request_ids import place_of
+from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.tasks import Task
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import Bucket
@@ -44,26 +44,28 @@ def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then
     if not request.request:
         then(None)
         return
-    place = place_of(bucket.number, request.key, request.request)
-    found = replica.requests.find(place)
-    is_forgotten = found is None and replica.requests.was_retried(place)
+    request_key = request_key_of(bucket.number, request.key, request.request)
+    found = replica.requests.find(request_key)
+    is_forgotten = found is None and replica.requests.was_retried(request_key)
     if found is not None and found.dot is not None:
         then(found.dot)
     elif request.age:
-        replica.requests.note_retry(place)
+        replica.requests.note_retry(request_key)
         replica.tasks.begin(_Inquiry(replica, bucket, request, then), replica.now)
     elif is_forgotten or (found is not None and not request.may_be_retry):
         then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))
     elif request.may_be_retry:
-        replica.requests.note_ageless(place)
+        replica.requests.note_ageless(request_key)
         replica.tasks.begin(_Claim(replica, bucket, request, then), replica.now)
     else:
         then(None)
 
 
-def _may_have_forgotten(replica: BucketReplica, place: bytes, age: Duration) -> bool:
+def _may_have_forgotten(replica: BucketReplica, request_key: bytes, age: Duration) -> bool:
     """True if the replica may have forgotten an earlier attempt. `age`: the time since the first one; 0: unknown."""
-    return replica.requests.has_lapsed(place) or (age > 0 and replica.requests.may_have_forgotten(replica.now - age))
+    return replica.requests.has_lapsed(request_key) or (
+        age > 0 and replica.requests.may_have_forgotten(replica.now - age)
+    )
 
 
 class _Inquiry(Task):
@@ -75,12 +77,12 @@ class _Inquiry(Task):
         self._request: Final = request
         self._then: Final = then
         self._began: Final[Instant] = replica.now
-        self._attempt: Final = replica.dice.getrandbits(62) + 1
+        self._attempt: Final = replica.rng.getrandbits(62) + 1
         self._unaware: Final[set[NodeId]] = {replica.id}
-        self._place: Final = place_of(bucket.number, request.key, request.request)
-        self._may_be_forgotten = _may_have_forgotten(replica, self._place, request.age)
+        self._request_key: Final = request_key_of(bucket.number, request.key, request.request)
+        self._may_be_forgotten = _may_have_forgotten(replica, self._request_key, request.age)
         self._purges: Final = replica.knowledge(bucket.number, partition_of(request.key)).purges
-        self._claimants: Final = set(replica.requests.claim(self._place, replica.id, self._attempt, replica.now))
+        self._claimants: Final = set(replica.requests.claim(self._request_key, replica.id, self._attempt, replica.now))
 
     def on_due(self) -> None:
         """Ask those that have not answered."""
@@ -116,7 +118,7 @@ class _Inquiry(Task):
             return
         if message.dot is not None:
             if message.row is None or self._adopt(message.row):
-                self._replica.requests.remember(self._place, message.dot, self._replica.now)
+                self._replica.requests.remember(self._request_key, message.dot, self._replica.now)
                 self._end(message.dot)
             return
         self._unaware.add(sender)
@@ -138,7 +140,7 @@ class _Inquiry(Task):
 
     def _conclude(self, is_certain: bool) -> None:
         """Execute the request if no earlier attempt has, and no other attempt can."""
-        found = self._replica.requests.find(self._place)
+        found = self._replica.requests.find(self._request_key)
         if found is not None and found.dot is not None:
             self._end(found.dot)
         elif found is not None and found.attempt != self._attempt:
@@ -209,17 +211,17 @@ class _Claim(_Inquiry):
 
 def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) -> None:
     """Tell another owner if this one knows a request. If not, refuse all earlier attempts."""
-    place = place_of(message.bucket, message.key, message.request)
-    found = replica.requests.find(place)
+    request_key = request_key_of(message.bucket, message.key, message.request)
+    found = replica.requests.find(request_key)
     if not message.age:
-        replica.requests.note_ageless(place)
+        replica.requests.note_ageless(request_key)
     if found is not None and found.dot is not None:
         bucket = replica.buckets.get(message.bucket)
         row = None if bucket is None else replica.row_with_hint(bucket, message.key)
         replica.send(sender, RequestKnown(message.number, found.dot, row, forgotten=False))
         return
-    forgotten = _may_have_forgotten(replica, place, message.age)
+    forgotten = _may_have_forgotten(replica, request_key, message.age)
     if message.age:
-        replica.requests.note_retry(place)
-    claimants = replica.requests.claim(place, sender, message.attempt, replica.now)
+        replica.requests.note_retry(request_key)
+    claimants = replica.requests.claim(request_key, sender, message.attempt, replica.now)
     replica.send(sender, RequestKnown(message.number, None, None, forgotten, claimants))

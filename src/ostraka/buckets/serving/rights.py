@@ -22,7 +22,7 @@ from ostraka.buckets.serving.own_writes import change_own_row
 from ostraka.buckets.serving.surveys import survey
 from ostraka.buckets.tasks import Task
 from ostraka.buckets.values import rights
-from ostraka.buckets.values.cells import Place
+from ostraka.buckets.values.cells import EntryPath
 from ostraka.errors import NotExecuted
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
@@ -45,12 +45,12 @@ def spends(kind: ValueType, operation: AnyOperation) -> bool:
 class Rights:
     """This replica's rights of one bounded counter."""
 
-    def __init__(self, replica: BucketReplica, bucket: Bucket, key: bytes, place: Place) -> None:
-        """`place`: that of the counter in a map."""
+    def __init__(self, replica: BucketReplica, bucket: Bucket, key: bytes, path: EntryPath) -> None:
+        """`path`: that of the counter in a map."""
         self.replica: Final = replica
         self.bucket: Final = bucket
         self.key: Final = key
-        self.place: Final = place
+        self.path: Final = path
         self.partition: Final = partition_of(key)
 
     def actor(self) -> Actor:
@@ -58,7 +58,7 @@ class Rights:
 
     def _holders(self) -> dict[Actor, int]:
         row = self.replica.data.row(self.bucket.number, self.key)
-        return {} if row is None else rights(row.cell.below(self.place), self.place)
+        return {} if row is None else rights(row.cell.below(self.path), self.path)
 
     def held(self) -> int:
         """The amount that this replica can subtract."""
@@ -101,8 +101,8 @@ class Rights:
         replica.send(sender, RightsGiven(message.number, replica.data.row(self.bucket.number, self.key)))
 
     def _write(self, operation: AnyOperation) -> None:
-        for index in reversed(range(0, len(self.place), 2)):
-            name, kind = map(bytes, self.place[index : index + 2])
+        for index in reversed(range(0, len(self.path), 2)):
+            name, kind = map(bytes, self.path[index : index + 2])
             operation = ChangeMap(((name, ValueType(kind.decode()), operation),))
         replica = self.replica
         if self.bucket.number not in replica.buckets:
@@ -133,7 +133,7 @@ class _Gathering(Task):
             replica.tasks.end(self)
             self._then()
             return
-        question = AskRights(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.place)
+        question = AskRights(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.path)
         replica.send(others[0], question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 

@@ -76,8 +76,8 @@ class _Scanning(QuorumRead):
     def _scanned(self) -> Scanned:
         """The merged rows, up to the first place where an owner has stopped."""
         number, end = self._bucket.number, min(self._ends, default=None)
-        places = sorted((row_key(number, key), key) for key in self._rows)
-        found = [key for place, key in places if end is None or place <= end]
+        stored_keys = sorted((row_key(number, key), key) for key in self._rows)
+        found = [key for stored_key, key in stored_keys if end is None or stored_key <= end]
         values = [(key, self._replica.value(self._bucket, self._rows[key])) for key in found]
         exist = [(key, each, Seen(self._rows[key].cell.context)) for key, each in values if each is not None]
         return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found), len(self._whole))

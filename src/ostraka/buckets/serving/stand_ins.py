@@ -35,7 +35,7 @@ from ostraka.buckets.serving.writing import clock_refusal
 from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import changed_by, merged, new_row
 from ostraka.buckets.state.open_asks import NO_CLIENT
-from ostraka.buckets.state.request_ids import place_of
+from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.values import Cell, Delta, change, value
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import Bucket
@@ -130,12 +130,12 @@ class StandIn:
         replica, bucket = self._replica, self._bucket
         if not replica.may_stand_in(bucket):
             raise TooFewReplicas("the ring or the bucket has changed meanwhile; nothing was written; try again")
-        place = place_of(bucket.number, request.key, request.request)
-        earlier = replica.requests.find(place)
+        request_key = request_key_of(bucket.number, request.key, request.request)
+        earlier = replica.requests.find(request_key)
         if earlier is not None and earlier.dot is not None and seen(self._row.cell.context, earlier.dot):
             replica.durable_hints.keep(bucket.number, request.key, self._row)
             return earlier.dot, None
-        is_retried = request.age or earlier is not None or replica.requests.was_retried(place)
+        is_retried = request.age or earlier is not None or replica.requests.was_retried(request_key)
         if is_retried and not has_claim:
             raise OutcomeUnknown(
                 "another attempt may have made this change, and the key's owners can't be asked: repeat it later with "
@@ -146,7 +146,7 @@ class StandIn:
         if not records_lifetimes(replica, self._row) and replica.is_expired(bucket, self._row):
             self._write(removal_of_expired(bucket, request.key, self._row))
         delta = self._write(request)
-        replica.requests.remember(place, delta.dot, replica.now)
+        replica.requests.remember(request_key, delta.dot, replica.now)
         return delta.dot, delta
 
     def _write(self, request: Change) -> Delta:
@@ -167,9 +167,9 @@ class StandIn:
         if bucket.ttl and not lifetimes and not delta.before:
             # An owner of 0.6.0 needs the time of the first write, but the context keeps only each actor's last one.
             # So a second actor makes an empty write, once for each key.
-            witness = actor ^ 1
-            row = merged(row, Row(Cell({witness: count})))
-            hints.note_write(bucket.number, self._partition, witness, count)
+            second_actor = actor ^ 1
+            row = merged(row, Row(Cell({second_actor: count})))
+            hints.note_write(bucket.number, self._partition, second_actor, count)
         self._row = row
         hints.keep(bucket.number, request.key, row)
         hints.note_write(bucket.number, self._partition, actor, count)

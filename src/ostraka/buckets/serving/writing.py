@@ -36,7 +36,7 @@ from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import changed_by
 from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.open_asks import NO_CLIENT
-from ostraka.buckets.state.request_ids import place_of
+from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, is_deleted, value
 from ostraka.buckets.values.bounded_counters import TooFewRights
@@ -191,7 +191,7 @@ def _execute(
             _remove_expired_first(replica, bucket, request.key, wall_clock)
         made = change_own_row(replica, bucket, request, wall_clock)
     except TooFewRights as error:
-        own, amount, refusal = Rights(replica, bucket, request.key, error.place), error.amount, str(error)
+        own, amount, refusal = Rights(replica, bucket, request.key, error.path), error.amount, str(error)
         own.gather(amount, lambda: again() if own.held() >= amount else reply(RightsElsewhere(refusal)))
         return
     except NotExecuted as error:
@@ -464,8 +464,8 @@ def on_write(replica: BucketReplica, sender: NodeId, message: Write) -> None:
     known.add(origin.actor, origin.count, origin.previous)
     data.changed(message.bucket, partition)
     if origin.request:
-        place = place_of(message.bucket, message.key, origin.request)
-        replica.requests.remember(place, (origin.actor, origin.count), replica.now)
+        request_key = request_key_of(message.bucket, message.key, origin.request)
+        replica.requests.remember(request_key, (origin.actor, origin.count), replica.now)
     if message.early:
         replica.send_now(sender, Written(message.number, durable=False))
     replica.send(sender, Written(message.number, durable=True))

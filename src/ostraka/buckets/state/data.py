@@ -117,7 +117,7 @@ def _counted_size(row: Row, size: int) -> int:
 
     Whether a counter has one depends on the deletions of other keys. Each is about as large as its entry.
     """
-    starts = {(*place, dot[0]) for place, dot, content in row.cell.entries if content is not None}
+    starts = {(*path, dot[0]) for path, dot, content in row.cell.entries if content is not None}
     return size - sum([len(_encode(each)) for each in row.cell.entries if each[2] is None and each[0][:-2] in starts])
 
 
@@ -134,7 +134,9 @@ class Data:
         self._digests: Final[dict[Count, list[int | None]]] = {}  # For each partition, the digest of rows and clocks.
         self.tombstones = sum(1 for _ in self.store.scan(TOMBSTONE, TOMBSTONE + b"\xff"))
         # Buckets that were deleted. After a start, the default group may still have them for a while.
-        self.deleted: Final = {int.from_bytes(place[1:], "big") for place, _ in self.store.scan(DELETED, b"y")}
+        self.deleted: Final = {
+            int.from_bytes(stored_key[1:], "big") for stored_key, _ in self.store.scan(DELETED, b"y")
+        }
         self.stores_deltas = False
         self.keeps_purged_marks = True  # Before command version 15, an owner that has the tombstone builds on them.
         self._open: Final[dict[tuple[Count, bytes], _OpenRow]] = {}  # By bucket and key.
@@ -171,9 +173,9 @@ class Data:
         """As `digest_of`, for the own row, which is not decoded."""
         if (opened := self._open.get((bucket, key))) is not None:
             return digest_of(bucket, key, opened.row)
-        place = row_key(bucket, key)
-        found = self.store.get(place)
-        return 0 if found is None else digest(place, found)
+        stored_key = row_key(bucket, key)
+        found = self.store.get(stored_key)
+        return 0 if found is None else digest(stored_key, found)
 
     def write(self, change: StoredDelta, row: Row, factor: int | None = None) -> bool:
         """Store a change, which results in this row.
@@ -199,22 +201,22 @@ class Data:
         if (opened := self._open.pop((bucket, key), None)) is not None:
             for delta in opened.deltas:
                 self.store.put(delta, None)
-        place = row_key(bucket, key)
-        old = self.store.get(place)
+        stored_key = row_key(bucket, key)
+        old = self.store.get(stored_key)
         if old == new:
             return
-        self.store.put(place, new)
+        self.store.put(stored_key, new)
         if bucket in self.trees:
-            self.trees[bucket].update(place, old, new)
+            self.trees[bucket].update(stored_key, old, new)
         self._forget_digest(bucket, partition_of(key))
-        was_deleted = old is not None and self._is_tombstone(place)
+        was_deleted = old is not None and self._is_tombstone(stored_key)
         now_deleted = row is not None and is_deleted(row.cell)
         if was_deleted != now_deleted:
-            self.store.put(TOMBSTONE + place[1:], b"" if now_deleted else None)
+            self.store.put(TOMBSTONE + stored_key[1:], b"" if now_deleted else None)
             self.tombstones += 1 if now_deleted else -1
 
-    def _is_tombstone(self, place: bytes) -> bool:
-        return self.tombstones > 0 and self.store.get(TOMBSTONE + place[1:]) is not None
+    def _is_tombstone(self, stored_key: bytes) -> bool:
+        return self.tombstones > 0 and self.store.get(TOMBSTONE + stored_key[1:]) is not None
 
     def absorb(self, bucket: Count, key: bytes, row: Row, purges: int = -1) -> bool:
         """Merge another replica's row. Returns whether it was accepted.
@@ -257,7 +259,7 @@ class Data:
         if after is not None:
             start = row_key(bucket, after) + b"\0"
         found, is_last = page(self.store.scan(start, stop), limit)
-        return [(key_in(place), decoded(value)) for place, value in found], is_last
+        return [(key_in(stored_key), decoded(value)) for stored_key, value in found], is_last
 
     def below(self, bucket: Count, node: int) -> Iterator[tuple[bytes, bytes]]:
         """The encoded rows below a node of the bucket's tree, with their places."""
@@ -265,9 +267,9 @@ class Data:
 
     def changed_row(self, difference: int) -> tuple[bytes, bytes] | None:
         """The row whose last change alone has made this difference to a node's digest, encoded, with its place."""
-        place = self._recent.find(difference)
-        value = None if place is None else self.store.get(place)
-        return None if place is None or value is None else (place, value)
+        stored_key = self._recent.find(difference)
+        value = None if stored_key is None else self.store.get(stored_key)
+        return None if stored_key is None or value is None else (stored_key, value)
 
     def has_tombstones(self, bucket: Count) -> bool:
         start, stop = span(bucket, 0, 0)
@@ -277,11 +279,13 @@ class Data:
         self, bucket: Count, partition: int, after: bytes | None, limit: int
     ) -> tuple[list[tuple[bytes, Row]], bool]:
         """As `rows`, for the tombstones."""
-        start, stop = (TOMBSTONE + place[1:] for place in rows_of(bucket, root_of(partition)))
+        start, stop = (TOMBSTONE + stored_key[1:] for stored_key in rows_of(bucket, root_of(partition)))
         if after is not None:
             start = TOMBSTONE + row_key(bucket, after)[1:] + b"\0"
         found, is_last = page(self.store.scan(start, stop), limit)
-        return [(key_in(place), decoded(self.store.get(ROW + place[1:]) or b"")) for place, _ in found], is_last
+        return [
+            (key_in(stored_key), decoded(self.store.get(ROW + stored_key[1:]) or b"")) for stored_key, _ in found
+        ], is_last
 
     def drop(self, bucket: Count, partition: int, limit: int) -> bool:
         """Remove rows of a partition, at most `limit`. Returns whether all are removed."""
@@ -324,15 +328,15 @@ class Data:
 
     def _replay_deltas(self) -> None:
         """After a start, store the rows that were open."""
-        for place, value in list(self.store.scan(DELTA, DELTA + b"\xff" * 9)):
+        for stored_key, value in list(self.store.scan(DELTA, DELTA + b"\xff" * 9)):
             change = _decode_delta(value)
             row = changed_by(self.row(change.bucket, change.key), change.delta, change.after, change.lifetimes)
             if row is None:  # Damage has destroyed an earlier change. The other owners repair the row.
-                self.store.put(place, None)
+                self.store.put(stored_key, None)
             else:
                 opened = self._open.setdefault((change.bucket, change.key), _OpenRow(row, 0))
                 opened.row = row
-                opened.deltas.append(place)
+                opened.deltas.append(stored_key)
         self.fold()
 
     # ---- Knowledge ---------------------------------------------------------------------------------------------------
@@ -384,8 +388,8 @@ class Data:
 
     def end_turn(self) -> None:
         """Store the knowledge that has changed in this turn."""
-        for place in sorted(self._changed):
-            self.store.put(_knowledge_key(*place), _encode(self._knowledge[place]))
+        for partition_id in sorted(self._changed):
+            self.store.put(_knowledge_key(*partition_id), _encode(self._knowledge[partition_id]))
         self._changed.clear()
 
     @property
@@ -400,11 +404,11 @@ def page(
     """The first rows that fit into one message, and whether they are all."""
     found: list[tuple[bytes, bytes]] = []
     size = 0
-    for place, value in rows:
+    for stored_key, value in rows:
         if len(found) >= limit or size >= max_bytes:
             return found, False
-        found.append((place, value))
-        size += len(place) + len(value)
+        found.append((stored_key, value))
+        size += len(stored_key) + len(value)
     return found, True
 
 

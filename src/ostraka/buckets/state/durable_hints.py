@@ -33,11 +33,11 @@ class DurableHints:
         self.delivered: Final[set[tuple[Count, int]]] = set()  # Joining owners got these hints in this epoch.
         # The last write as a stand-in in each partition. It is not stored, since the disk may go back to an older copy.
         self.last_writes: Final[dict[tuple[Count, int], Dot]] = {}
-        for place, value in store.scan(DURABLE_HINT, HINT_CLOCK):
-            self._count(place, 1, len(place) + len(value))
+        for stored_key, value in store.scan(DURABLE_HINT, HINT_CLOCK):
+            self._count(stored_key, 1, len(stored_key) + len(value))
 
-    def _count(self, place: bytes, rows: int, size: int) -> None:
-        partition = int.from_bytes(place[1:5], "big"), partition_of(key_in(place))
+    def _count(self, stored_key: bytes, rows: int, size: int) -> None:
+        partition = int.from_bytes(stored_key[1:5], "big"), partition_of(key_in(stored_key))
         self.size += size
         self.counts[partition] += rows
         if not self.counts[partition]:
@@ -49,16 +49,16 @@ class DurableHints:
         self._store.put(HINTS_REFUSED, epoch.to_bytes(8, "big"))
 
     def row(self, bucket: Count, key: bytes) -> Row | None:
-        found = self._store.get(_place(bucket, key)) if self.counts else None
+        found = self._store.get(_hint_key(bucket, key)) if self.counts else None
         return None if found is None else decoded(found)
 
     def keep(self, bucket: Count, key: bytes, row: Row) -> None:
         """Merge a row into the hint for its key."""
-        place = _place(bucket, key)
-        old = self._store.get(place)
+        stored_key = _hint_key(bucket, key)
+        old = self._store.get(stored_key)
         new = encoded(merged(None if old is None else decoded(old), row))
-        self._store.put(place, new)
-        self._count(place, int(old is None), len(place) + len(new) if old is None else len(new) - len(old))
+        self._store.put(stored_key, new)
+        self._count(stored_key, int(old is None), len(stored_key) + len(new) if old is None else len(new) - len(old))
 
     def scan(self, bucket: Count, partition: int, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """The encoded hints of a partition after this place, with their places."""
@@ -67,30 +67,30 @@ class DurableHints:
 
     def remove(self, hints: list[tuple[bytes, bytes]]) -> None:
         """Remove hints that `scan` has returned, except for those that have changed since."""
-        for place, value in hints:
-            if self._store.get(place) == value:
-                self._store.put(place, None)
-                self._count(place, -1, -len(place) - len(value))
+        for stored_key, value in hints:
+            if self._store.get(stored_key) == value:
+                self._store.put(stored_key, None)
+                self._count(stored_key, -1, -len(stored_key) - len(value))
 
     def clock(self, bucket: Count, partition: int) -> Context:
         """The writes that this replica has made as a stand-in, and that no owner's clock has yet."""
-        found = self._store.get(_clock_place(bucket, partition))
+        found = self._store.get(_clock_key(bucket, partition))
         return {} if found is None else _decode_clock(found)
 
     def note_write(self, bucket: Count, partition: int, actor: Actor, count: Count) -> None:
         self.last_writes[bucket, partition] = actor, count
         clock = {**self.clock(bucket, partition), actor: count}
-        self._store.put(_clock_place(bucket, partition), msgspec.msgpack.encode(clock))
+        self._store.put(_clock_key(bucket, partition), msgspec.msgpack.encode(clock))
 
     def end_actors(self, bucket: Count, partition: int) -> None:
         """Forget the clock, so that hints can be removed. An actor without its writes must end: see `causality`."""
         self.last_writes.pop((bucket, partition), None)
-        self._store.put(_clock_place(bucket, partition), None)
+        self._store.put(_clock_key(bucket, partition), None)
 
 
-def _place(bucket: Count, key: bytes) -> bytes:
+def _hint_key(bucket: Count, key: bytes) -> bytes:
     return DURABLE_HINT + row_key(bucket, key)[1:]
 
 
-def _clock_place(bucket: Count, partition: int) -> bytes:
+def _clock_key(bucket: Count, partition: int) -> bytes:
     return HINT_CLOCK + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")

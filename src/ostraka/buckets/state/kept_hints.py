@@ -24,11 +24,11 @@ class Hints:
         self._store: Final = store
         self.count = self.size = 0
         self.homes: Final[dict[NodeId, int]] = {}  # The number of hints for each owner.
-        for place, value in store.scan(HINT, HINT + b"\xff" * 9):
-            self._count(place, 1, len(place) + len(value))
+        for stored_key, value in store.scan(HINT, HINT + b"\xff" * 9):
+            self._count(stored_key, 1, len(stored_key) + len(value))
 
-    def _count(self, place: bytes, rows: int, size: int) -> None:
-        home = int.from_bytes(place[1:9], "big")
+    def _count(self, stored_key: bytes, rows: int, size: int) -> None:
+        home = int.from_bytes(stored_key[1:9], "big")
         self.count += rows
         self.size += size
         self.homes[home] = self.homes.get(home, 0) + rows
@@ -37,35 +37,35 @@ class Hints:
 
     def keep(self, home: NodeId, bucket: Count, key: bytes, row: Row) -> bool:
         """Keep a row for this owner. Returns False if there is no room."""
-        place = hint_place(home, row_key(bucket, key))
-        old = self._store.get(place)
+        stored_key = hint_key(home, row_key(bucket, key))
+        old = self._store.get(stored_key)
         new = encoded(merged(None if old is None else decoded(old), row))
-        size = len(new) - len(old) if old is not None else len(place) + len(new)
+        size = len(new) - len(old) if old is not None else len(stored_key) + len(new)
         if self.size + size > MAX_HINT_BYTES or (old is None and self.count >= MAX_HINTS):
             return False
-        self._store.put(place, new)
-        self._count(place, old is None, size)
+        self._store.put(stored_key, new)
+        self._count(stored_key, old is None, size)
         return True
 
     def next(self, home: NodeId, max_bytes: int = MAX_HINT_BYTES) -> list[tuple[bytes, bytes]]:
         """The next hints for an owner, all of one bucket."""
         start = HINT + home.to_bytes(8, "big")
         batch, size = list[tuple[bytes, bytes]](), 0
-        for place, value in islice(self._store.scan(start, start + b"\xff" * 13), BATCH_ROWS):
-            if (batch and place[9:13] != batch[0][0][9:13]) or size >= max_bytes:
+        for stored_key, value in islice(self._store.scan(start, start + b"\xff" * 13), BATCH_ROWS):
+            if (batch and stored_key[9:13] != batch[0][0][9:13]) or size >= max_bytes:
                 break
-            batch.append((place, value))
-            size += len(place) + len(value)
+            batch.append((stored_key, value))
+            size += len(stored_key) + len(value)
         return batch
 
     def remove(self, hints: list[tuple[bytes, bytes]]) -> None:
         """Remove these hints, except for those that have changed since."""
-        for place, value in hints:
-            if self._store.get(place) == value:
-                self._store.put(place, None)
-                self._count(place, -1, -len(place) - len(value))
+        for stored_key, value in hints:
+            if self._store.get(stored_key) == value:
+                self._store.put(stored_key, None)
+                self._count(stored_key, -1, -len(stored_key) - len(value))
 
 
-def hint_place(home: NodeId, row: bytes) -> bytes:
+def hint_key(home: NodeId, row: bytes) -> bytes:
     """The key under which the table stores this owner's hint for a row."""
     return HINT + home.to_bytes(8, "big") + row[1:]

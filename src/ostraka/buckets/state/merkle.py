@@ -50,9 +50,9 @@ def rows_of(bucket: Count, node: TreeNode) -> tuple[bytes, bytes]:
     return span(bucket, bits, node & ((1 << bits) - 1))
 
 
-def digest(place: bytes, value: bytes) -> int:
+def digest(stored_key: bytes, value: bytes) -> int:
     """The 64-bit digest of a row."""
-    return int.from_bytes(short_hash(len(place).to_bytes(4, "big") + place + value), "big")
+    return int.from_bytes(short_hash(len(stored_key).to_bytes(4, "big") + stored_key + value), "big")
 
 
 class RecentChanges:
@@ -63,21 +63,21 @@ class RecentChanges:
     """
 
     def __init__(self) -> None:
-        self._places: dict[int, bytes] = {}
+        self._keys: dict[int, bytes] = {}
         self._earlier: dict[int, bytes] = {}
 
-    def add(self, change: int, place: bytes) -> None:
+    def add(self, change: int, stored_key: bytes) -> None:
         """Remember the change of a row, unless its key is long."""
-        if len(place) > MAX_KEY_BYTES:
+        if len(stored_key) > MAX_KEY_BYTES:
             return
-        if len(self._places) >= MAX_RECENT_CHANGES:
-            self._places, self._earlier = {}, self._places
-        self._places[change & _MASK] = place
+        if len(self._keys) >= MAX_RECENT_CHANGES:
+            self._keys, self._earlier = {}, self._keys
+        self._keys[change & _MASK] = stored_key
 
     def find(self, difference: int) -> bytes | None:
         """The place of the row whose last change has made this difference; None: not one row alone, or forgotten."""
         difference &= _MASK
-        return self._places.get(difference) or self._earlier.get(difference)
+        return self._keys.get(difference) or self._earlier.get(difference)
 
 
 class _Totals:
@@ -91,9 +91,9 @@ class _Totals:
         self.children: list[_Totals] | None = None  # None: the node is a leaf.
 
 
-def _child_of(place: bytes, bits: int) -> int:
+def _child_of(stored_key: bytes, bits: int) -> int:
     """The index of the child that has this row, below a node that covers the first `bits` of its position."""
-    return place[5 + bits // 8] >> (8 - CHILD_BITS - bits % 8) & ((1 << CHILD_BITS) - 1)
+    return stored_key[5 + bits // 8] >> (8 - CHILD_BITS - bits % 8) & ((1 << CHILD_BITS) - 1)
 
 
 class Tree:
@@ -117,19 +117,21 @@ class Tree:
         if self._built is None:
             return
         found = list(islice(self._store.scan(self._built, span(self.bucket, 0, 0)[1]), rows))
-        for place, value in found:
-            self._built = place + b"\0"
-            self._add(place, digest(place, value), 1)
+        for stored_key, value in found:
+            self._built = stored_key + b"\0"
+            self._add(stored_key, digest(stored_key, value), 1)
         if len(found) < rows:
             self._built = None
 
-    def update(self, place: bytes, old: bytes | None, new: bytes | None) -> None:
+    def update(self, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
         """Note the change of a row, after the store has it."""
-        if self._built is not None and place >= self._built:
+        if self._built is not None and stored_key >= self._built:
             return  # `build` finds it later.
-        change = (digest(place, new) if new is not None else 0) - (digest(place, old) if old is not None else 0)
-        self._add(place, change, (new is not None) - (old is not None))
-        self._changes.add(change, place)
+        change = (digest(stored_key, new) if new is not None else 0) - (
+            digest(stored_key, old) if old is not None else 0
+        )
+        self._add(stored_key, change, (new is not None) - (old is not None))
+        self._changes.add(change, stored_key)
 
     def sum(self, node: TreeNode) -> int:
         """The digest of a node; 0: it has no rows."""
@@ -155,15 +157,15 @@ class Tree:
     def _children(self, node: TreeNode, start: bytes, stop: bytes) -> list[_Totals]:
         """The totals of each child of a node, for the rows in this part of the table."""
         found = [_Totals() for _ in children(node)]
-        for place, value in self._store.scan(start, stop):
-            child = found[_child_of(place, node.bit_length() - 1)]
-            child.sum += digest(place, value)
+        for stored_key, value in self._store.scan(start, stop):
+            child = found[_child_of(stored_key, node.bit_length() - 1)]
+            child.sum += digest(stored_key, value)
             child.rows += 1
         return found
 
-    def _add(self, place: bytes, change: int, rows: int) -> None:
+    def _add(self, stored_key: bytes, change: int, rows: int) -> None:
         bits = PARTITION_BITS
-        node = root_of(place[5] >> (8 - bits))
+        node = root_of(stored_key[5] >> (8 - bits))
         totals = self._nodes[node]
         while True:
             totals.sum += change
@@ -171,7 +173,7 @@ class Tree:
             below = totals.children
             if below is None:
                 break
-            child = _child_of(place, bits)
+            child = _child_of(stored_key, bits)
             totals = below[child]
             node = node << CHILD_BITS | child
             bits += CHILD_BITS

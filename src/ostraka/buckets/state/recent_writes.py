@@ -27,15 +27,15 @@ class RecentWrites:
         """Note a write of this replica."""
         if len(key) > MAX_KEY_BYTES:
             return
-        place = row_key(bucket, key)
-        self._times[place] = now
-        self._times.move_to_end(place)
+        stored_key = row_key(bucket, key)
+        self._times[stored_key] = now
+        self._times.move_to_end(stored_key)
         if len(self._times) > MAX_RECENT_WRITES:
             self._times.popitem(last=False)
 
     def since(self, time: Instant) -> dict[Count, list[tuple[bytes, Instant]]]:
         """By bucket: the places of the rows that were changed since this time, and when. The last change is first."""
         found: dict[Count, list[tuple[bytes, Instant]]] = {}
-        for place, changed in takewhile(lambda each: each[1] >= time, reversed(self._times.items())):
-            found.setdefault(int.from_bytes(place[1:5], "big"), []).append((place, changed))
+        for stored_key, changed in takewhile(lambda each: each[1] >= time, reversed(self._times.items())):
+            found.setdefault(int.from_bytes(stored_key[1:5], "big"), []).append((stored_key, changed))
         return found

@@ -29,12 +29,12 @@ _BATCH: Final = b"p"
 _PREFIX_BYTES: Final = 6  # The part of a place that names its bucket and partition.
 
 
-def place_of(bucket: Count, key: bytes, request: bytes) -> bytes:
+def request_key_of(bucket: Count, key: bytes, request: bytes) -> bytes:
     """The name under which a request is remembered."""
-    return _partition_place(bucket, partition_of(key)) + request
+    return _partition_prefix(bucket, partition_of(key)) + request
 
 
-def _partition_place(bucket: Count, partition: int) -> bytes:
+def _partition_prefix(bucket: Count, partition: int) -> bytes:
     return b"r" + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")
 
 
@@ -56,29 +56,29 @@ class RememberedRequests:
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
         for key, batch in list(store.scan(_BATCH, b"q")):
-            for place, request in _decode_batch(batch):
-                self._add(place, request, now)
-                self.note_ageless(place)  # The disk does not say which requests had an age.
+            for request_key, request in _decode_batch(batch):
+                self._add(request_key, request, now)
+                self.note_ageless(request_key)  # The disk does not say which requests had an age.
             self._batches.append((key, self._total))
         self._convert_older_rows(now)
 
     def _convert_older_rows(self, now: Instant) -> None:
         """Adopt the requests that a release before 0.6.0 has stored. After a rollback, it takes them for forgotten."""
-        for key, place in list(self._store.scan(b"q", b"r")):
-            if (found := self._store.get(place)) is not None:
-                self._put(place, _decode(found), now)
-            self._store.put(place, None)
+        for key, request_key in list(self._store.scan(b"q", b"r")):
+            if (found := self._store.get(request_key)) is not None:
+                self._put(request_key, _decode(found), now)
+            self._store.put(request_key, None)
             self._store.put(key, None)
 
-    def find(self, place: bytes) -> Remembered | None:
+    def find(self, request_key: bytes) -> Remembered | None:
         """The request with this place, which `place_of` returns; None: it is unknown."""
-        found = self._partitions.get(place[:_PREFIX_BYTES])
-        return None if found is None else found.get(place)
+        found = self._partitions.get(request_key[:_PREFIX_BYTES])
+        return None if found is None else found.get(request_key)
 
     def executed(self, bucket: Count, partition: int) -> tuple[tuple[bytes, Dot], ...]:
         """The places and writes of all remembered requests of a partition, for its new owners."""
-        rows = self._partitions.get(_partition_place(bucket, partition), {}).items()
-        return tuple((place, found.dot) for place, found in rows if found.dot is not None)
+        rows = self._partitions.get(_partition_prefix(bucket, partition), {}).items()
+        return tuple((request_key, found.dot) for request_key, found in rows if found.dot is not None)
 
     def lose(self, now: Instant) -> None:
         """Note that a member has left the cluster, or has handed its keys over. Perhaps only it knew some requests."""
@@ -88,55 +88,55 @@ class RememberedRequests:
         """True if the replica may have forgotten a request that it has got since this time."""
         return since <= self._forgotten
 
-    def was_retried(self, place: bytes) -> bool:
+    def was_retried(self, request_key: bytes) -> bool:
         """True if a retry of this request has arrived. Its first attempt has no age that shows how late it is."""
-        return place in self._retried
+        return request_key in self._retried
 
-    def note_retry(self, place: bytes) -> None:
-        self._retried[place] = None
+    def note_retry(self, request_key: bytes) -> None:
+        self._retried[request_key] = None
         if len(self._retried) > MAX_REMEMBERED:
             del self._retried[next(iter(self._retried))]
 
-    def note_ageless(self, place: bytes) -> None:
+    def note_ageless(self, request_key: bytes) -> None:
         """Note that the retries of a remembered request may have no age."""
-        self._ageless.add(place)
+        self._ageless.add(request_key)
 
-    def has_lapsed(self, place: bytes) -> bool:
+    def has_lapsed(self, request_key: bytes) -> bool:
         """True if a request without an age has arrived, and its outcome is forgotten."""
-        return place in self._lapsed or place in self._lapsed_earlier
+        return request_key in self._lapsed or request_key in self._lapsed_earlier
 
-    def _lapse(self, place: bytes) -> None:
-        self._ageless.remove(place)
+    def _lapse(self, request_key: bytes) -> None:
+        self._ageless.remove(request_key)
         if len(self._lapsed) >= MIN_LAPSED:
             self._lapsed_earlier, self._lapsed = self._lapsed, set()
-        self._lapsed.add(place)
+        self._lapsed.add(request_key)
 
-    def claim(self, place: bytes, node: NodeId, attempt: Count, now: Instant) -> tuple[NodeId, ...]:
+    def claim(self, request_key: bytes, node: NodeId, attempt: Count, now: Instant) -> tuple[NodeId, ...]:
         """Note that a member may execute a request, and refuse other attempts here. Returns all such members."""
-        known = self.find(place) or Remembered(None)
+        known = self.find(request_key) or Remembered(None)
         claimants = tuple(sorted({*known.claimants, node}))
         if known.dot is None:
-            self._put(place, Remembered(None, attempt, claimants), now)
+            self._put(request_key, Remembered(None, attempt, claimants), now)
         return claimants
 
-    def remember(self, place: bytes, dot: Dot | None, now: Instant) -> None:
+    def remember(self, request_key: bytes, dot: Dot | None, now: Instant) -> None:
         """Remember a request, and forget the oldest one if there are too many."""
-        self._put(place, Remembered(dot), now)
+        self._put(request_key, Remembered(dot), now)
 
-    def _put(self, place: bytes, request: Remembered, now: Instant) -> None:
-        if self.find(place) == request:
+    def _put(self, request_key: bytes, request: Remembered, now: Instant) -> None:
+        if self.find(request_key) == request:
             return
-        self._add(place, request, now)
+        self._add(request_key, request, now)
         if not self._batch:
             self._store.save_numbers()  # So this turn's messages wait for its save.
-        self._batch.append((place, request))
+        self._batch.append((request_key, request))
 
-    def _add(self, place: bytes, request: Remembered, now: Instant) -> None:
-        requests = self._partitions.setdefault(place[:_PREFIX_BYTES], {})
-        if place not in requests:
-            self._arrivals.append((place, now))
+    def _add(self, request_key: bytes, request: Remembered, now: Instant) -> None:
+        requests = self._partitions.setdefault(request_key[:_PREFIX_BYTES], {})
+        if request_key not in requests:
+            self._arrivals.append((request_key, now))
             self._total += 1
-        requests[place] = request
+        requests[request_key] = request
         if len(self._arrivals) > MAX_REMEMBERED:
             oldest, time = self._arrivals.popleft()
             del self._partitions[oldest[:_PREFIX_BYTES]][oldest]

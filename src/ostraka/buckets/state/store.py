@@ -126,13 +126,13 @@ class Store:
         unsaved = deque(self._in_order[first:end])
         for key, value in self._table.scan(start, stop):
             while unsaved and unsaved[0] < key:
-                if (new := self.get(place := unsaved.popleft())) is not None:
-                    yield place, new
+                if (new := self.get(stored_key := unsaved.popleft())) is not None:
+                    yield stored_key, new
             if self.is_saved(key):
                 yield key, value
-        for place in unsaved:
-            if (new := self.get(place)) is not None:
-                yield place, new
+        for stored_key in unsaved:
+            if (new := self.get(stored_key)) is not None:
+                yield stored_key, new
 
     def save_numbers(self) -> None:
         """Save the numbers in this turn, even if no row changes."""

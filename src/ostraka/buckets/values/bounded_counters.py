@@ -16,7 +16,7 @@ from typing import Final
 
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.operations import Add, TakeOver, Transfer
-from ostraka.buckets.values.cells import Entry, Place
+from ostraka.buckets.values.cells import Entry, EntryPath
 from ostraka.buckets.values.counters import checked
 from ostraka.buckets.values.write import Write
 from ostraka.errors import Refused, RightsElsewhere
@@ -28,18 +28,18 @@ TAKEN: Final = -1
 class TooFewRights(RightsElsewhere):
     """The coordinator needs rights for this amount of the counter at this place."""
 
-    def __init__(self, message: str, place: Place, amount: int) -> None:
+    def __init__(self, message: str, path: EntryPath, amount: int) -> None:
         super().__init__(message)
-        self.place: Final = place
+        self.path: Final = path
         self.amount: Final = amount
 
 
-def change(write: Write, place: Place, operation: Add | Transfer | TakeOver) -> None:
+def change(write: Write, path: EntryPath, operation: Add | Transfer | TakeOver) -> None:
     actor = write.dot[0]
     if isinstance(operation, TakeOver):
-        held = rights(write.cell.below(place), place)
+        held = rights(write.cell.below(path), path)
         for holder in operation.actors:
-            _give(write, place, holder, -held.get(holder, 0))
+            _give(write, path, holder, -held.get(holder, 0))
         return
     if isinstance(operation, Transfer):
         if operation.amount <= 0 or operation.to in (actor, TAKEN):
@@ -50,27 +50,27 @@ def change(write: Write, place: Place, operation: Add | Transfer | TakeOver) -> 
     else:
         receiver, amount = TAKEN, -operation.amount
     if receiver != actor:
-        _check_rights(write, place, amount)
-    _give(write, place, receiver, amount)
+        _check_rights(write, path, amount)
+    _give(write, path, receiver, amount)
 
 
-def _give(write: Write, place: Place, receiver: Actor, amount: int) -> None:
-    write.replace_own((*place, receiver), checked(write, (write.own_total((*place, receiver)) or 0) + amount))
+def _give(write: Write, path: EntryPath, receiver: Actor, amount: int) -> None:
+    write.replace_own((*path, receiver), checked(write, (write.own_total((*path, receiver)) or 0) + amount))
 
 
-def remove(write: Write, place: Place) -> None:
+def remove(write: Write, path: EntryPath) -> None:
     raise Refused("A bounded counter can't be removed, because other members may use their rights. Subtract its value.")
 
 
-def value(entries: Iterable[Entry], place: Place) -> int:
-    return sum(rights(entries, place).values())
+def value(entries: Iterable[Entry], path: EntryPath) -> int:
+    return sum(rights(entries, path).values())
 
 
-def rights(entries: Iterable[Entry], place: Place = ()) -> dict[Actor, int]:
+def rights(entries: Iterable[Entry], path: EntryPath = ()) -> dict[Actor, int]:
     """For each actor, how much it can take from the counter."""
     held: dict[Actor, int] = {}
     for where, (giver, _), total in entries:
-        receiver, amount = int(where[len(place)]), int(total or 0)
+        receiver, amount = int(where[len(path)]), int(total or 0)
         if receiver != TAKEN:
             held[receiver] = held.get(receiver, 0) + amount
         if receiver != giver:
@@ -78,8 +78,8 @@ def rights(entries: Iterable[Entry], place: Place = ()) -> dict[Actor, int]:
     return {actor: held[actor] for actor in sorted(held)}
 
 
-def _check_rights(write: Write, place: Place, amount: int) -> None:
-    held = rights(write.cell.below(place), place)
+def _check_rights(write: Write, path: EntryPath, amount: int) -> None:
+    held = rights(write.cell.below(path), path)
     own, total = held.get(write.dot[0], 0), sum(held.values())
     if amount > total:
         raise Refused(f"The counter is {total}, so {amount} can't be subtracted. Nothing was changed.")
@@ -87,6 +87,6 @@ def _check_rights(write: Write, place: Place, amount: int) -> None:
         raise TooFewRights(
             f"The counter is {total}, but this member can subtract at most {own}. For the rest it needs other "
             "members. Nothing was changed. Subtract less, ask another member, or try again when all can be reached.",
-            place,
+            path,
             amount,
         )

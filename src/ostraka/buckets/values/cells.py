@@ -15,13 +15,13 @@ import msgspec
 
 from ostraka.buckets.causality import Context, Dot
 
-Place = tuple[bytes | int, ...]
+EntryPath = tuple[bytes | int, ...]
 """The part of the value to which an entry belongs, such as an element of a set, or a field of a map and its parts."""
 
 Content = bool | int | bytes | None
 """The data of an entry. None: the entry marks a removal, and does not make the value exist."""
 
-Entry = tuple[Place, Dot, Content]
+Entry = tuple[EntryPath, Dot, Content]
 
 
 class Cell(msgspec.Struct, frozen=True, array_like=True):
@@ -30,12 +30,12 @@ class Cell(msgspec.Struct, frozen=True, array_like=True):
     context: Context
     entries: tuple[Entry, ...] = ()  # Sorted.
 
-    def below(self, place: Place) -> tuple[Entry, ...]:
+    def below(self, path: EntryPath) -> tuple[Entry, ...]:
         """The entries of this place and its parts."""
-        if not place:
+        if not path:
             return self.entries
-        first = end = bisect_left(self.entries, (place,))
-        while end < len(self.entries) and self.entries[end][0][: len(place)] == place:
+        first = end = bisect_left(self.entries, (path,))
+        while end < len(self.entries) and self.entries[end][0][: len(path)] == path:
             end += 1
         return self.entries[first:end]
 
@@ -45,8 +45,8 @@ class Delta(msgspec.Struct, frozen=True, array_like=True):
 
     dot: Dot
     before: Context  # The coordinator's context before this write. A replica needs all of it.
-    added: tuple[tuple[Place, Content], ...] = ()
-    removed: tuple[tuple[Place, Dot], ...] = ()
+    added: tuple[tuple[EntryPath, Content], ...] = ()
+    removed: tuple[tuple[EntryPath, Dot], ...] = ()
 
     def only_removes(self) -> bool:
         """True if the write removes entries, and leaves at most a mark for each one."""

@@ -10,14 +10,14 @@ from collections.abc import Iterable
 
 from ostraka.buckets.causality import Actor, Context, Seen
 from ostraka.buckets.operations import AnyOperation, Assign, ChangeMap, ChangeSet, Delete, SetFlag
-from ostraka.buckets.values.cells import Cell, Entry, Place
+from ostraka.buckets.values.cells import Cell, Entry, EntryPath
 from ostraka.buckets.values.types import BEHAVIOURS
 from ostraka.buckets.values.write import Write
 from ostraka.errors import TooFewReplicas
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import Count
 
-Removal = tuple[Place, Actor, Count, Count]
+Removal = tuple[EntryPath, Actor, Count, Count]
 """Removes the entries at and below a place that an actor has written with the numbers from first to last."""
 
 
@@ -31,18 +31,18 @@ def removals(kind: ValueType, operation: AnyOperation, seen: Seen, known: Contex
     missing = [(actor, first, last) for actor, first, last in spans if last > known.get(actor, 0)]
     if not missing:
         return []
-    return [(place, *span) for place in _overridden((), kind, operation, replaces) for span in missing]
+    return [(path, *span) for path in _overridden((), kind, operation, replaces) for span in missing]
 
 
-def _overridden(place: Place, kind: ValueType, operation: AnyOperation, replaces: bool) -> list[Place]:
+def _overridden(path: EntryPath, kind: ValueType, operation: AnyOperation, replaces: bool) -> list[EntryPath]:
     """The places whose earlier entries an operation removes."""
     match operation:
         case ChangeSet():
-            return [(*place, element) for element in (*operation.add, *operation.remove)]
+            return [(*path, element) for element in (*operation.add, *operation.remove)]
         case ChangeMap():
             fields = [*operation.update, *[(name, of, Delete()) for name, of in operation.remove]]
-            found = [_overridden((*place, name, of.encode()), of, change, replaces) for name, of, change in fields]
-            return [each for places in found for each in places]
+            found = [_overridden((*path, name, of.encode()), of, change, replaces) for name, of, change in fields]
+            return [each for paths in found for each in paths]
         case Delete() if BEHAVIOURS[kind].remove is not Write.remove_seen:
             # The mark of a removed counter has its total, which only the missing write knows.
             raise TooFewReplicas(
@@ -50,16 +50,16 @@ def _overridden(place: Place, kind: ValueType, operation: AnyOperation, replaces
                 "nothing was written; try again later, or read the key again to remove only what this member has"
             )
         case Assign():
-            return [place] if replaces or kind is ValueType.LAST_WRITER_WINS_REGISTER else []
-    return [place] if isinstance(operation, Delete | SetFlag) else []
+            return [path] if replaces or kind is ValueType.LAST_WRITER_WINS_REGISTER else []
+    return [path] if isinstance(operation, Delete | SetFlag) else []
 
 
 def apply_removals(cell: Cell, deferred: Iterable[Removal]) -> tuple[Cell, tuple[Removal, ...]]:
     """The cell without the removed entries, and the removals that still wait for writes."""
     removed: set[Entry] = set()
     waiting: set[Removal] = set()
-    for place, actor, first, last in deferred:
-        removed.update(each for each in cell.below(place) if each[1][0] == actor and first <= each[1][1] <= last)
+    for path, actor, first, last in deferred:
+        removed.update(each for each in cell.below(path) if each[1][0] == actor and first <= each[1][1] <= last)
         if cell.context.get(actor, 0) < last:
-            waiting.add((place, actor, first, last))
+            waiting.add((path, actor, first, last))
     return Cell(cell.context, tuple([each for each in cell.entries if each not in removed])), tuple(sorted(waiting))

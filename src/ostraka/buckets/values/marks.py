@@ -5,14 +5,14 @@ from __future__ import annotations
 from ostraka.buckets.causality import Context, Dot
 from ostraka.buckets.contexts import seen
 from ostraka.buckets.values import counters
-from ostraka.buckets.values.cells import Cell, Entry, Place
+from ostraka.buckets.values.cells import Cell, Entry, EntryPath
 
 
 def count_marks(cell: Cell) -> int:
     return len([each for each in cell.entries if each[2] is None])
 
 
-def needless_marks(cell: Cell, stable: Context) -> list[tuple[Place, Dot]]:
+def needless_marks(cell: Cell, stable: Context) -> list[tuple[EntryPath, Dot]]:
     """The marks that affect nothing, provided that the cell has all writes that are concurrent with `stable`.
 
     The marks of one element or counter go together, and only if it has no other entry.
@@ -21,6 +21,6 @@ def needless_marks(cell: Cell, stable: Context) -> list[tuple[Place, Dot]]:
     return [(each[0], each[1]) for each in cell.entries if _subject(each) not in in_use]
 
 
-def _subject(entry: Entry) -> Place:
+def _subject(entry: Entry) -> EntryPath:
     """The place of the element or counter to which an entry belongs. A counter's mark ends with three numbers."""
     return entry[0][:-3] if counters.is_mark(entry) else entry[0]

@@ -23,8 +23,8 @@ def applied(cell: Cell | None, delta: Delta) -> Cell | None:
         index = bisect_left(entries, removed)
         if index < len(entries) and entries[index][:2] == removed:
             del entries[index]
-    for place, content in delta.added:
-        insort(entries, (place, delta.dot, content))
+    for path, content in delta.added:
+        insort(entries, (path, delta.dot, content))
     return Cell(joined(cell.context, {delta.dot[0]: delta.dot[1]}), tuple(entries))
 
 

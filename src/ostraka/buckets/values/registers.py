@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ostraka.buckets.operations import Assign
-from ostraka.buckets.values.cells import Entry, Place
+from ostraka.buckets.values.cells import Entry, EntryPath
 from ostraka.buckets.values.write import Write
 from ostraka.errors import Refused
 
@@ -21,12 +21,12 @@ MAX_SIBLINGS: Final = 100
 """With more siblings than this, a register refuses values from clients that have not seen them."""
 
 
-def assign(write: Write, place: Place, operation: Assign) -> None:
+def assign(write: Write, path: EntryPath, operation: Assign) -> None:
     if write.seen is not None:
-        write.replace_seen(place, operation.value)
+        write.replace_seen(path, operation.value)
     else:  # The client has seen no value, so it replaces none, except an equal one.
-        write.replace_equal(place, operation.value)
-    siblings = sum(entry[:2] not in write.removed and write.is_live(entry) for entry in write.cell.below(place))
+        write.replace_equal(path, operation.value)
+    siblings = sum(entry[:2] not in write.removed and write.is_live(entry) for entry in write.cell.below(path))
     if siblings >= write.factor * MAX_SIBLINGS:
         raise Refused(
             f"The register has {siblings} concurrent values. Read them, and send the context of the read together with "
@@ -34,21 +34,21 @@ def assign(write: Write, place: Place, operation: Assign) -> None:
         )
 
 
-def siblings(entries: Iterable[Entry], place: Place) -> tuple[bytes, ...]:
+def siblings(entries: Iterable[Entry], path: EntryPath) -> tuple[bytes, ...]:
     """The concurrent values, each once."""
     return tuple(sorted({content for _, _, content in entries if isinstance(content, bytes)}))
 
 
-def assign_last(write: Write, place: Place, operation: Assign) -> None:
+def assign_last(write: Write, path: EntryPath, operation: Assign) -> None:
     """Replace all values, under a later clock than theirs: a member's clock may be behind that of the last writer."""
     time = write.time
-    for entry in write.cell.below(place):
+    for entry in write.cell.below(path):
         time = max(time, int(entry[0][-1]) + 1)
         write.remove(entry)
-    write.add((*place, time), operation.value)
+    write.add((*path, time), operation.value)
 
 
-def last(entries: Iterable[Entry], place: Place) -> bytes | None:
+def last(entries: Iterable[Entry], path: EntryPath) -> bytes | None:
     """The value with the latest clock."""
     _, _, content = max(entries, default=((), (0, 0), None))
     return content if isinstance(content, bytes) else None

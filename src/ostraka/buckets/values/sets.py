@@ -9,28 +9,28 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ostraka.buckets.operations import ChangeSet
-from ostraka.buckets.values.cells import Entry, Place
+from ostraka.buckets.values.cells import Entry, EntryPath
 from ostraka.buckets.values.write import Write
 from ostraka.errors import Refused
 
 
-def add_wins(write: Write, place: Place, operation: ChangeSet) -> None:
+def add_wins(write: Write, path: EntryPath, operation: ChangeSet) -> None:
     _check(operation)
     for element in operation.add:
-        write.replace_seen((*place, element), True)
+        write.replace_seen((*path, element), True)
     for element in operation.remove:
-        write.remove_seen((*place, element))
+        write.remove_seen((*path, element))
 
 
-def remove_wins(write: Write, place: Place, operation: ChangeSet) -> None:
+def remove_wins(write: Write, path: EntryPath, operation: ChangeSet) -> None:
     _check(operation)
     for element in operation.add:
-        write.replace_seen((*place, element), True)
+        write.replace_seen((*path, element), True)
     for element in operation.remove:
-        write.replace_seen((*place, element), None)
+        write.replace_seen((*path, element), None)
 
 
-def value(entries: Iterable[Entry], place: Place) -> tuple[bytes, ...]:
+def value(entries: Iterable[Entry], path: EntryPath) -> tuple[bytes, ...]:
     """The elements in order. Those with a mark of a removal don't belong to the set."""
     entries = list(entries)
     removed = {where for where, _, content in entries if content is None}

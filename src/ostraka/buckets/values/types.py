@@ -25,7 +25,7 @@ from ostraka.buckets.operations import (
     Transfer,
 )
 from ostraka.buckets.values import bounded_counters, counters, flags, registers, sets
-from ostraka.buckets.values.cells import Cell, Delta, Entry, Place
+from ostraka.buckets.values.cells import Cell, Delta, Entry, EntryPath
 from ostraka.buckets.values.lifetimes import Lifetimes
 from ostraka.buckets.values.merging import exists
 from ostraka.buckets.values.write import Write
@@ -50,9 +50,9 @@ class Behaviour:
     """The functions of a value type. They get the place of the value inside its cell."""
 
     operations: tuple[type[AnyOperation], ...]
-    change: Callable[[Write, Place, Any], None]
-    value: Callable[[Iterable[Entry], Place], Value]
-    remove: Callable[[Write, Place], None] = Write.remove_seen
+    change: Callable[[Write, EntryPath, Any], None]
+    value: Callable[[Iterable[Entry], EntryPath], Value]
+    remove: Callable[[Write, EntryPath], None] = Write.remove_seen
 
 
 def change(
@@ -103,7 +103,7 @@ def _has_too_many_parts(write: Write) -> bool:
     entries = [entry for entry in write.cell.entries if entry[2] is not None and write.is_live(entry)]
     before = {entry[0] for entry in entries}
     kept = {entry[0] for entry in entries if entry[:2] not in write.removed}
-    added = {place for place, content in write.added.items() if content is not None}
+    added = {path for path, content in write.added.items() if content is not None}
     return len(kept | added) > max(len(before), write.factor * MAX_ENTRIES)
 
 
@@ -138,48 +138,48 @@ def needs_earlier_writes(value_type: ValueType, operation: AnyOperation) -> bool
     return isinstance(operation, Delete)
 
 
-def _change(write: Write, place: Place, value_type: ValueType, operation: AnyOperation) -> None:
+def _change(write: Write, path: EntryPath, value_type: ValueType, operation: AnyOperation) -> None:
     behaviour = BEHAVIOURS[value_type]
     if isinstance(operation, Delete):
-        behaviour.remove(write, place)
+        behaviour.remove(write, path)
     elif isinstance(operation, behaviour.operations):
-        behaviour.change(write, place, operation)
+        behaviour.change(write, path, operation)
     else:
-        what = f"The field {bytes(place[-2])[:80]!r}" if place else "The bucket"
+        what = f"The field {bytes(path[-2])[:80]!r}" if path else "The bucket"
         fitting = " or ".join(VERBS[each] for each in behaviour.operations)
         raise Refused(
             f"{what} has the type {value_type}. Its operation is to {fitting}, not to {VERBS[type(operation)]}."
         )
 
 
-def _change_map(write: Write, place: Place, operation: ChangeMap) -> None:
-    if len(place) >= 2 * MAX_DEPTH:
+def _change_map(write: Write, path: EntryPath, operation: ChangeMap) -> None:
+    if len(path) >= 2 * MAX_DEPTH:
         raise Refused(f"More than {MAX_DEPTH} maps inside each other are not supported. Nothing was changed.")
     names = [field[:2] for field in (*operation.update, *operation.remove)]
     if len(names) != len(set(names)):
         raise Refused("A request can change each field only once. Nothing was changed.")
     for name, value_type, change in operation.update:
-        _change(write, (*place, name, value_type.encode()), value_type, change)
+        _change(write, (*path, name, value_type.encode()), value_type, change)
     for name, value_type in operation.remove:
-        BEHAVIOURS[value_type].remove(write, (*place, name, value_type.encode()))
+        BEHAVIOURS[value_type].remove(write, (*path, name, value_type.encode()))
 
 
-def _remove_map(write: Write, place: Place) -> None:
-    for field, value_type, _ in _fields(write.cell.below(place), place):
+def _remove_map(write: Write, path: EntryPath) -> None:
+    for field, value_type, _ in _fields(write.cell.below(path), path):
         BEHAVIOURS[value_type].remove(write, field)
 
 
-def _map_value(entries: Iterable[Entry], place: Place) -> dict[tuple[bytes, ValueType], Value]:
+def _map_value(entries: Iterable[Entry], path: EntryPath) -> dict[tuple[bytes, ValueType], Value]:
     return {
         (bytes(field[-2]), value_type): BEHAVIOURS[value_type].value(own, field)
-        for field, value_type, own in _fields(entries, place)
+        for field, value_type, own in _fields(entries, path)
         if exists(own)
     }
 
 
-def _fields(entries: Iterable[Entry], place: Place) -> list[tuple[Place, ValueType, list[Entry]]]:
+def _fields(entries: Iterable[Entry], path: EntryPath) -> list[tuple[EntryPath, ValueType, list[Entry]]]:
     """The place, type and entries of each field."""
-    grouped = groupby(entries, lambda entry: entry[0][: len(place) + 2])
+    grouped = groupby(entries, lambda entry: entry[0][: len(path) + 2])
     return [(field, ValueType(bytes(field[-1]).decode()), list(own)) for field, own in grouped]
 
 

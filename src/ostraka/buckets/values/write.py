@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.buckets.causality import Dot, Seen
-from ostraka.buckets.values.cells import Cell, Content, Delta, Entry, Place
+from ostraka.buckets.values.cells import Cell, Content, Delta, Entry, EntryPath
 from ostraka.buckets.values.lifetimes import Lifetimes, start_of
 
 RESTORE_FACTOR: Final = 4
@@ -32,11 +32,11 @@ class Write:
         self.factor: Final = factor  # It multiplies the limits of the value.
         self.has_purged: Final = has_purged  # True if a removed tombstone may have had writes of this actor.
         self.lifetimes: Final = lifetimes  # The key has them after this write, which belongs to the last one.
-        self.added: Final[dict[Place, Content]] = {}
-        self.removed: Final[set[tuple[Place, Dot]]] = set()
+        self.added: Final[dict[EntryPath, Content]] = {}
+        self.removed: Final[set[tuple[EntryPath, Dot]]] = set()
 
-    def add(self, place: Place, content: Content) -> None:
-        self.added[place] = content
+    def add(self, path: EntryPath, content: Content) -> None:
+        self.added[path] = content
 
     def remove(self, entry: Entry) -> None:
         self.removed.add(entry[:2])
@@ -49,41 +49,41 @@ class Write:
         """False if the entry has expired, as far as the coordinator knows."""
         return not self.lifetimes or entry[1][1] > self.lifetimes[-1][0]
 
-    def remove_seen(self, place: Place) -> None:
+    def remove_seen(self, path: EntryPath) -> None:
         """Remove the entries that the client has seen, there and below. Concurrent ones remain."""
-        for entry in self.cell.below(place):
+        for entry in self.cell.below(path):
             if self.saw(entry):
                 self.remove(entry)
 
-    def replace_equal(self, place: Place, content: Content) -> None:
+    def replace_equal(self, path: EntryPath, content: Content) -> None:
         """Add an entry, which stands for all equal ones. So repeated writes don't accumulate entries."""
-        for entry in self.cell.below(place):
+        for entry in self.cell.below(path):
             if entry[2] == content:
                 self.remove(entry)
-        self.add(place, content)
+        self.add(path, content)
 
-    def replace_seen(self, place: Place, content: Content) -> None:
+    def replace_seen(self, path: EntryPath, content: Content) -> None:
         """Add an entry, which replaces those that the client has seen."""
-        self.remove_seen(place)
-        self.replace_equal(place, content)
+        self.remove_seen(path)
+        self.replace_equal(path, content)
 
-    def own_total(self, place: Place) -> int | None:
+    def own_total(self, path: EntryPath) -> int | None:
         """The content of this actor's last entry there, which no other actor replaces. None: it has none."""
-        own = [int(content or 0) for where, dot, content in self.cell.below(place) if self._is_own(where, dot, place)]
+        own = [int(content or 0) for where, dot, content in self.cell.below(path) if self._is_own(where, dot, path)]
         return own[-1] if own else None
 
-    def replace_own(self, place: Place, total: int) -> None:
+    def replace_own(self, path: EntryPath, total: int) -> None:
         """Replace this actor's entry there. The last one of each earlier lifetime stays: it says how much expired."""
         later = self.dot
-        for entry in reversed(self.cell.below(place)):
-            if self._is_own(entry[0], entry[1], place):
+        for entry in reversed(self.cell.below(path)):
+            if self._is_own(entry[0], entry[1], path):
                 if entry[1][1] > start_of(self.lifetimes, later[1]):
                     self.remove(entry)
                 later = entry[1]
-        self.add(place, total)
+        self.add(path, total)
 
-    def _is_own(self, where: Place, dot: Dot, place: Place) -> bool:
-        return where == place and dot[0] == self.dot[0]
+    def _is_own(self, where: EntryPath, dot: Dot, path: EntryPath) -> bool:
+        return where == path and dot[0] == self.dot[0]
 
     def delta(self) -> Delta:
         return Delta(self.dot, self.cell.context, tuple(sorted(self.added.items())), tuple(sorted(self.removed)))

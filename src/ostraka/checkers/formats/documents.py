@@ -45,9 +45,9 @@ def text_of(data: bytes) -> str:
         raise DocumentError(f"line {line}: this is no text ({error}): save it as UTF-8") from error
 
 
-def line_at(text: str, place: int) -> int:
+def line_at(text: str, offset: int) -> int:
     """The number of the line at this place, from 1 on."""
-    return text.count("\n", 0, place) + 1
+    return text.count("\n", 0, offset) + 1
 
 
 _SEPARATOR: Final = re.compile(r"[\s,\x1e]*+([\[\]]?)")
@@ -67,40 +67,40 @@ def from_json(text: str) -> Iterator[tuple[dict[str, Any], int]]:
     """
     read = json.JSONDecoder(parse_float=_number, strict=False).raw_decode
     opened: int | None = None  # The place after the [ of the current array.
-    unchanged, place = True, 0
+    unchanged, offset = True, 0
     while True:
-        separator = _SEPARATOR.match(text, place)
+        separator = _SEPARATOR.match(text, offset)
         assert separator is not None, "it matches anything"
-        place = separator.end()
+        offset = separator.end()
         if separator[1]:
             if (separator[1] == "[") == (opened is not None):
-                raise DocumentError(f"line {line_at(text, place)}: {separator[1]} is not expected here")
-            opened = place if separator[1] == "[" else None
+                raise DocumentError(f"line {line_at(text, offset)}: {separator[1]} is not expected here")
+            opened = offset if separator[1] == "[" else None
             continue
-        if place == len(text):
+        if offset == len(text):
             if opened is not None:
-                raise DocumentError(f"line {line_at(text, place)}: the text ends within the array: a ] is missing")
+                raise DocumentError(f"line {line_at(text, offset)}: the text ends within the array: a ] is missing")
             return
         try:
-            found, end = read(text, place)
+            found, end = read(text, offset)
         except (json.JSONDecodeError, RecursionError) as error:
             if unchanged:  # Replace trailing commas by blanks, so that all places stay the same.
                 text, unchanged = _TRAILING_COMMA.sub(lambda comma: comma[1] or " ", text), False
                 continue
-            where = error.pos if isinstance(error, json.JSONDecodeError) else place
+            where = error.pos if isinstance(error, json.JSONDecodeError) else offset
             why = error.msg if isinstance(error, json.JSONDecodeError) else "this is nested too deep"
             raise DocumentError(f"line {line_at(text, where)}: {why}") from error
         if not isinstance(found, dict):
             raise DocumentError(
-                f"line {line_at(text, place)}: an event must be an object, not {json.dumps(found)[:60]}"
+                f"line {line_at(text, offset)}: an event must be an object, not {json.dumps(found)[:60]}"
             )
-        yield found, place
-        place = end
+        yield found, offset
+        offset = end
 
 
 def from_python(text: str) -> Iterator[tuple[dict[Any, Any], int]]:
     """The dicts of a text that Python printed: in each line one dict, or a list of them. Raises DocumentError."""
-    place = 0
+    offset = 0
     for number, line in enumerate(text.split("\n"), 1):
         try:
             found = ast.literal_eval(line.strip() or "()")
@@ -110,5 +110,5 @@ def from_python(text: str) -> Iterator[tuple[dict[Any, Any], int]]:
         for each in found if isinstance(found, list | tuple) else [found]:
             if not isinstance(each, dict):
                 raise DocumentError(f"line {number}: an event must be a dict, not {str(each)[:60]}")
-            yield each, place
-        place += len(line) + 1
+            yield each, offset
+        offset += len(line) + 1

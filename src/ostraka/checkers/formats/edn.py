@@ -87,9 +87,9 @@ class _Frame:
 
     __slots__ = ("awaits_form", "forms", "opener", "place")
 
-    def __init__(self, opener: str, place: int = 0) -> None:
+    def __init__(self, opener: str, offset: int = 0) -> None:
         self.opener = opener
-        self.place = place
+        self.place = offset
         self.awaits_form = opener[:1] == "#" and opener != "#{"
         self.forms: list[Any] = []
 
@@ -159,7 +159,7 @@ def _add_form(stack: list[_Frame], form: Any, tagged: Callable[[str, Any], Any])
     stack[-1].forms.append(form)
 
 
-def _collection(frame: _Frame, text: str, place: int) -> Any:
+def _collection(frame: _Frame, text: str, offset: int) -> Any:
     match frame.opener:
         case "[":
             return frame.forms
@@ -167,10 +167,10 @@ def _collection(frame: _Frame, text: str, place: int) -> Any:
             return tuple(frame.forms)
         case "{":
             if len(frame.forms) % 2:
-                raise _error(text, place, "a map has a key without a value")
+                raise _error(text, offset, "a map has a key without a value")
             found = Map(zip(map(_hashable, frame.forms[::2]), frame.forms[1::2], strict=True))
             if len(found) * 2 < len(frame.forms):
-                raise _error(text, place, "a map has the same key twice")
+                raise _error(text, offset, "a map has the same key twice")
             found.place = frame.place
             return found
         case _:
@@ -188,7 +188,7 @@ def _hashable(form: Any) -> Any:
             return form
 
 
-def _atom(token: str, text: str, place: int) -> Any:
+def _atom(token: str, text: str, offset: int) -> Any:
     if token[0] == ":":
         return Keyword(token[1:])
     if not (token[0].isdecimal() or (token[0] in "+-" and token[1:2].isdecimal())):
@@ -206,10 +206,10 @@ def _atom(token: str, text: str, place: int) -> Any:
             return number if exact else Decimal(found[1])
     except (ValueError, ZeroDivisionError):
         pass
-    raise _error(text, place, f"{token!r} is not a number")
+    raise _error(text, offset, f"{token!r} is not a number")
 
 
-def _string(token: str, text: str, place: int) -> str:
+def _string(token: str, text: str, offset: int) -> str:
     if "\\" not in token:
         return token[1:-1]
 
@@ -218,13 +218,13 @@ def _string(token: str, text: str, place: int) -> str:
         if escape[0] == "u":
             return chr(int(escape[1:], 16))
         if escape not in _ESCAPES:
-            raise _error(text, place, f"\\{escape} is not an escape sequence")
+            raise _error(text, offset, f"\\{escape} is not an escape sequence")
         return _ESCAPES[escape]
 
     return re.sub(r"\\(u[0-9A-Fa-f]{4}|.)", unescape, token[1:-1], flags=re.DOTALL)
 
 
-def _character(token: str, text: str, place: int) -> str:
+def _character(token: str, text: str, offset: int) -> str:
     name = token[1:]
     if len(name) == 1:
         return name
@@ -232,11 +232,11 @@ def _character(token: str, text: str, place: int) -> str:
         return _CHARACTERS[name]
     if re.fullmatch("u[0-9A-Fa-f]{4}|o[0-3]?[0-7]{1,2}", name):
         return chr(int(name[1:], 16 if name[0] == "u" else 8))
-    raise _error(text, place, f"{token} is not a character")
+    raise _error(text, offset, f"{token} is not a character")
 
 
-def _error(text: str, place: int, why: str) -> EdnError:
-    return EdnError(f"line {text.count(chr(10), 0, place) + 1}: {why}")
+def _error(text: str, offset: int, why: str) -> EdnError:
+    return EdnError(f"line {text.count(chr(10), 0, offset) + 1}: {why}")
 
 
 def write(form: Any) -> str:

@@ -22,13 +22,13 @@ def minimize(
     left = list(things)
     size = len(left) // 2 or 1
     while size:
-        place = 0
+        index = 0
         before = len(left)
-        while place < len(left) and go_on():
-            fewer = left[:place] + left[place + size :]
+        while index < len(left) and go_on():
+            fewer = left[:index] + left[index + size :]
             if suffice(fewer):
                 left = fewer
             else:
-                place += size
+                index += size
         size = size if size == 1 and len(left) < before and go_on() else size // 2
     return left

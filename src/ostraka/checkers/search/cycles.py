@@ -214,12 +214,12 @@ class Graph:
         The cycle may visit a node twice. The search runs in a second graph that has two copies of each node. An RW edge
         leads to the second copy, which has no outgoing RW edge. So no cycle there has adjacent RW edges.
         """
-        place = {node: i for i, node in enumerate(within)}
-        size = len(place)
+        index_of = {node: i for i, node in enumerate(within)}
+        size = len(index_of)
         doubled = Graph(2 * size)
-        for node, i in place.items():
+        for node, i in index_of.items():
             for after, known in self._out[node].items():
-                j = place.get(after)
+                j = index_of.get(after)
                 if j is None:
                     continue
                 if known & Kind.RW:

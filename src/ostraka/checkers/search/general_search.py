@@ -66,13 +66,13 @@ class GeneralSearch:
         self._open_calls: Final[list[int]] = []
         self._under_way: Final[list[tuple[int, tuple[int, ...]]]] = []
         self._bits: Final[list[int]] = []
-        self._places: Final = [len(closed)] * len(self.operations)  # The place of each operation's answer.
+        self._answer_index: Final = [len(closed)] * len(self.operations)  # The place of each operation's answer.
         self._width: Final = self._arrange()
         # The choices of the present attempt: the place, the state, the open operations and the hidden ones before each,
         # and the number of the next candidate.
         self._path: Final[list[tuple[int, int, int, int, int]]] = []
-        self._reads: Final = sum([1 << place for place in range(_READ, self._width, 3)])
-        self._writes: Final = sum([1 << place for place in range(_WRITE, self._width, 3)])
+        self._reads: Final = sum([1 << index for index in range(_READ, self._width, 3)])
+        self._writes: Final = sum([1 << index for index in range(_WRITE, self._width, 3)])
         self._readable_cache: Final[dict[int, tuple[int, int]]] = {}
         self._candidates: Final[dict[int, list[tuple[int, int, int]]]] = {}
 
@@ -104,8 +104,13 @@ class GeneralSearch:
         now: dict[int, None] = {}
         known: tuple[int, tuple[int, ...]] = 0, ()
         begun, waiting, next_copy = 0, closed + 1, 0
-        places, all_calls, all_open_calls, under_way = self._places, self._calls, self._open_calls, self._under_way
-        for place, number in enumerate(self._answers):
+        indexes, all_calls, all_open_calls, under_way = (
+            self._answer_index,
+            self._calls,
+            self._open_calls,
+            self._under_way,
+        )
+        for index, number in enumerate(self._answers):
             end = ends[number]
             while calls[begun] <= end:
                 kind = kinds[begun]
@@ -118,12 +123,12 @@ class GeneralSearch:
                 begun += 1
             while calls[waiting] <= end:
                 waiting += 1
-            places[number] = place
+            indexes[number] = index
             all_calls.append(begun)
             all_open_calls.append(waiting - 1)
-            if place >= next_copy:
-                next_copy = place + 4 + len(now) // 16
-                known = place, tuple(now)
+            if index >= next_copy:
+                next_copy = index + 4 + len(now) // 16
+                known = index, tuple(now)
             under_way.append(known)
             unused[kinds[number]].append(bits[number])
             del now[number]
@@ -150,57 +155,57 @@ class GeneralSearch:
         demands = [bits[number] for number in self._answers]
         closed = len(demands)
         stack = self._path
-        place = -1
+        index = -1
         state = pending = hidden = 0  # The present state, the open operations, and the hidden ones among them.
         begun, waiting = 0, closed
         steps = 0
         while True:
-            while place < 0 or not pending & demands[place]:
-                place += 1
-                if place == closed:
+            while index < 0 or not pending & demands[index]:
+                index += 1
+                if index == closed:
                     self.found = True
                     yield steps
                     return
-                for number in range(begun, self._calls[place]):
+                for number in range(begun, self._calls[index]):
                     if kinds[number] == _READ:
                         after = moves[number].get(state)
                         if (self.step(number, state) if after is None else after) >= 0:
                             continue
                     pending |= bits[number]
-                begun = self._calls[place]
-                if waiting < self._open_calls[place]:
-                    for number in range(waiting, self._open_calls[place]):
+                begun = self._calls[index]
+                if waiting < self._open_calls[index]:
+                    for number in range(waiting, self._open_calls[index]):
                         pending |= bits[number]
-                    waiting = self._open_calls[place]
-            configuration = ((place << 32 | state) << width | pending) << width | hidden
+                    waiting = self._open_calls[index]
+            configuration = ((index << 32 | state) << width | pending) << width | hidden
             further = None
             if configuration not in seen:
                 seen.add(configuration)
-                further = self._choose(place, state, pending, hidden, 0)
+                further = self._choose(index, state, pending, hidden, 0)
             while further is None:
                 if not stack:
                     yield steps
                     return
-                place, state, pending, hidden, choice = stack.pop()
-                further = self._choose(place, state, pending, hidden, choice)
-                begun, waiting = self._calls[place], self._open_calls[place]
+                index, state, pending, hidden, choice = stack.pop()
+                further = self._choose(index, state, pending, hidden, choice)
+                begun, waiting = self._calls[index], self._open_calls[index]
                 steps += 1
             steps += 1
             if steps >= YIELD_EVERY:
                 yield steps
                 steps = 0
-            stack.append((place, state, pending, hidden, further[0]))
+            stack.append((index, state, pending, hidden, further[0]))
             _, state, pending, hidden = further
 
     def _choose(
-        self, place: int, state: int, pending: int, hidden: int, first: int
+        self, index: int, state: int, pending: int, hidden: int, first: int
     ) -> tuple[int, int, int, int] | None:
         """Do the first open operation that is possible. The search tries the candidates from number `first` on.
 
         Returns the number of the next candidate to try, the new state, the operations that are still open, and the
         hidden ones among them. Returns None if no candidate is possible.
         """
-        number = self._answers[place]
+        number = self._answers[index]
         demanded = self._bits[number]
         if not first and demanded & self._writes:
             after = self._moves[number].get(state)
@@ -208,7 +213,7 @@ class GeneralSearch:
                 after = self.step(number, state)
             left = pending ^ demanded
             if left & self._reads:
-                left &= ~self._readable(place, after)[0]
+                left &= ~self._readable(index, after)[0]
             return 1, after, left, left & self._writes
         if not first and not self._kinds[number]:
             after = self._moves[number].get(state)
@@ -217,11 +222,11 @@ class GeneralSearch:
             if after >= 0:  # The answered operation is tried first, because this is most often enough.
                 left = pending ^ demanded
                 if left & self._reads:
-                    left &= ~self._readable(place, after)[0]
+                    left &= ~self._readable(index, after)[0]
                 return 1, after, left, hidden & left
-        candidates = self._candidates.get(place)
+        candidates = self._candidates.get(index)
         if candidates is None:
-            candidates = self._candidates[place] = self._find_candidates(place)
+            candidates = self._candidates[index] = self._find_candidates(index)
         for choice in range(first, len(candidates)):
             number, bit, alike = candidates[choice]
             if not pending & bit or pending & alike:
@@ -234,59 +239,59 @@ class GeneralSearch:
             left = pending ^ bit
             if self._kinds[number] != _WRITE:
                 if left & self._reads:
-                    left &= ~self._readable(place, after)[0]
+                    left &= ~self._readable(index, after)[0]
                 return choice + 1, after, left, hidden & left & ~demanded
-            reads, possible = self._readable(place, after)
+            reads, possible = self._readable(index, after)
             if left & possible:
                 left &= ~reads
                 return choice + 1, after, left, left & self._writes & ~demanded
         if first <= len(candidates) and hidden & demanded:
             return len(candidates) + 1, state, pending ^ demanded, hidden ^ demanded
-        if place > self._stuck[0]:
-            self._stuck = place, state, pending
+        if index > self._stuck[0]:
+            self._stuck = index, state, pending
         return None
 
-    def _around(self, place: int) -> list[int]:
+    def _around(self, index: int) -> list[int]:
         """The operations that are open before this answer. Operations without an answer come last."""
-        since, numbers = self._under_way[place]
-        around = [*numbers, *range(self._calls[since], self._calls[place])]
-        if since < place:
-            around = [number for number in around if self._places[number] >= place]
-        return [*around, *range(len(self._answers), self._open_calls[place])]
+        since, numbers = self._under_way[index]
+        around = [*numbers, *range(self._calls[since], self._calls[index])]
+        if since < index:
+            around = [number for number in around if self._answer_index[number] >= index]
+        return [*around, *range(len(self._answers), self._open_calls[index])]
 
-    def _find_candidates(self, place: int) -> list[tuple[int, int, int]]:
+    def _find_candidates(self, index: int) -> list[tuple[int, int, int]]:
         """The open operations that can change the state.
 
         Each has its number, its bit, and the bits of the equal operations that are answered earlier.
         """
         alike: dict[int, int] = {}
         found = []
-        for number in sorted(self._around(place), key=self._places.__getitem__):
+        for number in sorted(self._around(index), key=self._answer_index.__getitem__):
             if self._kinds[number] != _READ:
                 bit, moves = self._bits[number], id(self._moves[number])
                 found.append((number, bit, alike.get(moves, 0)))
                 alike[moves] = alike.get(moves, 0) | bit
         return found
 
-    def _readable(self, place: int, state: int) -> tuple[int, int]:
+    def _readable(self, index: int, state: int) -> tuple[int, int]:
         """The open operations that are possible in this state: first the reads alone, then all but writes."""
-        known = self._readable_cache.get(place << 32 | state)
+        known = self._readable_cache.get(index << 32 | state)
         if known is None:
             reads = possible = 0
-            for number in self._around(place):
+            for number in self._around(index):
                 if self._kinds[number] == _READ or (self._writes and self._kinds[number] != _WRITE):
                     after = self._moves[number].get(state)
                     if (self.step(number, state) if after is None else after) >= 0:
                         possible |= self._bits[number]
                         if self._kinds[number] == _READ:
                             reads |= self._bits[number]
-            known = self._readable_cache[place << 32 | state] = reads, possible
+            known = self._readable_cache[index << 32 | state] = reads, possible
         return known
 
     def undone(self) -> list[Operation]:
         """The operations that were open before the latest answer that no order explains."""
-        place, _, pending = self._stuck
-        return [self.operations[number] for number in self._around(place) if pending & self._bits[number]]
+        index, _, pending = self._stuck
+        return [self.operations[number] for number in self._around(index) if pending & self._bits[number]]
 
     def until(self) -> int:
         """The time of the latest answer that no order explains. The operations called before it are a violation."""
@@ -298,14 +303,14 @@ class GeneralSearch:
 
     def why(self) -> str:
         """The reason for the violation."""
-        place, state, _ = self._stuck
-        done = self._calls[place] + self._open_calls[place] - len(self._answers) - len(self.undone())
+        index, state, _ = self._stuck
+        done = self._calls[index] + self._open_calls[index] - len(self._answers) - len(self.undone())
         after = show(self._states[state])
         return f"after an order of {done} operations, the state is {after}, and no other operation is possible"
 
     def progress(self) -> str:
-        place = self._stuck[0]
-        done = self._calls[place] - len(self.undone()) if place >= 0 else 0
+        index = self._stuck[0]
+        done = self._calls[index] - len(self.undone()) if index >= 0 else 0
         return f"{done} of {len(self.operations)} operations, {len(self.seen)} configurations"
 
     def explained(self) -> int:
@@ -317,14 +322,14 @@ class GeneralSearch:
         found: list[tuple[int, int]] = []
         reads: dict[int, None] = {}  # The open ones.
         state = begun = latest_write = 0
-        for place, _, _, _, choice in [*self._path, (len(self._answers) - 1, 0, 0, 0, 0)]:
-            if place < 0:
+        for index, _, _, _, choice in [*self._path, (len(self._answers) - 1, 0, 0, 0, 0)]:
+            if index < 0:
                 break  # No operation has an answer.
-            called, begun = range(begun, self._calls[place]), self._calls[place]
+            called, begun = range(begun, self._calls[index]), self._calls[index]
             reads.update(dict.fromkeys([number for number in called if self._kinds[number] == _READ]))
             if choice:
                 found += self._possible(reads, state)
-                candidates = self._find_candidates(place)
+                candidates = self._find_candidates(index)
                 if choice <= len(candidates):
                     number = candidates[choice - 1][0]
                     if self._kinds[number] == _WRITE:
@@ -332,7 +337,7 @@ class GeneralSearch:
                     state = self.step(number, state)
                     found.append((number, state))
                 else:  # This write took effect just before the latest write, which hid it.
-                    number = self._answers[place]
+                    number = self._answers[index]
                     found.insert(latest_write, (number, self.step(number, 0)))
                     latest_write += 1
             found += self._possible(reads, state)

@@ -148,27 +148,27 @@ class _CounterSearch(ModelSearch):
             if steps >= YIELD_EVERY:
                 yield steps
                 steps = 0
-            place, value, undone, first = stack.pop()
-            if undone and answers[undone[0]] < self._last_calls[place]:
-                self._unexplained = max(self._unexplained, place)
+            position, value, undone, first = stack.pop()
+            if undone and answers[undone[0]] < self._last_calls[position]:
+                self._unexplained = max(self._unexplained, position)
                 continue
-            if place == len(values) - 1:
+            if position == len(values) - 1:
                 self.found = True
                 break
-            index = self._choose(values[place + 1] - value, undone, first)
+            index = self._choose(values[position + 1] - value, undone, first)
             if index < 0:
-                self._unexplained = max(self._unexplained, place + 1)
-                seen.add((place, undone))
+                self._unexplained = max(self._unexplained, position + 1)
+                seen.add((position, undone))
                 continue
-            stack.append((place, value, undone, index + 1))
+            stack.append((position, value, undone, index + 1))
             value += amounts[undone[index]]
             undone = undone[:index] + undone[index + 1 :]
-            if value == values[place + 1]:
-                place += 1
-                if self._new[place]:
-                    undone = tuple(sorted([*undone, *self._new[place]]))
-            if not seen or (place, undone) not in seen:
-                stack.append((place, value, undone, 0))
+            if value == values[position + 1]:
+                position += 1
+                if self._new[position]:
+                    undone = tuple(sorted([*undone, *self._new[position]]))
+            if not seen or (position, undone) not in seen:
+                stack.append((position, value, undone, 0))
         yield steps
 
     def _choose(self, most: int, undone: tuple[int, ...], first: int) -> int:
@@ -184,8 +184,8 @@ class _CounterSearch(ModelSearch):
         return -1
 
     def until(self) -> int:
-        place = self._unexplained
-        return max(self._last_calls[place], self._first_answers[place] if place else 0)
+        position = self._unexplained
+        return max(self._last_calls[position], self._first_answers[position] if position else 0)
 
     def why(self) -> str:
         return f"no order of the additions explains the reads of {self._values[self._unexplained]}"
@@ -316,10 +316,10 @@ class _QueueOperations:
     """The enqueues of a history, or its dequeues, numbered in the order of their answers."""
 
     def __init__(self, operations: Sequence[Operation], elements: Sequence[int]) -> None:
-        order = sorted(range(len(operations)), key=lambda place: ends(operations[place]))
-        self.calls: Final = [operations[place].called for place in order]
-        self.answers: Final = [ends(operations[place]) for place in order]
-        self.elements: Final = [elements[place] for place in order]
+        order = sorted(range(len(operations)), key=lambda position: ends(operations[position]))
+        self.calls: Final = [operations[position].called for position in order]
+        self.answers: Final = [ends(operations[position]) for position in order]
+        self.elements: Final = [elements[position] for position in order]
         self._by_call: Final = sorted(range(len(order)), key=order.__getitem__)
 
     def open(self, done: int, undone: tuple[int, ...]) -> tuple[int, ...]:
@@ -399,7 +399,7 @@ class _TransactionSearch(ModelSearch):
         if len(values) > MAX_VALUES_WITH_OWN_BITS:
             bits = self._share_bits(steps, values, initial)
         else:
-            bits = {each: 2 << place for place, each in enumerate(values)}
+            bits = {each: 2 << position for position, each in enumerate(values)}
         found: dict[Value, dict[Value, int]] = {key: {} for _, key, _ in distinct}
         for (key, value), bit in bits.items():
             found[key][value] = bit
@@ -519,12 +519,12 @@ class _TransactionSearch(ModelSearch):
         for _, _, _, new in undone:
             wanted &= ~new
         for answer, read, _, _ in undone if wanted else ():
-            read, place = read & wanted, begun
-            while read and place < begun + LOOK_AHEAD:
-                if self._calls[place] > answer:
+            read, position = read & wanted, begun
+            while read and position < begun + LOOK_AHEAD:
+                if self._calls[position] > answer:
                     return False
-                read &= ~self._transactions[place][3]
-                place += 1
+                read &= ~self._transactions[position][3]
+                position += 1
         return True
 
     def until(self) -> int:

@@ -116,7 +116,7 @@ def _has_allowed_order(polygraph: Polygraph, max_rounds: int, go_on: Callable[[]
     if not _conflict_clauses(known, _likely_order(keys), forbidden, go_on):
         return True
     known_order = TransactionOrder(polygraph, go_on)
-    if len(known_order.place) > MAX_TIMESTAMPS or not go_on():
+    if len(known_order.rank) > MAX_TIMESTAMPS or not go_on():
         return None
     while inferred := known_order.infer(keys):
         for before, after, kind, *_ in inferred:
@@ -167,10 +167,10 @@ class TransactionOrder:
         self._go_on: Final = go_on  # Returns False after the deadline.
         is_snapshot = polygraph.forbidden is ForbiddenCycles.NONADJACENT_RW
         size = polygraph.size * (1 + is_snapshot)
-        self.place: Final = [0] * size  # The index of each timestamp in a total order that fits all known edges.
+        self.rank: Final = [0] * size  # The index of each timestamp in a total order that fits all known edges.
         self._start: Final = range(0, size, 1 + is_snapshot)
         self._commit: Final = range(is_snapshot, size, 1 + is_snapshot)
-        self._predecessors: Final = [0] * size  # All earlier timestamps of each one, as a bit set of their `place`.
+        self._predecessors: Final = [0] * size  # All earlier timestamps of each one, as a bit set of their `rank`.
         self._successors: Final[list[set[int]]] = [set() for _ in range(size)]
         self._with_rw: Final = polygraph.forbidden is not ForbiddenCycles.ONE_RW
         self._known: Final[set[tuple[int, int, Kind]]] = set()
@@ -186,21 +186,21 @@ class TransactionOrder:
                 self._successors[self._commit[before]].add(self._start[after])
             elif self._with_rw:
                 self._successors[self._start[before]].add(self._commit[after])
-        size = len(self.place)
+        size = len(self.rank)
         missing = [0] * size
         for successors in self._successors:
             for timestamp in successors:
                 missing[timestamp] += 1
         ready = [timestamp for timestamp in range(size) if not missing[timestamp]]
         self._predecessors[:] = [0] * size
-        for place in range(size):
+        for position in range(size):
             if not ready:
                 return False
             if not self._go_on():
                 raise OutOfTime
             timestamp = heappop(ready)
-            self.place[timestamp] = place
-            up_to_here = self._predecessors[timestamp] | 1 << place
+            self.rank[timestamp] = position
+            up_to_here = self._predecessors[timestamp] | 1 << position
             for after in self._successors[timestamp]:
                 self._predecessors[after] |= up_to_here
                 missing[after] -= 1
@@ -216,9 +216,9 @@ class TransactionOrder:
     def _infer(self, writers: Writers) -> Iterator[ConditionalEdge]:
         """The edges that follow from the known order for the writers and readers of one key."""
         order, readers, key = writers
-        commits = {self.place[self._commit[each]]: each for each in order}
-        starts = {self.place[self._start[each]]: each for each in order}
-        all_commits, all_starts = (sum([1 << place for place in each]) for each in (commits, starts))
+        commits = {self.rank[self._commit[each]]: each for each in order}
+        starts = {self.rank[self._start[each]]: each for each in order}
+        all_commits, all_starts = (sum([1 << position for position in each]) for each in (commits, starts))
         for writer in order:
             if not self._go_on():
                 raise OutOfTime
@@ -229,21 +229,19 @@ class TransactionOrder:
                     if reader != writer:
                         yield ConditionalEdge(reader, writer, Kind.RW, why=(key, other))
             # A transaction reads the newest value that it has seen. So all other writers that it has seen are older.
-            own_commit = 1 << self.place[self._commit[writer]]
+            own_commit = 1 << self.rank[self._commit[writer]]
             for reader in readers.get(writer, ()):
                 seen = self._predecessors[self._start[reader]] & all_commits & ~predecessors & ~own_commit
                 for other in self._latest_commits(seen, commits):
                     yield ConditionalEdge(other, writer, Kind.WW, why=(key, reader))
             # Snapshot isolation: of two writers of a key, one commits before the other starts.
             if self._start != self._commit:
-                started = (
-                    self._predecessors[self._commit[writer]] & all_starts & ~(1 << self.place[self._start[writer]])
-                )
+                started = self._predecessors[self._commit[writer]] & all_starts & ~(1 << self.rank[self._start[writer]])
                 while started:
-                    place = started.bit_length() - 1
-                    started ^= 1 << place
-                    if not predecessors >> self.place[self._commit[starts[place]]] & 1:
-                        yield ConditionalEdge(starts[place], writer, Kind.WW, why=(key,))
+                    position = started.bit_length() - 1
+                    started ^= 1 << position
+                    if not predecessors >> self.rank[self._commit[starts[position]]] & 1:
+                        yield ConditionalEdge(starts[position], writer, Kind.WW, why=(key,))
 
     def _latest_commits(self, commits: int, writers: Mapping[int, int]) -> Iterator[int]:
         """The latest of these writers: those that did not commit before another one of them started.
@@ -251,18 +249,18 @@ class TransactionOrder:
         `commits`: a bit set of their commits. `writers`: the writer of each commit.
         """
         while commits:
-            place = commits.bit_length() - 1
-            yield writers[place]
-            commits &= ~(self._predecessors[self._start[writers[place]]] | 1 << place)
+            position = commits.bit_length() - 1
+            yield writers[position]
+            commits &= ~(self._predecessors[self._start[writers[position]]] | 1 << position)
 
     def sort_writers(self, writers: Writers) -> Writers:
         """The writers, sorted so that their order fits the known order."""
-        return writers._replace(order=sorted(writers.order, key=lambda each: self.place[self._commit[each]]))
+        return writers._replace(order=sorted(writers.order, key=lambda each: self.rank[self._commit[each]]))
 
     def unordered_pairs(self, writers: Writers) -> Iterator[tuple[int, int, Writers]]:
         """All pairs of these writers whose order is unknown."""
         for first, second in combinations(writers.order, 2):
-            if not self._predecessors[self._start[second]] >> self.place[self._commit[first]] & 1:
+            if not self._predecessors[self._start[second]] >> self.rank[self._commit[first]] & 1:
                 yield first, second, writers
 
 

@@ -196,9 +196,9 @@ def _never_empty(
             reach = max(reach, each[1])
     begins = [span[0][0] for span in spans]
     for take in empty:
-        place = bisect_left(begins, take.called) - 1
-        if place >= 0 and max(end for _, end, _ in spans[place]) > ends(take):
-            needed = [value for begin, end, value in spans[place] if end > take.called and begin < ends(take)]
+        index = bisect_left(begins, take.called) - 1
+        if index >= 0 and max(end for _, end, _ in spans[index]) > ends(take):
+            needed = [value for begin, end, value in spans[index] if end > take.called and begin < ends(take)]
             culprits = [take, *[puts[value] for value in needed], *[takes[value] for value in needed if value in takes]]
             return "a dequeue returned nil, and the queue was never empty while it was open", tuple(culprits)
     return None

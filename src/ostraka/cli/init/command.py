@@ -43,7 +43,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
-from ostraka.model.paths import CONFIG_DIR, s3_place
+from ostraka.model.paths import CONFIG_DIR, parse_s3_url
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import members_file
 from ostraka.text import printable
@@ -206,7 +206,7 @@ def _new_issuer(options: argparse.Namespace, backups: str) -> Issuer:
 
 
 def _check_backup_dir(text: str) -> None:
-    s3_place(text, "--backup-dir")  # No member would start with an invalid URL.
+    parse_s3_url(text, "--backup-dir")  # No member would start with an invalid URL.
     if "://" not in text and not text.startswith(("/", CONFIG_DIR)):
         print(
             f"warning: --backup-dir {text} is relative, so a member that starts in another working directory finds no "

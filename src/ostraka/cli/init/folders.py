@@ -163,13 +163,13 @@ class Issuer(NamedTuple):
         files[NODE_FILE] += _as_yaml(further)
         return files
 
-    def _server(self, name: str, hosts: list[str], services: list[str], place: Mapping[str, object]) -> Files:
+    def _server(self, name: str, hosts: list[str], services: list[str], member_settings: Mapping[str, object]) -> Files:
         def security(own: str, authority: str) -> dict[str, object]:
             files = {"cert-file": f"{own}.crt", "key-file": f"{own}.key", "trusted-ca-file": f"{authority}.crt"}
             return {**_beside(files), "client-cert-auth": True}
 
         settings = {
-            **place,
+            **member_settings,
             "client-transport-security": security("server", "ca"),
             "peer-transport-security": security("peer", "peer-ca"),
         }

@@ -68,9 +68,9 @@ class _Check:
         self._by_district: Final = Counter[tuple[int, int]]()
         self._by_customer: Final = Counter[tuple[int, int, int]]()
 
-    def _require(self, number: int, place: str, left: object, right: object) -> None:
+    def _require(self, number: int, scope: str, left: object, right: object) -> None:
         if left != right:
-            self.broken.append(f"condition {number}, {CONDITIONS[number]}: {place}: {left} and {right}")
+            self.broken.append(f"condition {number}, {CONDITIONS[number]}: {scope}: {left} and {right}")
 
     async def _rows(self, prefix: str, kind: type[AnyRow]) -> AsyncIterator[tuple[list[int], AnyRow]]:
         """All rows with this prefix, with the numbers in the rest of their keys."""
@@ -84,17 +84,17 @@ class _Check:
             self._by_customer[warehouse, district, customer] += row.amount
 
     async def check_warehouse(self, warehouse: int) -> None:
-        place = f"warehouse {warehouse}"
+        scope = f"warehouse {warehouse}"
         paid = {key[0]: row.amount async for key, row in self._rows(warehouse_key(warehouse, "paid"), Paid)}
         recorded = {district: self._by_district[warehouse, district] for district in range(1, DISTRICTS + 1)}
-        self._require(1, place, paid[0], sum(paid.values()) - paid[0])
-        self._require(8, place, paid[0], sum(recorded.values()))
+        self._require(1, scope, paid[0], sum(paid.values()) - paid[0])
+        self._require(8, scope, paid[0], sum(recorded.values()))
         async for (district,), row in self._rows(warehouse_key(warehouse, "district"), District):
-            self._require(9, f"{place}, district {district}", paid[district], recorded[district])
+            self._require(9, f"{scope}, district {district}", paid[district], recorded[district])
             await self._check_orders(warehouse, district, row)
 
     async def _check_orders(self, warehouse: int, district: int, at: District) -> None:
-        place = f"warehouse {warehouse}, district {district}"
+        scope = f"warehouse {warehouse}, district {district}"
         lines: dict[int, Ordered] = {}
         async for (order, _), line in self._rows(warehouse_key(warehouse, "line", district), OrderLine):
             each = lines.setdefault(order, Ordered())
@@ -104,20 +104,20 @@ class _Check:
                 each.amount += line.amount
         orders = {key[0]: row async for key, row in self._rows(warehouse_key(warehouse, "order", district), Order)}
         new = [key[0] async for key, _ in self._rows(warehouse_key(warehouse, "new_order", district), Row)]
-        self._require(2, place, at.next_order - 1, max(orders))
-        self._require(2, place, at.next_order - 1 if new else 0, max(new, default=0))
-        self._require(3, place, new, list(range(new[0], new[0] + len(new))) if new else [])
-        self._require(4, place, sum(row.lines for row in orders.values()), sum(row.lines for row in lines.values()))
+        self._require(2, scope, at.next_order - 1, max(orders))
+        self._require(2, scope, at.next_order - 1 if new else 0, max(new, default=0))
+        self._require(3, scope, new, list(range(new[0], new[0] + len(new))) if new else [])
+        self._require(4, scope, sum(row.lines for row in orders.values()), sum(row.lines for row in lines.values()))
         delivered = Counter[int]()
         for order, row in orders.items():
             found = lines.get(order, Ordered())
-            self._require(5, f"{place}, order {order}", row.carrier == 0, order in new)
-            self._require(6, f"{place}, order {order}", row.lines, found.lines)
-            self._require(7, f"{place}, order {order}", found.delivered, row.lines if row.carrier else 0)
+            self._require(5, f"{scope}, order {order}", row.carrier == 0, order in new)
+            self._require(6, f"{scope}, order {order}", row.lines, found.lines)
+            self._require(7, f"{scope}, order {order}", found.delivered, row.lines if row.carrier else 0)
             delivered[row.customer] += found.amount
-        self._require(11, place, len(orders), len(new) + sum(row.carrier != 0 for row in orders.values()))
+        self._require(11, scope, len(orders), len(new) + sum(row.carrier != 0 for row in orders.values()))
         async for (customer,), found_customer in self._rows(warehouse_key(warehouse, "customer", district), Customer):
             paid = self._by_customer[warehouse, district, customer]
-            of = f"{place}, customer {customer}"
+            of = f"{scope}, customer {customer}"
             self._require(10, of, found_customer.balance, delivered[customer] - paid)
             self._require(12, of, found_customer.balance + found_customer.paid, delivered[customer])

@@ -104,11 +104,11 @@ def split_endpoints(given: str | Iterable[str]) -> list[str]:
     parts = [part.strip() for part in given.split(",") if part.strip()] if isinstance(given, str) else list(given)
     kept = []
     problem = ""
-    for place, part in enumerate(parts):
+    for index, part in enumerate(parts):
         try:
             parse_endpoint(part)
         except ValueError as error:
-            if any(map(has_login, parts[place:])):  # This part may be the start of a password with commas.
+            if any(map(has_login, parts[index:])):  # This part may be the start of a password with commas.
                 problem = _LOGIN_ERROR
                 continue
             if len(part.split()) > 1 and not _PATH.fullmatch(part):

@@ -246,10 +246,10 @@ def contradicting_vote(replica: Replica, sender: NodeId, vote: Vote) -> Vote | N
     slot = replica.log.get(vote.index)
     if slot is None:
         return None
-    place = (isinstance(vote, Commit), sender)
-    first = slot.heard.get(place)
+    vote_key = (isinstance(vote, Commit), sender)
+    first = slot.heard.get(vote_key)
     if first is None or first.view < vote.view:
-        slot.heard[place] = vote
+        slot.heard[vote_key] = vote
         return None
     return first if first.view == vote.view and first.digest != vote.digest else None
 

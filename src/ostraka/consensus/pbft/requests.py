@@ -214,7 +214,7 @@ def stop(replica: Replica, why: Why) -> None:
 def executed(replica: Replica, entry: Entry) -> list[Named]:
     """Find this node's batches in an executed entry. Reads that waited for these batches may run after the entry."""
     found = []
-    for place, batch in enumerate(entry.batches):
+    for position, batch in enumerate(entry.batches):
         replica.expected_requests.forwards.pop((batch.origin, batch.life, batch.number), None)
         each = (
             replica.own_requests.open.pop(batch.number, None)
@@ -235,7 +235,7 @@ def executed(replica: Replica, entry: Entry) -> list[Named]:
             give_up(replica, each)
             continue
         if each.tokens:
-            found.append(Named(entry.index, place, each.tokens))
+            found.append(Named(entry.index, position, each.tokens))
         if each.reads:
             replica.effects.append(ReadAt(each.reads, entry.index))
     return found

@@ -179,8 +179,8 @@ class Log:
         if gone <= self._begin:
             return self.base.index
         if gone <= self._middle:
-            place = bisect_left(self._milestones, gone, key=itemgetter(1))
-            return self._milestones[place][0] if place < len(self._milestones) else self.evicted.index
+            position = bisect_left(self._milestones, gone, key=itemgetter(1))
+            return self._milestones[position][0] if position < len(self._milestones) else self.evicted.index
         index, upto = self.evicted.index, self._middle
         for entry in self._entries:
             if upto >= gone:

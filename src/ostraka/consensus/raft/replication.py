@@ -299,13 +299,13 @@ def well_formed(message: Append) -> bool:
 
 def append_missing(replica: Replica, entries: tuple[Entry, ...]) -> bool:
     """Append the entries that the log lacks, after removing those that conflict. Return whether any were appended."""
-    for place, entry in enumerate(entries):
+    for position, entry in enumerate(entries):
         at = replica.log.position_at(entry.index)
         if at is not None and at.epoch == entry.epoch:
             continue
         if at is not None:
             replica.truncate(entry.index)
-        replica.append(entries[place:])
+        replica.append(entries[position:])
         return True
     return False
 

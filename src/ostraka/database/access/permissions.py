@@ -54,7 +54,7 @@ class KeyRanges:
     def gaps(self) -> list[tuple[bytes, bytes]]:
         """The ranges of all other keys. An empty end means no end."""
         ends: list[bytes | None] = [b"", *self._ends]
-        between = [(ends[place] or b"", start) for place, start in enumerate(self._starts) if start]
+        between = [(ends[index] or b"", start) for index, start in enumerate(self._starts) if start]
         last = ends[-1]
         return between if last is None else [*between, (last, b"")]
 

@@ -24,5 +24,5 @@ class KeysDeleted(Command, Query[int | None], frozen=True):
 def event_text(keyspace: str, count: int, user: str, revision: int) -> str:
     """An empty `keyspace` is the default one. `user` is empty while authentication is disabled."""
     caller = f"the user {user!r}" if user else "a client"
-    place = f"keyspace {keyspace}" if keyspace else "default keyspace"
-    return f"{caller} has deleted {count} keys of the {place} at revision {revision}"
+    location = f"keyspace {keyspace}" if keyspace else "default keyspace"
+    return f"{caller} has deleted {count} keys of the {location} at revision {revision}"

@@ -49,18 +49,18 @@ class CreationOrder:
 
         None: they are too many for one page.
         """
-        low = self._place_of(query.min_create_revision)
-        high = self._place_of(query.max_create_revision + 1) if query.max_create_revision else self.count
+        low = self._index_of(query.min_create_revision)
+        high = self._index_of(query.max_create_revision + 1) if query.max_create_revision else self.count
         if high - low > query.limit and query.sort_order == SortOrder.DESCEND:
-            low = self._place_of(self._order[high - 1 - query.limit][0])
+            low = self._index_of(self._order[high - 1 - query.limit][0])
         elif high - low > query.limit:
-            high = self._place_of(self._order[low + query.limit][0] + 1)
+            high = self._index_of(self._order[low + query.limit][0] + 1)
         return sorted([key for _, key in self._order[low:high]]) if high - low <= MAX_CANDIDATES else None
 
     def before(self, revision: int) -> bytes:
         """The last key that was created before this revision; empty if there is none."""
-        place = self._place_of(revision)
-        return self._order[place - 1][1] if place else b""
+        index = self._index_of(revision)
+        return self._order[index - 1][1] if index else b""
 
-    def _place_of(self, revision: int) -> int:
+    def _index_of(self, revision: int) -> int:
         return bisect_left(self._order, (revision, b""))

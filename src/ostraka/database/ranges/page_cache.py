@@ -33,7 +33,7 @@ class CachedPage:
         self._count: Final = count
         self._offsets: Sequence[int] = ()  # Of each key, and of the end. Empty until a list needs a part of the page.
 
-    def place_of(self, name: bytes) -> int:
+    def index_of(self, name: bytes) -> int:
         """The number of keys before this present row."""
         if name <= self.start:
             return 0
@@ -41,9 +41,9 @@ class CachedPage:
             return self._count
         return bisect_left(range(self._count), name, key=self.name_at)
 
-    def name_at(self, place: int) -> bytes:
+    def name_at(self, index: int) -> bytes:
         """The present row of the key at this place."""
-        pair, _ = _field_at(self._packed, self._offset(place))
+        pair, _ = _field_at(self._packed, self._offset(index))
         start, end = _field_at(self._packed, pair)
         return b"c" + self._packed[start:end]
 
@@ -53,13 +53,13 @@ class CachedPage:
             return self._packed
         return self._packed[self._offset(first) : self._offset(end)]
 
-    def _offset(self, place: int) -> int:
+    def _offset(self, index: int) -> int:
         if not self._offsets:
             offsets = [0]
             for _ in range(self._count):
                 offsets.append(_field_at(self._packed, offsets[-1])[1])
             self._offsets = array("Q", offsets)
-        return self._offsets[place]
+        return self._offsets[index]
 
 
 def _field_at(packed: bytes, at: int) -> tuple[int, int]:
@@ -83,18 +83,18 @@ class _SortedPages:
     def first_from(self, name: bytes) -> CachedPage | None:
         if not self._pages:
             return None
-        place: int = bisect_right(self._stops, name)
-        return self._pages[place] if place < len(self._pages) else None
+        index: int = bisect_right(self._stops, name)
+        return self._pages[index] if index < len(self._pages) else None
 
     def add(self, page: CachedPage) -> None:
-        place = bisect_left(self._stops, page.stop)
-        self._stops.insert(place, page.stop)
-        self._pages.insert(place, page)
+        index = bisect_left(self._stops, page.stop)
+        self._stops.insert(index, page.stop)
+        self._pages.insert(index, page)
 
     def remove(self, page: CachedPage) -> None:
-        place = bisect_left(self._stops, page.stop)
-        del self._stops[place]
-        del self._pages[place]
+        index = bisect_left(self._stops, page.stop)
+        del self._stops[index]
+        del self._pages[index]
 
 
 class PageCache:

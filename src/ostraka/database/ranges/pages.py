@@ -186,8 +186,8 @@ class PageReader:
 
 def _part_of(cached: CachedPage, start: bytes, stop: bytes, limit: int) -> Page:
     """The first page between two present rows. The cached page's range has `start`."""
-    first = cached.place_of(start)
-    count = cached.place_of(stop) - first
+    first = cached.index_of(start)
+    count = cached.index_of(stop) - first
     if 0 < limit < count:
         packed = cached.part(first, first + limit)
         count = limit + 1

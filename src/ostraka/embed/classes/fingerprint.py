@@ -110,7 +110,9 @@ class Walk:
         # These two keep the owners and values, so that no id is used twice.
         self.added: Final[dict[tuple[str, str, int], Part]] = {}
         self._digests: Final[dict[int, tuple[str, Any]]] = {}
-        self._places: Final[dict[int, list[tuple[str, int]]]] = defaultdict(list)  # The places of each object, by id.
+        self._locations: Final[dict[int, list[tuple[str, int]]]] = defaultdict(
+            list
+        )  # The places of each object, by id.
 
     def add(self, *parts: Part) -> None:
         """Hash these parts, and all that they use."""
@@ -135,7 +137,7 @@ class Walk:
             if (module, name) in self.logic:
                 marks[full_name] = LOGIC
         # After `A = B = []`, calls have other effects than with two lists. That belongs to neither of the two parts.
-        if shared := sorted(sorted(each) for each in self._places.values() if len(each) > 1):
+        if shared := sorted(sorted(each) for each in self._locations.values() if len(each) > 1):
             texts[SHARED] += shared
         return {name: marks.get(name, "") + digest_of(texts[name]) for name in sorted(texts)}
 
@@ -183,7 +185,7 @@ class Walk:
                 if type(value) is CodeType:
                     self.logic.add((part.module, part.name))
                 if _has_identity(value):
-                    self._places[id(value)].append((part.name, next(positions)))
+                    self._locations[id(value)].append((part.name, next(positions)))
                 if id(value) in self._digests:
                     texts.append(self._digests[id(value)][0])
                     continue

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from ostraka.embed.classes.fingerprint import Walk
 
-MAX_NAMED_PLACES: Final = 5
+MAX_NAMED_LOCATIONS: Final = 5
 
 _INPUTS: Final[dict[str, tuple[Any, ...]]] = {
     "the clock": (
@@ -46,33 +46,33 @@ log = logging.getLogger("ostraka.server")
 
 
 def warn_of_outside_inputs(classes: Iterable[type]) -> None:
-    places = list(dict.fromkeys(place for cls in classes for place in _places(cls)))
-    if len(places) > MAX_NAMED_PLACES:
-        places[MAX_NAMED_PLACES:] = [f"and {len(places) - MAX_NAMED_PLACES} more"]
-    if places:
+    locations = list(dict.fromkeys(location for cls in classes for location in _locations(cls)))
+    if len(locations) > MAX_NAMED_LOCATIONS:
+        locations[MAX_NAMED_LOCATIONS:] = [f"and {len(locations) - MAX_NAMED_LOCATIONS} more"]
+    if locations:
         log.warning(
             "%s. Each member executes a replicated call, also again after a restart, so the objects may differ. Pass "
             "such values as arguments, or keep the data in collections, whose code may use them: see "
             "docs/use/embedding.md#keep-your-data-in-keys",
-            "; ".join(places),
+            "; ".join(locations),
         )
 
 
-def _places(cls: type) -> Iterator[str]:
+def _locations(cls: type) -> Iterator[str]:
     is_library = Walk(cls.__module__).is_library
     pending: list[tuple[str, Any]] = [("", cls)]  # Each value with the place that refers to it.
     seen = set()
-    for place, value in pending:
+    for location, value in pending:
         kind = type(value)  # `isinstance` would evaluate lazy proxies.
         if name := _input_name(value):
-            yield f"{place} refers to {name}"
+            yield f"{location} refers to {name}"
         elif id(value) not in seen:
             seen.add(id(value))
             if kind is FunctionType and not is_library(value.__globals__.get("__name__", "")):
                 pending += _named_in(value.__code__, _scope_of(value))
             elif issubclass(kind, type) and not is_library(value.__module__):
                 pending += _members_of(value)
-            pending += [(place, each) for each in _behind(value)]
+            pending += [(location, each) for each in _behind(value)]
 
 
 def _input_name(value: Any) -> str:
@@ -124,12 +124,12 @@ def _named_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[str, Any]
             scope[steps[at + 1].argval] = _attribute(module, step.argval)
         elif step.opname.startswith(("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_FAST")) and step.argval in scope:
             line = step.positions.lineno if step.positions else code.co_firstlineno
-            place = f"{code.co_qualname} ({code.co_filename}:{line})"
+            location = f"{code.co_qualname} ({code.co_filename}:{line})"
             value = scope[step.argval]
-            yield place, value
+            yield location, value
             for each in takewhile(lambda each: each.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :]):
                 value = _attribute(value, each.argval)
-                yield place, value
+                yield location, value
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
             yield from _named_in(inner, scope)

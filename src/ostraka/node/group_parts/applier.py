@@ -78,11 +78,11 @@ class Applier:
         self._host.apply_costs.backlogs += (rest is not None) - (self._unapplied is not None)
         self._unapplied = rest
 
-    def _may_pause(self, effect: effects.Commit, place: int) -> bool:
+    def _may_pause(self, effect: effects.Commit, position: int) -> bool:
         """True if applying may pause before the entry at this place. A `ledger` fits only the state after the last."""
-        if effect.ledger or self._byzantine or len(effect.entries) - place > MAX_PAUSED_ENTRIES:
+        if effect.ledger or self._byzantine or len(effect.entries) - position > MAX_PAUSED_ENTRIES:
             return False
-        return sum([entry.size() for entry in effect.entries[place:]]) <= MAX_PAUSED_BYTES
+        return sum([entry.size() for entry in effect.entries[position:]]) <= MAX_PAUSED_BYTES
 
     def _apply(self, effect: effects.Commit, may_pause: bool) -> None:
         """Apply entries. After a long turn, the rest waits for the next, so that heartbeats and probes get through."""
@@ -92,11 +92,11 @@ class Applier:
         clock = self._host.clock
         began = clock.now()
         until = began + MAX_APPLY_TIME
-        for place, entry in enumerate(effect.entries):
-            if may_pause and place and began > until:
-                if self._may_pause(effect, place):
+        for position, entry in enumerate(effect.entries):
+            if may_pause and position and began > until:
+                if self._may_pause(effect, position):
                     rest = tuple([each for each in effect.named if each.index >= entry.index])
-                    self._set_unapplied(effects.Commit(effect.entries[place:], rest))
+                    self._set_unapplied(effects.Commit(effect.entries[position:], rest))
                     clock.call_soon(partial(self._host.attempt, partial(self._continue_applying, True)))
                     break
                 until = began + MAX_APPLY_TIME

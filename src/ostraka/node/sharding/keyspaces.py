@@ -378,7 +378,7 @@ def machines(
     data = range(keyspace.ledger, keyspace.ledger + (first_groups or len(keyspace.data)))
     starts = (b"", *keyspace.splits)
     ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
-    owners = [data[place % len(data)] for place in range(len(ranges))]
+    owners = [data[index % len(data)] for index in range(len(ranges))]
     owned = [OwnedRange(*keys, _EPOCH, ((0, owner),)) for keys, owner in zip(ranges, owners, strict=True)]
     ledger = partial(
         Ledger, groups=data, ranges=owned, clock=max(first_revision, 1), is_mirror=first_revision == MIRRORED

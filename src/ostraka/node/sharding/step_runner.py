@@ -332,9 +332,9 @@ class _Run(Resumable):
         results: list[Any] = [None] * len(works)
         left = len(works)
 
-        def done(place: int, result: Any, error: OstrakaError | None) -> None:
+        def done(index: int, result: Any, error: OstrakaError | None) -> None:
             nonlocal left
-            results[place] = result if error is None else error
+            results[index] = result if error is None else error
             left -= 1
             if not left:
                 self._children = []

@@ -49,15 +49,15 @@ class Gates:
     def pass_cap(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the caller's cap allows it."""
         applicant = RpcApplicant(rpc, passed)
-        place = [applicant]
+        pending = [applicant]
         # The piece of a refused call stays in the scheduler until its turn. It must not keep the request in memory.
-        rpc.call.open_inbox().on_answered[self] = place.clear
+        rpc.call.open_inbox().on_answered[self] = pending.clear
         self.waiting.add(applicant, None, CAPPED)
-        self._host.scheduler.run(rpc.flow, partial(self._pass, place))
+        self._host.scheduler.run(rpc.flow, partial(self._pass, pending))
 
-    def _pass(self, place: list[RpcApplicant]) -> None:
-        if place:
-            self.waiting.begin(place.pop())
+    def _pass(self, pending: list[RpcApplicant]) -> None:
+        if pending:
+            self.waiting.begin(pending.pop())
 
     def pass_backlog(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the background work of the call's keyspace allows another write."""

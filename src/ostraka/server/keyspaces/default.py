@@ -148,8 +148,8 @@ class DefaultKeyspace(ServedKeyspace):
     def watch(self) -> Watch:
         return self._watch
 
-    def waiter(self, rpc: Rpc, place: tuple[Any, ...]) -> LockWaiter:
-        return LockWaiter(*place)
+    def waiter(self, rpc: Rpc, arguments: tuple[Any, ...]) -> LockWaiter:
+        return LockWaiter(*arguments)
 
     def observer(self, election: Election, rpc: Rpc) -> Observer:
         return Observer(election, rpc)

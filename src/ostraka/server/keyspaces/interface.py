@@ -128,7 +128,7 @@ class ServedKeyspace(ABC):
     def watch(self) -> Watch: ...
 
     @abstractmethod
-    def waiter(self, rpc: Rpc, place: tuple[Any, ...]) -> LockWaiter:
+    def waiter(self, rpc: Rpc, arguments: tuple[Any, ...]) -> LockWaiter:
         """A new place in a lock's queue, from the arguments of `LockWaiter`. Raises CallRefused."""
 
     @abstractmethod

@@ -220,17 +220,17 @@ class DefaultKV(KeyspaceKV):
         member.count_ranges(now - began, True, len(rows))
         header = b"" if found is None else member.packer.header(found[0])
         may_refuse = self._levels.may_refuse
-        for place, rpc in enumerate(rpcs):
-            call, key = rpc.call, reads[place].key
+        for index, rpc in enumerate(rpcs):
+            call, key = rpc.call, reads[index].key
             if rpc.level is not None:
                 call.reply_trailers = self._levels.present_trailers
             if member.access.enabled and (refusal := member.access.read_refusal(call, key)) is not None:
                 rpc.refuse(refusal)
             elif may_refuse and (refused := self._levels.refusal(call.head, Range(key))) is not None:
                 answer(rpc, refused)
-            elif place >= len(rows):
+            elif index >= len(rows):
                 answer_range(rpc, Range(key))
-            elif (row := rows[place]) is None:
+            elif (row := rows[index]) is None:
                 rpc.reply(header, now)
             elif len(row) <= LARGE_REPLY_BYTES:
                 rpc.reply(header + (self._cache.get(row) or self._pack(row)), now)

@@ -92,23 +92,23 @@ def parse_point_read(message: bytes) -> Read | None:
     size = len(message)
     if size < 3 or message[0] != 0x0A or not 0 < message[1] < 0x80:  # Field 1, `key`, with a length of one byte.
         return None
-    place = end = message[1] + 2
+    offset = end = message[1] + 2
     if end > size:
         return None
     revision = shift = 0
-    if place < size and message[place] == 0x20:  # Field 4, `revision`.
+    if offset < size and message[offset] == 0x20:  # Field 4, `revision`.
         byte = 0x80
         while byte & 0x80:
-            place += 1
-            if place == size or shift > 56:  # It is cut off, or negative.
+            offset += 1
+            if offset == size or shift > 56:  # It is cut off, or negative.
                 return None
-            byte = message[place]
+            byte = message[offset]
             revision |= (byte & 0x7F) << shift
             shift += 7
-        place += 1
-    if place < size and (place + 2 != size or not message.endswith(_SERIALIZABLE)):
+        offset += 1
+    if offset < size and (offset + 2 != size or not message.endswith(_SERIALIZABLE)):
         return None
-    return Read(message[2:end], revision, place < size, None)
+    return Read(message[2:end], revision, offset < size, None)
 
 
 class ReadBatches:

@@ -152,8 +152,8 @@ class Levels:
 
 
 def _read_each(rpcs: list[Rpc], reads: list[Callable[[], None]]) -> None:
-    for place, rpc in enumerate(rpcs):
-        rpc.call.attempt(reads[place])
+    for index, rpc in enumerate(rpcs):
+        rpc.call.attempt(reads[index])
 
 
 @lru_cache(maxsize=1024)

@@ -398,7 +398,7 @@ class _TxnRead(_RangeRead):
         if not isinstance(done, TxnDone):
             return done
         responses = list(done.responses)
-        for place, query in enumerate(txn.success if done.succeeded else txn.failure):
+        for index, query in enumerate(txn.success if done.succeeded else txn.failure):
             if isinstance(query, Range) and _has_pages(query):
                 if self._is_late():
                     yield
@@ -412,7 +412,7 @@ class _TxnRead(_RangeRead):
                     return self._member.query(txn)
                 if self.share.used > results.MAX_RESULT_BYTES:
                     return RESULTS_TOO_LARGE
-                responses[place] = listing.result()
+                responses[index] = listing.result()
         return replace(done, responses=tuple(responses))
 
 

@@ -56,14 +56,14 @@ def shown_address(address: str) -> str:
     return shown(address.removeprefix("::ffff:")) or "local"
 
 
-def shown_keys(ranges: Sequence[NamedRange], place: str) -> str:
-    """The first keys, with ranges before single keys. `place`: their sharded keyspace or bucket, if any."""
+def shown_keys(ranges: Sequence[NamedRange], location: str) -> str:
+    """The first keys, with ranges before single keys. `location`: their sharded keyspace or bucket, if any."""
     distinct = sorted(dict.fromkeys((each.key, each.end) for each in ranges), key=lambda each: not each[1])
     parts = [f"[{_quoted(key)}, {_quoted(end)})" if end else _quoted(key) for key, end in distinct[:MAX_SHOWN_RANGES]]
     if len(distinct) > MAX_SHOWN_RANGES:
         parts.append("and more")
-    if place:
-        parts.append(f"in {shown(place)}")
+    if location:
+        parts.append(f"in {shown(location)}")
     return " ".join(parts)[:MAX_TEXT_LENGTH]
 
 

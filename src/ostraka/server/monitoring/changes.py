@@ -130,11 +130,11 @@ class Changes:
                 yield Fact(kind, f"the {kind} {name} was removed")
                 continue
             role = "voter" if node.id in self._member.group.meta.members.voters else "learner"
-            place = ", ".join(node.peer_urls) + (f" in the zone {node.zone}" if node.zone else "")
+            location = ", ".join(node.peer_urls) + (f" in the zone {node.zone}" if node.zone else "")
             if node.name:
-                yield Fact(kind, f"{name} is a {role if node.is_member else 'data node'} at {place}")
-            elif place:
-                yield Fact(kind, f"the member {name} was added at {place}")
+                yield Fact(kind, f"{name} is a {role if node.is_member else 'data node'} at {location}")
+            elif location:
+                yield Fact(kind, f"the member {name} was added at {location}")
             if node.state is NodeState.DRAINING:
                 yield Fact(kind, f"{name} gives its replicas away", f"{name} no longer gives its replicas away")
 

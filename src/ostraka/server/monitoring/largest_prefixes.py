@@ -34,8 +34,8 @@ class Prefix(NamedTuple):
 
     def __str__(self) -> str:
         keys = repr(self.start.decode(errors="replace")) if self.start else "all keys"
-        place = f" in the keyspace {self.keyspace}" if self.keyspace else ""
-        return f"{keys}{place} (about {5 * round(20 * self.share)} %)"
+        location = f" in the keyspace {self.keyspace}" if self.keyspace else ""
+        return f"{keys}{location} (about {5 * round(20 * self.share)} %)"
 
 
 def largest(samples: dict[str, list[bytes]]) -> list[Prefix]:
@@ -89,7 +89,7 @@ class LargestPrefixes:
                     gap -= len(row)
                     while gap < 0:
                         samples[name].append(key_of(row)[:MAX_PREFIX_BYTES])
-                        gap += 1 + roll(member.host.dice, 2 * mean_gap)
+                        gap += 1 + roll(member.host.rng, 2 * mean_gap)
                 yield from rest(member.host)
         self._found = largest(samples)
         self._size = size

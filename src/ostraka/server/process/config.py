@@ -18,7 +18,7 @@ from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
-from ostraka.model.paths import NEEDS_BOTO3, require_local, s3_encryption, s3_place
+from ostraka.model.paths import NEEDS_BOTO3, parse_s3_url, require_local, s3_encryption
 from ostraka.model.placement import REPAIR_AFTER
 from ostraka.server.process.membership import identity
 from ostraka.transport import tls
@@ -337,7 +337,7 @@ def _check_periods(config: ServerConfig) -> None:
 
 def _check_paths(config: ServerConfig) -> None:
     require_local(str(config.wal_dir or ""), "--wal-dir")
-    if s3_place(str(config.backups.directory), "--backup-dir"):
+    if parse_s3_url(str(config.backups.directory), "--backup-dir"):
         s3_encryption(os.environ)  # A wrong value would otherwise show only at the first backup.
         if find_spec("boto3") is None:
             raise ConfigurationError(f"--backup-dir: {NEEDS_BOTO3}")

@@ -44,8 +44,8 @@ def bounds_of(ranges: Sequence[OwnedRange], hidden: Sequence[tuple[bytes, bytes]
     """
 
     def shown(key: bytes) -> bytes:
-        place = bisect_right(hidden, key, key=itemgetter(0)) - 1
-        return hidden[place][0] if place >= 0 and (not hidden[place][1] or key < hidden[place][1]) else key
+        index = bisect_right(hidden, key, key=itemgetter(0)) - 1
+        return hidden[index][0] if index >= 0 and (not hidden[index][1] or key < hidden[index][1]) else key
 
     bounds: set[bytes] = set()
     for each in ranges:

@@ -148,12 +148,12 @@ class ShardedKeyspace(ServedKeyspace):
             self._watch = ShardedWatch(self, default.progress_interval, default.limits)
         return self._watch
 
-    def waiter(self, rpc: Rpc, place: tuple[Any, ...]) -> LockWaiter:
+    def waiter(self, rpc: Rpc, arguments: tuple[Any, ...]) -> LockWaiter:
         if self.lacks_space(rpc, rpc.size):
             raise CallRefused((Status.UNKNOWN, NO_SPACE[1]))
         if self.member.fence.alarms:
             raise CallRefused((Status.UNKNOWN, CORRUPT.message))
-        return ShardedWaiter(rpc, *place)
+        return ShardedWaiter(rpc, *arguments)
 
     def observer(self, election: Election, rpc: Rpc) -> Observer:
         return ShardedObserver(election, rpc)

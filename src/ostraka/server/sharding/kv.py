@@ -180,8 +180,8 @@ class ShardedKV(KeyspaceKV):
     def _reply(self, points: _Points, revision: int, found: FoundKeys | None, error: OstrakaError | None) -> None:
         """End point reads. Each one that has no answer yet gets a coordinator of its own."""
         packer = points[0][0].keyspace.packer
-        for place, (rpc, read) in enumerate(points):
-            pairs = None if found is None else found[place]
+        for index, (rpc, read) in enumerate(points):
+            pairs = None if found is None else found[index]
             try:
                 if error is not None:
                     refuse_sharded(rpc, error)

@@ -23,9 +23,9 @@ from ostraka.translation.locks import SESSION_EXPIRED, predecessor_query
 class ShardedWaiter(LockWaiter):
     """A waiter whose commands and reads go to the coordinator of its keyspace."""
 
-    def __init__(self, rpc: Rpc, *place: Any) -> None:
-        """`place`: the arguments of `LockWaiter`."""
-        super().__init__(*place)
+    def __init__(self, rpc: Rpc, *arguments: Any) -> None:
+        """`arguments`: the arguments of `LockWaiter`."""
+        super().__init__(*arguments)
         self.keyspace = rpc.keyspace.name
         self._rpc: Final = rpc
         self._watch: InnerWatch | None = None

@@ -96,8 +96,8 @@ class MembershipView(msgspec.Struct, frozen=True):
 
     def is_future_voter(self, node: NodeId) -> bool:
         """True if the member was added to vote once it has caught up."""
-        place = self.addresses.get(node)
-        return place is not None and place.promote
+        address = self.addresses.get(node)
+        return address is not None and address.promote
 
     def with_voter(self, node: NodeId) -> Members:
         """The configuration with this member as a voter."""
@@ -147,10 +147,10 @@ def was_removed(host: Host, group: Group, node: NodeId) -> bool:
         return False
     if not {*host.groups, *placed}.issuperset(each for known in group.query(ListKeyspaces()) for each in known.groups):
         return False  # This node does not know the members of these groups yet.
-    place = view.addresses.get(node)
-    if place is None:
+    address = view.addresses.get(node)
+    if address is None:
         return group.byzantine and node in group.initial_members
-    return place.status is MembershipStatus.REMOVED
+    return address.status is MembershipStatus.REMOVED
 
 
 def is_outside(host: Host, group: Group, node: NodeId) -> bool:
@@ -361,8 +361,8 @@ class MemberLifecycle:
         return Publish(info, self.host.identity.disk)
 
     def _may_record_tls(self, view: MembershipView) -> bool:
-        place = view.addresses.get(self.host.identity.member)
-        recorded, advertised = set(() if place is None else place.peer_urls), set(self._info.peer_urls)
+        address = view.addresses.get(self.host.identity.member)
+        recorded, advertised = set(() if address is None else address.peer_urls), set(self._info.peer_urls)
         return recorded != advertised and set(map(with_tls, recorded)) == advertised and self.has_only_tls()
 
     def _registration_answered(self, reply: Reply) -> None:
@@ -414,10 +414,10 @@ class MemberLifecycle:
         if self.group.certificates.is_certainly_removed():
             self.host.links.expelled()
             return None
-        place = view.addresses.get(own)
-        if place is not None and place.status is not MembershipStatus.REMOVED:
+        address = view.addresses.get(own)
+        if address is not None and address.status is not MembershipStatus.REMOVED:
             return view
         removed = was_removed(self.host, self.group, own)
         if removed and self.group.role != "leader":
             self.host.links.expelled()
-        return None if removed or place is not None else view
+        return None if removed or address is not None else view

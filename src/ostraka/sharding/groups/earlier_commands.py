@@ -155,9 +155,9 @@ class EarlierCommands:
     def write_parts(self, writes: Sequence[Write], first: Timestamp, skipped: Container[int]) -> None:
         """Write the versions of a batch's transactions, whose timestamps begin with `first`."""
         for write in writes:
-            place = write.sub // MAX_PART_KEYS
-            if place not in skipped:
-                self._shard.write_version(write, first + place, write.sub % MAX_PART_KEYS)
+            index = write.sub // MAX_PART_KEYS
+            if index not in skipped:
+                self._shard.write_version(write, first + index, write.sub % MAX_PART_KEYS)
 
     def _execute(self, command: Execute) -> Reply:
         """Execute a command on an overlay, which records its reads and writes. Then lock these, and keep the writes.
@@ -240,22 +240,22 @@ class EarlierBatches:
         """Commit a batch. `keys` has the ledger's own keys."""
         ledger, first, skipped = self._ledger, self._state.clock + 1, set(command.skipped)
         spans = command.spans if isinstance(command, DecideBatchWithSpans) else None
-        for lease, places, size in command.leases:
+        for lease, indexes, size in command.leases:
             if not self._registry.attach(lease, size, spans):
-                skipped.update(places)
+                skipped.update(indexes)
         own = {part.place: part for part in command.own}
-        for place in sorted({*own, *command.requests} - skipped):
-            part, (request, start, first_start) = own.get(place), command.requests.get(place, (b"", 0, 0))
+        for index in sorted({*own, *command.requests} - skipped):
+            part, (request, start, first_start) = own.get(index), command.requests.get(index, (b"", 0, 0))
             is_refused = request != b"" and (
                 ledger.executed(request) is not None or ledger.is_too_late(request, start, first_start)
             )
             if is_refused or (part is not None and not keys.accepts(part, ())):
-                skipped.add(place)
+                skipped.add(index)
                 continue
             if part is not None:
                 keys.write_parts(part.writes, first, ())
             if request:
-                ledger.remember(request, first + place, first_start)
+                ledger.remember(request, first + index, first_start)
         self._state.clock += command.count
         outcome = BatchOutcome(first, tuple(sorted(skipped)))
         ledger.record(command.decide, outcome)

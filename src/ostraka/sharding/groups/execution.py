@@ -130,9 +130,9 @@ def has_changes(response: Response) -> bool:
     return isinstance(response, PutDone) or (isinstance(response, DeleteDone) and response.deleted > 0)
 
 
-def revision_after(outcome: BatchCommitted, place: int) -> Timestamp:
+def revision_after(outcome: BatchCommitted, index: int) -> Timestamp:
     """The keyspace's revision after a transaction of a batch. Only changes count."""
-    return outcome.before + place + 1 - bisect_right(outcome.skipped, place) - bisect_right(outcome.unchanged, place)
+    return outcome.before + index + 1 - bisect_right(outcome.skipped, index) - bisect_right(outcome.unchanged, index)
 
 
 def moved_to(response: Response, revision: Timestamp) -> Response:
@@ -162,7 +162,7 @@ def committed_at(response: Response, revision: int) -> Response:
     """The result for the client. As in etcd, operations before the first change have the revision before."""
     if not (isinstance(response, TxnDone) and has_changes(response)):
         return with_revision(response, revision)
-    first = next(place for place, each in enumerate(response.responses) if has_changes(each))
+    first = next(index for index, each in enumerate(response.responses) if has_changes(each))
     before = [with_revision(each, revision - 1) for each in response.responses[:first]]
     after = [with_revision(each, revision) for each in response.responses[first + 1 :]]
     return TxnDone(revision, response.succeeded, (*before, committed_at(response.responses[first], revision), *after))

@@ -366,31 +366,31 @@ class Ledger(GroupMachine):
         state, before = self._state, self._state.clock
         skipped, unchanged, dependent = set(command.skipped), set(command.unchanged), set(command.dependent)
         refused = _refusals_of_own_parts(command, shard)
-        for lease, places, size in command.leases:
+        for lease, indexes, size in command.leases:
             if not self._registry.attach(lease, size, command.spans):
-                refused.update(dict.fromkeys(places, Skip.LEASE))
+                refused.update(dict.fromkeys(indexes, Skip.LEASE))
         reasons: dict[int, SkipReason] = {}
-        for place in range(command.count):
-            if place in skipped:
+        for index in range(command.count):
+            if index in skipped:
                 continue
-            if place in refused:
-                reasons[place] = refused[place]
-            elif reasons and place in dependent:
+            if index in refused:
+                reasons[index] = refused[index]
+            elif reasons and index in dependent:
                 # The coordinator has executed each transaction on top of all earlier ones, also of those refused here.
-                reasons[place] = Skip.OUTDATED
-            elif not self._is_new(command, place):
-                reasons[place] = Skip.REQUEST
-            if place in reasons:
-                skipped.add(place)
+                reasons[index] = Skip.OUTDATED
+            elif not self._is_new(command, index):
+                reasons[index] = Skip.REQUEST
+            if index in reasons:
+                skipped.add(index)
                 continue
-            if place not in unchanged:
+            if index not in unchanged:
                 state.clock += 1
-            if (terms := command.sessions.get(place)) is not None:
+            if (terms := command.sessions.get(index)) is not None:
                 if not (terms.result is None or isinstance(terms.result, Failure)):
                     terms = replace(terms, result=moved_to(terms.result, state.clock))
                 self._registry.commit(terms, state.clock)
-            if place in command.requests:
-                request, _, first_start = command.requests[place]
+            if index in command.requests:
+                request, _, first_start = command.requests[index]
                 self.remember(request, state.clock, first_start)
         outcome = BatchCommitted(
             min(before + 1, state.clock),
@@ -403,13 +403,13 @@ class Ledger(GroupMachine):
         self.record(command.decide, outcome)
         return BatchExplained(outcome, reasons) if reasons and isinstance(command, CommitBatchWithReasons) else outcome
 
-    def _is_new(self, command: CommitBatch, place: int) -> bool:
+    def _is_new(self, command: CommitBatch, index: int) -> bool:
         """True unless the request of a transaction was executed before, or can't be executed any more."""
-        if place in command.sessions:
-            return self._registry.refusal(command.sessions[place], command.decide.txn.start) is None
-        if place not in command.requests:
+        if index in command.sessions:
+            return self._registry.refusal(command.sessions[index], command.decide.txn.start) is None
+        if index not in command.requests:
             return True
-        request, start, first_start = command.requests[place]
+        request, start, first_start = command.requests[index]
         return self.executed(request) is None and not self.is_too_late(request, start, first_start)
 
     def record(self, command: Decide, outcome: Outcome) -> None:

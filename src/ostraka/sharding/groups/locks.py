@@ -38,8 +38,8 @@ def overlap(one: KeyRange, other: KeyRange) -> bool:
 
 def overlaps_any(keys: KeyRange, ranges: Sequence[KeyRange]) -> bool:
     """True if a range overlaps one of these, which are `merged`."""
-    place = bisect_left(ranges, keys)
-    return any(overlap(keys, each) for each in ranges[max(place - 1, 0) : place + 1])
+    index = bisect_left(ranges, keys)
+    return any(overlap(keys, each) for each in ranges[max(index - 1, 0) : index + 1])
 
 
 def is_one_key(keys: KeyRange) -> bool:

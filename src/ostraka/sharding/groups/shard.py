@@ -604,7 +604,7 @@ class Shard(GroupMachine):
     def _remove_keys(self, ranges: tuple[DeletedRange, ...], timestamp: Timestamp) -> tuple[DeletedRange, ...]:
         """Delete the first keys of these ranges, up to the limit of the entry. Returns the rest."""
         self._newest = max(self._newest, timestamp)
-        for place, deleted in enumerate(ranges):
+        for index, deleted in enumerate(ranges):
             rows, rest, sub = [], b"", deleted.sub
             for row in deletions.present_rows(self._table, deleted):
                 if self._rows_to_remove <= 0:
@@ -617,7 +617,7 @@ class Shard(GroupMachine):
                 self._changes.append(Change(timestamp, key, _REPLACED, None, sub))
                 sub += 1
             if rest:
-                return DeletedRange(KeyRange(rest, deleted.keys.end), deleted.lease, sub), *ranges[place + 1 :]
+                return DeletedRange(KeyRange(rest, deleted.keys.end), deleted.lease, sub), *ranges[index + 1 :]
         return ()
 
     def write_version(self, write: Write, timestamp: Timestamp, sub: int) -> None:
@@ -651,11 +651,11 @@ class Shard(GroupMachine):
         self._queue.remove(command.waiter)
         return Done()
 
-    def _holder_against(self, place: Enqueue) -> Busy | None:
-        ranges = [keys for keys in place.writes if not is_one_key(keys)]
+    def _holder_against(self, entry: Enqueue) -> Busy | None:
+        ranges = [keys for keys in entry.writes if not is_one_key(keys)]
         if ranges and (holders := self._locks.holders_in(ranges)):
             return Busy(*self._locks.with_age(min(holders)))
-        return self.busy(place.reads, [Write(keys.start, None, 0) for keys in place.writes])
+        return self.busy(entry.reads, [Write(keys.start, None, 0) for keys in entry.writes])
 
     def _waiter_before(
         self, command: Prepare | Reserve, writes: Sequence[Write], deleted: Sequence[KeyRange], is_instant: bool = False

@@ -32,9 +32,9 @@ class SortedKeys:
             keys = self._sorted = sorted(self._items)
         else:
             for key in self._added:
-                place = bisect_left(keys, key)
-                if place == len(keys) or keys[place] != key:
-                    keys.insert(place, key)
+                index = bisect_left(keys, key)
+                if index == len(keys) or keys[index] != key:
+                    keys.insert(index, key)
         self._added.clear()
         first, stop = bisect_left(keys, start), bisect_left(keys, end) if end else len(keys)
         found = [key for key in keys[first:stop] if key in self._items]

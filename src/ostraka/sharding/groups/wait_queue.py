@@ -21,7 +21,7 @@ from ostraka.sharding.commands import Age, Busy, Enqueue, KeyRange, TxnId, encod
 from ostraka.sharding.groups.locks import is_one_key, overlaps_any
 from ostraka.sharding.groups.machine import encode_txn
 
-PLACE_LIFETIME: Final[Duration] = SECOND
+ENTRY_LIFETIME: Final[Duration] = SECOND
 """The time after which a place ends unless it is renewed. So all places of a dead coordinator end together."""
 
 _decode: Final[Callable[[bytes], tuple[Enqueue, ClusterTime]]] = msgspec.msgpack.Decoder(
@@ -80,13 +80,13 @@ class WaitQueue:
         self._reads: Final = _Claims()
         self._writes: Final = _Claims()
         for _, row in table.scan(b"q", b"r"):
-            place, renewed = _decode(row)
-            self._index(place, renewed)
+            entry, renewed = _decode(row)
+            self._index(entry, renewed)
 
-    def add(self, place: Enqueue, now: ClusterTime) -> None:
+    def add(self, entry: Enqueue, now: ClusterTime) -> None:
         """Add a place, or renew it."""
-        self._table.put(b"q" + encode_txn(place.waiter), encode((place, now)))
-        self._index(place, now)
+        self._table.put(b"q" + encode_txn(entry.waiter), encode((entry, now)))
+        self._index(entry, now)
 
     def remove(self, waiter: TxnId) -> None:
         if waiter in self.ages:
@@ -98,7 +98,7 @@ class WaitQueue:
 
     def expire(self, now: ClusterTime) -> None:
         """Remove the places that were not renewed. In a recovered group, the time may have gone back."""
-        for waiter in sorted([each for each, at in self._renewed.items() if abs(now - at) >= PLACE_LIFETIME]):
+        for waiter in sorted([each for each, at in self._renewed.items() if abs(now - at) >= ENTRY_LIFETIME]):
             self.remove(waiter)
 
     def refusal(
@@ -112,9 +112,9 @@ class WaitQueue:
         rivals = self._reads.waiters_in(writes) if is_instant else self._rivals(reads, writes)
         return self._last_before(rivals, waiter, self.ages.get(waiter))
 
-    def predecessor(self, place: Enqueue) -> Busy | None:
+    def predecessor(self, entry: Enqueue) -> Busy | None:
         """The last conflicting waiter before a place, or None. If each waits for that one, a release wakes no herd."""
-        return self._last_before(self._rivals(place.reads, place.writes), place.waiter, place.age)
+        return self._last_before(self._rivals(entry.reads, entry.writes), entry.waiter, entry.age)
 
     def _rivals(self, reads: Sequence[KeyRange], writes: Sequence[KeyRange]) -> set[TxnId]:
         return self._writes.waiters_in([*reads, *writes]) | self._reads.waiters_in(writes)
@@ -127,8 +127,8 @@ class WaitQueue:
         last_age, last = max(older)
         return Busy(last, last_age.first_start)
 
-    def _index(self, place: Enqueue, renewed: ClusterTime) -> None:
-        self.ages[place.waiter] = place.age
-        self._renewed[place.waiter] = renewed
-        self._reads.add(place.waiter, place.reads)
-        self._writes.add(place.waiter, place.writes)
+    def _index(self, entry: Enqueue, renewed: ClusterTime) -> None:
+        self.ages[entry.waiter] = entry.age
+        self._renewed[entry.waiter] = renewed
+        self._reads.add(entry.waiter, entry.reads)
+        self._writes.add(entry.waiter, entry.writes)

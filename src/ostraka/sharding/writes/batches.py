@@ -138,7 +138,7 @@ class Batches:
             for key, _ in ticket.writes:
                 keys.add(key)
         if first == 0:
-            yield Start(self._run(batch) if batch.obstacle is None else self._run_in_turn(batch, batch.obstacle))
+            yield Start(self._run(batch) if batch.blocker is None else self._run_in_turn(batch, batch.blocker))
         elif batch is self._next and batch.is_full:
             self._next = None
             batch.due.give()
@@ -151,19 +151,19 @@ class Batches:
             raise error
 
     def _batch_for(self, ticket: Ticket) -> Batch:
-        obstacle, ticket.obstacle = ticket.obstacle, None
-        if obstacle is None:
+        blocker, ticket.blocker = ticket.blocker, None
+        if blocker is None:
             self._next = self._next or Batch()
             return self._next
-        return self._waiting.batch_for(ticket, obstacle)
+        return self._waiting.batch_for(ticket, blocker)
 
-    def _run_in_turn(self, batch: Batch, obstacle: Blocker) -> Work[None]:
-        yield from self._waiting.wait(batch, obstacle, self._decision_time)
+    def _run_in_turn(self, batch: Batch, blocker: Blocker) -> Work[None]:
+        yield from self._waiting.wait(batch, blocker, self._decision_time)
         yield Start(self._run(batch))  # It gets a new time limit, since its last tickets have only just come.
 
     def _run(self, batch: Batch) -> Work[None]:
         try:
-            if batch.obstacle is None:
+            if batch.blocker is None:
                 yield from self._collect(batch)
             began = self._now()
             self._begun.append(batch)
@@ -174,7 +174,7 @@ class Batches:
             execution = _execute(batch, txn.start, self._now())
             if execution.results:
                 yield from self._decide(batch, txn, execution)
-                if batch.obstacle is None:
+                if batch.blocker is None:
                     yield from self._await_callers(batch, self._now() - began)
                 if batch.parts and not self._queuing.is_on():
                     yield from self._pause_without_queues(batch, self._now() - began)
@@ -200,7 +200,7 @@ class Batches:
         """
         self._burst += not batch.keys.isdisjoint(self._last_keys)
         self._last_keys = batch.keys
-        if batch.obstacle is not None or self._burst >= UNORDERED_WRITERS:
+        if batch.blocker is not None or self._burst >= UNORDERED_WRITERS:
             self._burst = 0
             batch.ended.give()
             batch.decided.give()
@@ -270,21 +270,21 @@ class Batches:
                     _note_silence(batch.tickets[part.place], group)
         for group, reply in list(batch.replies.items()):
             batch.skipped.update(reply.refused)
-            for place in reply.refused:
-                _note_refusal(batch.tickets[place], group, reply.blocked.get(place, Skip.KEYS))
+            for index in reply.refused:
+                _note_refusal(batch.tickets[index], group, reply.blocked.get(index, Skip.KEYS))
 
     def _divide(self, batch: Batch, start: Timestamp, ranges: Sequence[OwnedRange]) -> list[BatchPart]:
         """Make the parts for each group. Returns those that the ledger's replica must read or check without locks."""
         repeated = set[int]()
-        for place, ticket in enumerate(batch.tickets):
+        for index, ticket in enumerate(batch.tickets):
             if ticket.first_start:
-                repeated.add(place)
+                repeated.add(index)
             ticket.first_start = ticket.first_start or start
-            if batch.obstacle is None and (obstacle := self._known_blocker(ticket, ranges)) is not None:
-                ticket.wait_for(obstacle)
-                batch.skipped.add(place)
-            elif place not in batch.skipped:
-                _add_parts(batch.parts, ranges, ticket, place)
+            if batch.blocker is None and (blocker := self._known_blocker(ticket, ranges)) is not None:
+                ticket.wait_for(blocker)
+                batch.skipped.add(index)
+            elif index not in batch.skipped:
+                _add_parts(batch.parts, ranges, ticket, index)
         # Without locks or a turn, a transaction that reads could lose against other nodes for ever.
         own = batch.parts.get(self._ledger, [])
         if repeated and batch.turn is None and any(part.wanted and part.place in repeated for part in own):
@@ -314,32 +314,32 @@ class Batches:
         if ticket.request or self._silent:  # `_prepare` must find the tickets that need a silent group.
             return None
         for key, _ in ticket.writes:
-            obstacle = self._waiting.blocker_of(key)
-            if obstacle is not None and (ticket.wanted or owner_of(ranges, key) != self._ledger):
-                return obstacle
+            blocker = self._waiting.blocker_of(key)
+            if blocker is not None and (ticket.wanted or owner_of(ranges, key) != self._ledger):
+                return blocker
         return None
 
     def _decide(self, batch: Batch, txn: TxnId, execution: Execution) -> Work[None]:
         results, count = execution.results, len(batch.tickets)
-        tickets = {place: batch.tickets[place] for place in results}
+        tickets = {index: batch.tickets[index] for index in results}
         locked = tuple([(group, reply.index) for group, reply in batch.replies.items() if reply.index])
         kind = CommitBatchWithReasons if self._knows(Feature.SKIP_REASONS) else CommitBatch
         command = kind(
             Decide(txn, locked),
             min([each.permissions for each in tickets.values()]),
             count,
-            tuple([place for place in range(count) if place not in results]),
+            tuple([index for index in range(count) if index not in results]),
             tuple(execution.unchanged),
             tuple(execution.dependent),
             tuple(execution.unused),
             tuple([part for part in batch.own if part.place in results]),
-            {place: each.request for place, each in tickets.items() if each.request and each.request.id},
+            {index: each.request for index, each in tickets.items() if each.request and each.request.id},
             {
-                place: in_session(Terms(), each.session, results[place])
-                for place, each in tickets.items()
+                index: in_session(Terms(), each.session, results[index])
+                for index, each in tickets.items()
                 if each.session
             },
-            _places_by_lease(execution.leased),
+            _indexes_by_lease(execution.leased),
             spans_by_lease([(key, value) for _, key, value in execution.leased]),
         )
         batch.outcome = None
@@ -350,15 +350,15 @@ class Batches:
         began = self._now()
         outcome = yield from self._outcome_of(batch, command)
         if isinstance(outcome, BatchExplained):
-            for place, reason in outcome.reasons.items():
-                _note_refusal(tickets[place], self._ledger, reason)
+            for position, reason in outcome.reasons.items():
+                _note_refusal(tickets[position], self._ledger, reason)
             outcome = outcome.outcome
         batch.outcome, self._decision_time = outcome, self._now() - began
         skipped = set(outcome.skipped) if isinstance(outcome, BatchCommitted) else set()
-        for place, ticket in tickets.items():
+        for position, ticket in tickets.items():
             ticket.is_in_doubt = False
-            if isinstance(outcome, BatchCommitted) and place not in skipped:
-                ticket.result = moved_to(results[place], revision_after(outcome, place))
+            if isinstance(outcome, BatchCommitted) and position not in skipped:
+                ticket.result = moved_to(results[position], revision_after(outcome, position))
             elif ticket.committer is not None:
                 ticket.committer.is_held = True
 
@@ -407,40 +407,40 @@ def _execute(batch: Batch, start: Timestamp, now: Instant) -> Execution:
         for pair in reply.pairs:
             pairs[pair.key] = pair
     execution = Execution(pairs, start)
-    for place, ticket in enumerate(batch.tickets):
-        if place not in batch.skipped and not has_left(ticket.committer, now):
-            execution.add(place, ticket)
+    for index, ticket in enumerate(batch.tickets):
+        if index not in batch.skipped and not has_left(ticket.committer, now):
+            execution.add(index, ticket)
     return execution
 
 
-def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> None:
+def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRange], ticket: Ticket, index: int) -> None:
     """Add the part of a transaction for each group that owns some of its keys."""
-    sub = place * MAX_PART_KEYS
+    sub = index * MAX_PART_KEYS
     for key, value in ticket.writes:
-        _part_in(parts, owner_of(ranges, key), place, ticket).writes.append(Write(key, value, sub))
+        _part_in(parts, owner_of(ranges, key), index, ticket).writes.append(Write(key, value, sub))
         sub += 1
     for key in dict.fromkeys(ticket.wanted) if ticket.wanted else ():
-        _part_in(parts, owner_of(ranges, key), place, ticket).wanted.append(key)
+        _part_in(parts, owner_of(ranges, key), index, ticket).wanted.append(key)
     for key in ticket.reads:
-        _part_in(parts, owner_of(ranges, key), place, ticket).reads.append(key)
+        _part_in(parts, owner_of(ranges, key), index, ticket).reads.append(key)
     if ticket.listing is not None:
         for keys in ticket.listing:
             for group, piece in pieces_of(ranges, keys):
-                part = _part_in(parts, group, place, ticket)
+                part = _part_in(parts, group, index, ticket)
                 parts[group][-1] = replace(part, ranges=(*part.ranges, piece))
 
 
-def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, place: int, ticket: Ticket) -> BatchPart:
+def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, index: int, ticket: Ticket) -> BatchPart:
     found = parts.setdefault(group, [])
-    if not found or found[-1].place != place:
-        found.append(BatchPart(place, [], [], ticket.needs_values, [], ticket.request.start if ticket.request else 0))
+    if not found or found[-1].place != index:
+        found.append(BatchPart(index, [], [], ticket.needs_values, [], ticket.request.start if ticket.request else 0))
     return found[-1]
 
 
-def _places_by_lease(leased: list[tuple[int, bytes, Leased]]) -> tuple[tuple[LeaseId, tuple[int, ...], int], ...]:
+def _indexes_by_lease(leased: list[tuple[int, bytes, Leased]]) -> tuple[tuple[LeaseId, tuple[int, ...], int], ...]:
     found: dict[LeaseId, list[int]] = {}
     sizes: dict[LeaseId, int] = {}
-    for place, key, value in leased:
-        found.setdefault(value.lease, []).append(place)
+    for index, key, value in leased:
+        found.setdefault(value.lease, []).append(index)
         sizes[value.lease] = sizes.get(value.lease, 0) + DELETED_KEY_BYTES + len(key)
-    return tuple([(lease, tuple(places), sizes[lease]) for lease, places in found.items()])
+    return tuple([(lease, tuple(indexes), sizes[lease]) for lease, indexes in found.items()])

@@ -142,29 +142,29 @@ class Evaluation:
         command, at = self._command, self._snapshot.timestamp
         if not isinstance(command, Txn) or command.compares or command.failure:
             return None
-        places: dict[GroupId, list[int]] = {}
+        indexes: dict[GroupId, list[int]] = {}
         keys: list[bytes] = []
         for each in command.success:
             if not (isinstance(each, Range) and each.key and is_point_read(each)) or each.revision:
                 return None
-            places.setdefault(owner_of(self._snapshot.ranges, each.key), []).append(len(keys))
+            indexes.setdefault(owner_of(self._snapshot.ranges, each.key), []).append(len(keys))
             keys.append(each.key)
         responses: list[Response] = [RangeDone(at)] * len(keys)
-        for group, some in places.items():
-            query = ReadKeys([keys[place] for place in some], [at] * len(some), self._snapshot.needed.get(group, 0))
+        for group, some in indexes.items():
+            query = ReadKeys([keys[index] for index in some], [at] * len(some), self._snapshot.needed.get(group, 0))
             yield from await_needed(group, self._snapshot, at)
             answers: FoundKeys = yield Ask(group, query)
             self._share.add(size_of([pairs[0] for pairs in answers if pairs]))
             if self._share.used > results.MAX_RESULT_BYTES:
                 return RESULTS_TOO_LARGE
-            for place, pairs in zip(some, answers, strict=True):
+            for position, pairs in zip(some, answers, strict=True):
                 if pairs is not None:
-                    responses[place] = RangeDone(at, pairs, False, len(pairs))
+                    responses[position] = RangeDone(at, pairs, False, len(pairs))
                     continue
-                found = yield from self._read(Range(keys[place]))
+                found = yield from self._read(Range(keys[position]))
                 if isinstance(found, Failure):
                     return found
-                responses[place] = found
+                responses[position] = found
         return TxnDone(at, True, tuple(responses))
 
     def _goes_to_groups(self, part: object) -> bool:

@@ -37,10 +37,10 @@ class NodeChanges(RecurringFault):
     name = "nodes join, drain and die"
     mean_interval = 750 * MILLISECOND
 
-    def __init__(self, strength: int, dice: Dice) -> None:
-        super().__init__(strength, dice)
-        self._zone_place: Final = roll(dice, 1000)
-        self._zone_loss = 2 + roll(dice, 6)  # From this occurrence on, each tries to lose the zone. 0: it was lost.
+    def __init__(self, strength: int, rng: Dice) -> None:
+        super().__init__(strength, rng)
+        self._zone_index: Final = roll(rng, 1000)
+        self._zone_loss = 2 + roll(rng, 6)  # From this occurrence on, each tries to lose the zone. 0: it was lost.
         self._had_outage = False
 
     def inject(self, world: Simulation) -> None:
@@ -48,7 +48,7 @@ class NodeChanges(RecurringFault):
         if catalog is None or not catalog.query(ReadStatus()).knows(Feature.DATA_NODES):
             return
         zones = sorted({each.zone for each in world.members.values()})
-        zone = [each for each in world.living_nodes if world.members[each].zone == zones[self._zone_place % len(zones)]]
+        zone = [each for each in world.living_nodes if world.members[each].zone == zones[self._zone_index % len(zones)]]
         data_nodes = [each for each in zone if each in world.data_nodes.ids]
         if zone and zones[1:] and 0 < self._zone_loss <= self.occurrences:
             self._lose_zone(world, catalog, zone)
@@ -111,10 +111,10 @@ class NodeChanges(RecurringFault):
 class Replacement:
     """An operator drops a lost node from the ring, and removes it. A member gets a successor."""
 
-    def __init__(self, world: Simulation, dice: Dice, lost: NodeId, interval: Duration) -> None:
+    def __init__(self, world: Simulation, rng: Dice, lost: NodeId, interval: Duration) -> None:
         """`interval`: the time between two commands."""
         self._world: Final = world
-        self._dice: Final = dice
+        self._dice: Final = rng
         self._lost: Final = lost
         self._interval: Final = interval
         self._size: Final = len(world.nodes)

@@ -43,8 +43,8 @@ class Upgrades(RecurringFault):
         if not old and not back:
             return
         member = world.members[self._pick(world.nodes if back else old)]
-        place = VERSIONS.index(member.version)
-        member.version = VERSIONS[max(0, place - 1) if back else place + 1]
+        index = VERSIONS.index(member.version)
+        member.version = VERSIONS[max(0, index - 1) if back else index + 1]
         world.note(f"n{member.node} restarts with version {member.version}")
         world.counts["a member with another version"] += 1
         world.crash(member.node)

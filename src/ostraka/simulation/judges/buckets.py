@@ -30,6 +30,6 @@ def differences(replicas: Mapping[NodeId, BucketReplica], buckets: Iterable[Buck
 def _rows(replica: BucketReplica, bucket: Bucket) -> dict[int, list[tuple[bytes, bytes]]]:
     """The encoded rows of each partition."""
     found: defaultdict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
-    for place, row in replica.data.store.scan(*span(bucket.number, 0, 0)):
-        found[partition_of(key_in(place))].append((place, row))
+    for stored_key, row in replica.data.store.scan(*span(bucket.number, 0, 0)):
+        found[partition_of(key_in(stored_key))].append((stored_key, row))
     return found

@@ -33,10 +33,10 @@ class Effects:
             self._refusals[name].append(f"{type(error).__name__}: {error}")
             self._check(name)
 
-    def took_effect(self, name: Hashable, place: str) -> None:
+    def took_effect(self, name: Hashable, position: str) -> None:
         """Record an effect, such as one "in revision 7". Unknown names are ignored: members make own requests."""
         if name in self._calls:
-            self._effects[name].append(place)
+            self._effects[name].append(position)
             self._check(name)
 
     def propose(

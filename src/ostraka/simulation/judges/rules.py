@@ -54,7 +54,7 @@ def violated_rule(error: BaseException) -> ViolatedRule:
         return ViolatedRule()
     frame, line = frames[-1]
     docs = [_doc(each) for each, _ in reversed(frames)]
-    checked = any(place in frame.f_code.co_filename for place in _CHECKS)  # False: the production code failed itself.
+    checked = any(path in frame.f_code.co_filename for path in _CHECKS)  # False: the production code failed itself.
     doc = next((each for each in docs if _sentence(each)), "") if checked else ""
     found = _SECTION.search(doc)
     paper = "" if found is None else " ".join(found[1].split())

@@ -311,7 +311,7 @@ class _Renaming:
     def __init__(
         self, world: SmallWorld, names: dict[NodeId, NodeId], values: _Numbered[None], envelopes: _Numbered[None]
     ) -> None:
-        self._places: Final = sorted(range(len(names)), key=list(names.values()).__getitem__)
+        self._order: Final = sorted(range(len(names)), key=list(names.values()).__getitem__)
         self._replica: Final = cache(
             lambda number: values.number(world.replicas.values[number].comparable_state(names), None)
         )
@@ -323,7 +323,7 @@ class _Renaming:
         )
 
     def replicas(self, numbers: tuple[int, ...]) -> tuple[int, ...]:
-        return tuple([self._replica(numbers[place]) for place in self._places])
+        return tuple([self._replica(numbers[index]) for index in self._order])
 
     def messages_and_entries(self, state: State) -> tuple[int, tuple[int, ...]]:
         """The renamed messages and entries of a state."""

@@ -432,10 +432,10 @@ class Trace:
         waiting.remove(first)
         return [first[0]]
 
-    def took_effect(self, call: int, place: str = "") -> None:
-        """Record that a call takes effect now, with the latest decided entry. `place`: see `TookEffect`."""
+    def took_effect(self, call: int, position: str = "") -> None:
+        """Record that a call takes effect now, with the latest decided entry. `position`: see `TookEffect`."""
         if self._sink is not None:
-            self.add(TookEffect, call, 0 if place else self.decided_last, self._world.now, place)
+            self.add(TookEffect, call, 0 if position else self.decided_last, self._world.now, position)
 
     def has_read(self, call: int, index: Index) -> None:
         """Record that a call has read the state after entry `index`. Later entries may already be decided."""

@@ -70,8 +70,8 @@ class CommitTimes:
                 if isinstance(command, Decide) and isinstance(reply, Decision):
                     self._committed(command.request, reply.timestamp)
                 elif isinstance(command, CommitBatch) and isinstance(reply, BatchCommitted):
-                    for place in sorted(set(range(command.count)) - set(reply.skipped)):
-                        self._committed(command.requests.get(place, (b"",))[0], revision_after(reply, place))
+                    for index in sorted(set(range(command.count)) - set(reply.skipped)):
+                        self._committed(command.requests.get(index, (b"",))[0], revision_after(reply, index))
 
     def _committed(self, request: bytes, timestamp: Timestamp) -> None:
         # An aborted transaction has the timestamp 0. Another node may have executed this entry before.

@@ -91,13 +91,13 @@ class _RecordingQueue(CallQueue):
 class ObjectCalls:
     """The workload. Implements `Workload`."""
 
-    def __init__(self, cls: type, world: Simulation, dice: Dice) -> None:
+    def __init__(self, cls: type, world: Simulation, rng: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
-        self._dice: Final = world.dice("workload")
+        self._dice: Final = world.rng("workload")
         self._definition: Final = Definition(cls)
-        self._clients: Final = 2 + roll(dice, 5)
-        self._pause: Final = (2, 5, 20)[roll(dice, 3)] * MILLISECOND
+        self._clients: Final = 2 + roll(rng, 5)
+        self._pause: Final = (2, 5, 20)[roll(rng, 3)] * MILLISECOND
         self._queues: Final[dict[NodeId, CallQueue]] = {}
         self._open: Final[dict[NodeId, dict[SimulatedCall, None]]] = defaultdict(dict)
         self._sent: Final[dict[tuple[int, int], list[Call]]] = {}  # The calls of each request, by session and number.
@@ -208,8 +208,8 @@ class ObjectCalls:
         expected = decode_replies(encoded_replies := self._reference.execute(calls))
         found = decode_replies(payload or encoded_replies)
         sent = self._sent[request.client, request.number]
-        for place, executed in enumerate(msgpack.decode(calls.removeprefix(EXACT), type=list[Raw])):
-            definition, method, encoded, promise = sent[place]
+        for index, executed in enumerate(msgpack.decode(calls.removeprefix(EXACT), type=list[Raw])):
+            definition, method, encoded, promise = sent[index]
             call = cast(SimulatedCall, promise)
             self._position += 1
             assert bytes(executed) == encoded, f"{call} was executed with other arguments"
@@ -218,17 +218,17 @@ class ObjectCalls:
             assert self._position > call.known, f"{call} was executed before a call that was answered earlier"
             call.positions.append(self._position)
             self._world.trace.took_effect(call.trace_id)
-            results = [bytes(replies.results[place]) for replies in (found, expected)]
-            failures = [replies.failures.get(place) for replies in (found, expected)]
+            results = [bytes(replies.results[index]) for replies in (found, expected)]
+            failures = [replies.failures.get(index) for replies in (found, expected)]
             assert results[0] == results[1] and encode(failures[0]) == encode(failures[1]), (
                 f"{call} returned {results[0]!r}, {failures[0]}, but {results[1]!r}, {failures[1]} in a second "
                 "execution: the method is not deterministic"
             )
             failed = failures[1]
             call.expected = (
-                error_of(definition, method, failed) if failed else method.decode_result(expected.results[place])
+                error_of(definition, method, failed) if failed else method.decode_result(expected.results[index])
             )
-            call.original = originals.of(encoded_replies).get(place, call.expected)
+            call.original = originals.of(encoded_replies).get(index, call.expected)
         instance = self._reference.objects[self._definition.name].value
         self._definition.require_same(instance, calls.startswith(EXACT))
         self._position_of[self._reference.checksum] = self._position
@@ -267,33 +267,33 @@ class ObjectCalls:
         return cast(ReplicatedObjects, group.query(commands.ReadApplication()))
 
 
-def draw_value(kind: inspect.Type, dice: Dice) -> Any:
+def draw_value(kind: inspect.Type, rng: Dice) -> Any:
     """Draw a small value of this type, so that calls often concern the same things."""
     match kind:
         case inspect.BoolType():
-            return dice.getrandbits(1) == 1
+            return rng.getrandbits(1) == 1
         case inspect.IntType():
-            return roll(dice, 10)
+            return roll(rng, 10)
         case inspect.FloatType():
-            return roll(dice, 100) / 4
+            return roll(rng, 100) / 4
         case inspect.StrType() | inspect.AnyType():
-            return "abcde"[roll(dice, 5)]
+            return "abcde"[roll(rng, 5)]
         case inspect.BytesType():
-            return b"abcde"[: roll(dice, 5)]
+            return b"abcde"[: roll(rng, 5)]
         case inspect.ListType() | inspect.SetType() | inspect.FrozenSetType() | inspect.VarTupleType():
-            return [draw_value(kind.item_type, dice) for _ in range(roll(dice, 3))]
+            return [draw_value(kind.item_type, rng) for _ in range(roll(rng, 3))]
         case inspect.TupleType():
-            return tuple([draw_value(each, dice) for each in kind.item_types])
+            return tuple([draw_value(each, rng) for each in kind.item_types])
         case inspect.DictType():
-            return {draw_value(kind.key_type, dice): draw_value(kind.value_type, dice) for _ in range(roll(dice, 3))}
+            return {draw_value(kind.key_type, rng): draw_value(kind.value_type, rng) for _ in range(roll(rng, 3))}
         case inspect.UnionType():
-            return draw_value(kind.types[roll(dice, len(kind.types))], dice)
+            return draw_value(kind.types[roll(rng, len(kind.types))], rng)
         case inspect.NoneType():
             return None
         case inspect.LiteralType():
-            return kind.values[roll(dice, len(kind.values))]
+            return kind.values[roll(rng, len(kind.values))]
         case inspect.EnumType():
-            return list(kind.cls)[roll(dice, len(kind.cls))]
+            return list(kind.cls)[roll(rng, len(kind.cls))]
         case _:
             raise TypeError(f"no value can be drawn for {kind}: define `simulate` in the class")
 

@@ -35,11 +35,11 @@ _MAYBE_BATCH: Final = re.compile(rb"BTCH(?=.{8}\0{4})", re.DOTALL)
 A value may contain the bytes BTCH many times. Computing a checksum at each place would delay the start by seconds.
 """
 _PRELUDE: Final = Struct("<8sI")  # Magic and version; the same in every version.
-_PLACE: Final = Struct("<QQQQQQI")
+_POSITION: Final = Struct("<QQQQQQI")
 _BATCH: Final = Struct("<IIQQQI")
 _RECORD: Final = Struct("<IIQQ")
 _CRC: Final = Struct("<I")
-HEADER_SIZE: Final = _PRELUDE.size + 4 + _PLACE.size + 4
+HEADER_SIZE: Final = _PRELUDE.size + 4 + _POSITION.size + 4
 BATCH_SIZE: Final = _BATCH.size + 4
 RECORD_SIZE: Final = 4 + _RECORD.size
 
@@ -59,7 +59,7 @@ class Header(NamedTuple):
     previous_chain: int  # Checksum of the previous segment's last record.
 
 
-class Place(NamedTuple):
+class BatchPosition(NamedTuple):
     """The position of a batch, and the checksums that are needed to read it."""
 
     segment: int
@@ -79,7 +79,9 @@ class Contents(NamedTuple):
     chain: int  # The last checksum.
     next: int  # The next sequence number.
     torn: int  # Full size of the torn batch after the end; 0 if there is none, or if its header is torn, too.
-    batches: list[tuple[Place, int, list[Record]]]  # (place, end offset, records) of each batch after the carried one.
+    batches: list[
+        tuple[BatchPosition, int, list[Record]]
+    ]  # (position, end offset, records) of each batch after the carried one.
     data: bytes  # All bytes of the segment.
 
 
@@ -97,7 +99,7 @@ class Readable(NamedTuple):
 def encode_header(header: Header) -> tuple[bytes, int]:
     """The header's bytes, and its checksum."""
     prelude = _PRELUDE.pack(_MAGIC, FORMAT)
-    data = prelude + _CRC.pack(google_crc32c.value(prelude)) + _PLACE.pack(*header.identity, *header[1:])
+    data = prelude + _CRC.pack(google_crc32c.value(prelude)) + _POSITION.pack(*header.identity, *header[1:])
     seed = google_crc32c.value(data)
     return data + _CRC.pack(seed), seed
 
@@ -129,16 +131,16 @@ def read_segment(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Cont
     """
     header, seed = _decode_header(name, data)
     records: list[Record] = []
-    batches: list[tuple[Place, int, list[Record]]] = []
+    batches: list[tuple[BatchPosition, int, list[Record]]] = []
     offset, chain, following = HEADER_SIZE, seed, header.first
     carried = True
     while (batch := _decode_batch(data, offset, seed, chain, following, carried)) is not None:
-        place = Place(header.number, offset, seed, chain, following)
+        position = BatchPosition(header.number, offset, seed, chain, following)
         found, offset, chain = batch
         records += found
         if not carried:
             following += len(found)
-            batches.append((place, offset, found))
+            batches.append((position, offset, found))
         carried = False
     if carried:
         raise Corruption(
@@ -186,15 +188,15 @@ def read_undamaged(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Re
         offset, following, carried = later[0], first, False
 
 
-def read_batches(name: str, data: bytes, place: Place) -> list[Record]:
-    """Read the records of complete batches, which begin at `place`. Raises Corruption."""
+def read_batches(name: str, data: bytes, position: BatchPosition) -> list[Record]:
+    """Read the records of complete batches, which begin at `position`. Raises Corruption."""
     records: list[Record] = []
-    offset, chain, following = 0, place.chain, place.first
+    offset, chain, following = 0, position.chain, position.first
     while offset < len(data):
-        batch = _decode_batch(data, offset, place.seed, chain, following, False)
+        batch = _decode_batch(data, offset, position.seed, chain, following, False)
         if batch is None:
             raise Corruption(
-                f"{name}, offset {place.offset + offset}, sequence {following}: damaged since it was written"
+                f"{name}, offset {position.offset + offset}, sequence {following}: damaged since it was written"
             )
         found, offset, chain = batch
         records += found
@@ -212,8 +214,8 @@ def _decode_header(name: str, data: bytes) -> tuple[Header, int]:
     seed = google_crc32c.value(data[: HEADER_SIZE - 4])
     if _crc_at(data, HEADER_SIZE - 4) != seed:
         raise Corruption(f"{name}, offset {_PRELUDE.size + 4}: the header is damaged")
-    cluster, member, disk, *place = _PLACE.unpack_from(data, _PRELUDE.size + 4)
-    return Header(Identity(cluster, member, disk), *place), seed
+    cluster, member, disk, *fields = _POSITION.unpack_from(data, _PRELUDE.size + 4)
+    return Header(Identity(cluster, member, disk), *fields), seed
 
 
 def require_known(name: str, head: bytes) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.storage.log.segment import Place, Record
+from ostraka.storage.log.segment import BatchPosition, Record
 
 SPAN_BYTES = 256 << 10  # Distance between the positions in a group's index.
 
@@ -21,8 +21,8 @@ _decode_spans: Final = msgspec.msgpack.Decoder(list[tuple[tuple[int, ...], int, 
 class Span:
     """Consecutive batches of one segment, with records of one group."""
 
-    def __init__(self, place: Place, end: int, size: int, runs: list[list[int]]) -> None:
-        self.place: Final = place
+    def __init__(self, position: BatchPosition, end: int, size: int, runs: list[list[int]]) -> None:
+        self.position: Final = position
         self.end = end  # Offset behind the last batch with records of the group.
         self.size = size  # Bytes of the group's payloads.
         self.runs: Final = runs  # The marks, as ranges [first, last].
@@ -52,10 +52,12 @@ class GroupIndex:
     def spans(self) -> list[Span]:
         if not self.packed:
             return self._spans
-        return [Span(Place(*place), end, size, runs) for place, end, size, runs in _decode_spans(self.packed)]
+        return [
+            Span(BatchPosition(*position), end, size, runs) for position, end, size, runs in _decode_spans(self.packed)
+        ]
 
     def pack(self) -> None:
-        self.packed = msgspec.msgpack.encode([(each.place, each.end, each.size, each.runs) for each in self._spans])
+        self.packed = msgspec.msgpack.encode([(each.position, each.end, each.size, each.runs) for each in self._spans])
         self._spans = []
 
 
@@ -68,7 +70,7 @@ class SegmentIndex:
         self.size = size  # Offset behind the last batch.
         self.groups: Final[dict[int, GroupIndex]] = {}
 
-    def add(self, place: Place, end: int, records: Sequence[Record]) -> None:
+    def add(self, position: BatchPosition, end: int, records: Sequence[Record]) -> None:
         """Add the next batch."""
         self.size = end
         for group, payload, mark in records:
@@ -83,8 +85,8 @@ class SegmentIndex:
                 index.lowest = mark
             index.size += len(payload)
             spans = index.spans()
-            if not spans or place.offset >= spans[-1].place.offset + SPAN_BYTES:
-                spans.append(Span(place, end, 0, []))
+            if not spans or position.offset >= spans[-1].position.offset + SPAN_BYTES:
+                spans.append(Span(position, end, 0, []))
             span = spans[-1]
             span.end = end
             span.size += len(payload)
@@ -120,7 +122,7 @@ def first_mark(segments: Sequence[SegmentIndex], group: int, max_size: int | Non
 
 def locate(
     segments: Sequence[SegmentIndex], group: int, first: int, last: int, size: int, with_replaced: bool
-) -> tuple[list[tuple[Place, int]], int]:
+) -> tuple[list[tuple[BatchPosition, int]], int]:
     """Plan a read of about `size` bytes, for the marks from `first` to at most `last`.
 
     Returns the beginning and the end of each part to read, in the log's order, and the last mark that they cover. They
@@ -128,16 +130,16 @@ def locate(
     """
     last = min(last, _reach(_spans(segments, group, first, first), first, size))
     wanted = set(range(first, last + 1))
-    parts: list[tuple[Place, int]] = []
+    parts: list[tuple[BatchPosition, int]] = []
     for span in reversed(_spans(segments, group, first, last)):
         marks = span.marks(first, last)
         if wanted.isdisjoint(marks):
             continue
         if not with_replaced:
             wanted -= marks
-        is_adjacent = bool(parts) and (parts[-1][0].segment, parts[-1][0].offset) == (span.place.segment, span.end)
+        is_adjacent = bool(parts) and (parts[-1][0].segment, parts[-1][0].offset) == (span.position.segment, span.end)
         end = parts.pop()[1] if is_adjacent else span.end
-        parts.append((span.place, end))
+        parts.append((span.position, end))
     return parts[::-1], last
 
 
@@ -155,7 +157,7 @@ def _reach(spans: list[Span], first: int, size: int) -> int:
         for low, high in sorted(span.runs):
             if low <= reach + 1:
                 reach = max(reach, high)
-        size -= span.end - span.place.offset
+        size -= span.end - span.position.offset
         if size <= 0:
             break
     return reach

@@ -46,9 +46,9 @@ from ostraka.storage.log.retained import encode_index, index_name, open_retained
 from ostraka.storage.log.segment import (
     BATCH_SIZE,
     HEADER_SIZE,
+    BatchPosition,
     Contents,
     Header,
-    Place,
     Readable,
     Record,
     encode_batch,
@@ -269,24 +269,24 @@ class Wal:
     def _write_batch(self) -> None:
         pending, self._pending = self._pending, []
         replaced, self._replaced = self._replaced, []
-        place = Place(self._number, self._end, self._seed, self._chain, self.durable + 1)
+        position = BatchPosition(self._number, self._end, self._seed, self._chain, self.durable + 1)
         if pending or self._marked < self.durable:
             data, self._chain = encode_batch(self._seed, self._chain, self.durable + 1, self.durable, pending)
             self._marked = self.durable
             self._end += len(data)
             self._file.append(data)
             self._note(self._segments[-1][1], pending)
-        self._file.sync(partial(self._batch_written, place, pending, replaced), "wal.batch")
+        self._file.sync(partial(self._batch_written, position, pending, replaced), "wal.batch")
 
     def _batch_written(
-        self, place: Place, records: list[Record], replaced: Sequence[int], error: OSError | None
+        self, position: BatchPosition, records: list[Record], replaced: Sequence[int], error: OSError | None
     ) -> None:
         if error is not None:
             self._die(error)
             return
         last = self.durable + len(records)
         self.durable = last
-        self._index[-1].add(place, self._end, records)
+        self._index[-1].add(position, self._end, records)
         if replaced:
             for _, marks in list(self._segments)[:-1]:
                 for group in replaced:
@@ -326,8 +326,8 @@ class Wal:
 
     def _head(self, carried: Sequence[Record]) -> tuple[bytes, int, int]:
         """The header of the next segment with the carried records, the header's checksum, and the last checksum."""
-        place = Header(self.identity, self._number + 1, self.durable + 1, self._end, self._chain)
-        header, seed = encode_header(place)
+        new_header = Header(self.identity, self._number + 1, self.durable + 1, self._end, self._chain)
+        header, seed = encode_header(new_header)
         batch, chain = encode_batch(seed, seed, self.durable + 1, self.durable, carried, carried=True)
         return header + batch, seed, chain
 
@@ -437,12 +437,12 @@ class Wal:
             wanted.done(_payloads(wanted), None)
 
     def _read(self, wanted: _Wanted, name: str) -> None:
-        place, end = wanted.parts[0]
-        self._disk.load(name, place.offset, end - place.offset, partial(self._loaded, wanted, name))
+        position, end = wanted.parts[0]
+        self._disk.load(name, position.offset, end - position.offset, partial(self._loaded, wanted, name))
 
     def _loaded(self, wanted: _Wanted, name: str, data: bytes, failure: OSError | None) -> None:
-        place, end = wanted.parts[0]
-        segment, offset = place.segment, place.offset
+        position, end = wanted.parts[0]
+        segment, offset = position.segment, position.offset
         if self._index[0].number > segment:
             wanted.done([], None)  # The segment was deleted meanwhile.
             return
@@ -454,7 +454,7 @@ class Wal:
             wanted.done([], StorageError(f"{name}, offset {offset}: what is durable there can't be read: {failure}"))
             return
         try:
-            records = read_batches(name, data, place)
+            records = read_batches(name, data, position)
             if offset + len(data) < end:
                 raise Corruption(f"{name}, offset {offset + len(data)}: the file ends before its durable records")
         except Corruption as corruption:
@@ -500,9 +500,9 @@ class Wal:
             marks: dict[int, int] = {}
             self._segments.append((contents.header.number, marks))
             self._index.append(SegmentIndex(contents.header.number, contents.seed))
-            for place, end, records in contents.batches:
+            for position, end, records in contents.batches:
                 self._note(marks, records)
-                self._index[-1].add(place, end, records)
+                self._index[-1].add(position, end, records)
             for group, payload, mark in contents.records:
                 self._released.setdefault(group, 0)
                 replay.setdefault(group, []).append((payload, mark))
@@ -525,7 +525,7 @@ class _Wanted(NamedTuple):
     last: int
     size: int
     with_replaced: bool
-    parts: list[tuple[Place, int]]  # The beginning and the end of each part that is still to be read.
+    parts: list[tuple[BatchPosition, int]]  # The beginning and the end of each part that is still to be read.
     records: list[Record]  # The group's records in the earlier parts.
     done: Loaded
 

@@ -66,5 +66,5 @@ class EmptyRanges:
         """Report the sorted keys of a write. Each range keeps only its part after them."""
         self.version += 1
         for section in self._sections.values():
-            if section.start < section.end and (place := bisect_left(keys, section.end)):
-                section.start = max(section.start, keys[place - 1] + b"\0")
+            if section.start < section.end and (index := bisect_left(keys, section.end)):
+                section.start = max(section.start, keys[index - 1] + b"\0")

@@ -35,8 +35,8 @@ def read_row_counts(path: Path) -> RowCounts | None:
             size, number = _FOOTER.unpack(file.read(_FOOTER.size))
             if number != _FORMAT:
                 return None
-            place = io.BytesIO(_block(file, footer - _TRAILER_BYTES - size, size)[b"rocksdb.properties"])
-            properties = _block(file, _varint(place), _varint(place))
+            handle = io.BytesIO(_block(file, footer - _TRAILER_BYTES - size, size)[b"rocksdb.properties"])
+            properties = _block(file, _varint(handle), _varint(handle))
             entries, deletions, ranges = [
                 _varint(io.BytesIO(properties[b"rocksdb." + name]))
                 for name in (b"num.entries", b"deleted.keys", b"num.range-deletions")

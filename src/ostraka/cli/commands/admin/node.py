@@ -114,12 +114,12 @@ def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -
             if line not in shown and not options.output:
                 print(printable(line), flush=True)
         shown = lines
-        obstacle = next((each.obstacle for each in server.values() if each.obstacle), "")
-        if not obstacle:
+        blocker = next((each.obstacle for each in server.values() if each.obstacle), "")
+        if not blocker:
             unblocked_at = time.monotonic()
         elif time.monotonic() - unblocked_at >= BLOCKED_TIMEOUT:
             raise Refused(
-                f"the node is not drained, since {obstacle}: start or add a node, or delete data or a keyspace; the "
+                f"the node is not drained, since {blocker}: start or add a node, or delete data or a keyspace; the "
                 f"draining then continues, unless you run `ostraka node drain {options.node} --cancel`"
             )
         time.sleep(POLL_INTERVAL)
@@ -151,8 +151,8 @@ def _node_row(node: Any) -> Sequence[object]:
 
 
 def _group_row(reply: Any, group: Any) -> Sequence[object]:
-    places = _names(reply, group.nodes), _names(reply, [group.leader])
-    return group.keyspace, group.id, *places, group.missing, decimal(group.bytes)
+    node_columns = _names(reply, group.nodes), _names(reply, [group.leader])
+    return group.keyspace, group.id, *node_columns, group.missing, decimal(group.bytes)
 
 
 _NODES_TABLE: Table = (

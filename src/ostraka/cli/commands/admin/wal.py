@@ -126,8 +126,8 @@ def _records(contents: Contents) -> Iterator[tuple[int, int, bytes]]:
     copied = len(contents.records) - sum(len(records) for _, _, records in contents.batches)
     for group, payload, _ in contents.records[:copied]:
         yield 0, group, payload
-    for place, _, records in contents.batches:
-        for sequence, (group, payload, _) in enumerate(records, place.first):
+    for position, _, records in contents.batches:
+        for sequence, (group, payload, _) in enumerate(records, position.first):
             yield sequence, group, payload
 
 

@@ -123,7 +123,7 @@ class MemberChange:
         self.group: Final = group
         self.node: Final = node
         self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
-        self.obstacle: Callable[[], str] = lambda: ""  # Returns the reason why the change must wait, or "".
+        self.blocker: Callable[[], str] = lambda: ""  # Returns the reason why the change must wait, or "".
         self.announce: Callable[[NodeId], Waits[None]] | None = None  # Runs once, if the member may have clients.
         self.on_accepted: Callable[[], None] = lambda: None  # Called once, just before the first proposal.
         self._attempted = False
@@ -137,7 +137,7 @@ class MemberChange:
         """The change in words, for the event that names its actor."""
         raise NotImplementedError
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         """The reason to refuse the change with the present members, or None."""
         raise NotImplementedError
 
@@ -178,11 +178,11 @@ class MemberChange:
                     return refused
                 if (self._attempted or (self.group.byzantine and self.node in view.addresses)) and self.is_done(view):
                     return None
-                if refused := self.objection(view):
+                if refused := self.rejection(view):
                     return refused
                 if view.configuration.outgoing or self._has_consented:
                     yield Pause(retry)  # The leader ends a joint configuration, and the voters an agreed change.
-                elif reason := self.obstacle() or self._lag() or self.group.change_refusal(self.target(view)):
+                elif reason := self.blocker() or self._lag() or self.group.change_refusal(self.target(view)):
                     if not self._attempted and self.host.clock.now() >= began + HANDOVER_TIMEOUT:
                         return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
                     yield Pause(retry)
@@ -267,7 +267,7 @@ class MemberAdd(MemberChange):
     def description(self) -> str:
         return member_addition(self.peer_urls)
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if self.node in view.configuration.everyone():
             return MEMBER_EXISTS
         if not self.group.byzantine and any(node not in view.addresses for node in view.configuration.everyone()):
@@ -301,11 +301,11 @@ class MemberAddWithKey(MemberAdd):
         super().__init__(host, group, signer_id(peer_urls, key), peer_urls, True)
         self.key: Final = key
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if len(self.key) != KEY_BYTES:
             return NO_KEY
         taken = any(key == self.key and node != self.node for node, key in view.configuration.keys)
-        return KEY_TAKEN if taken else super().objection(view)
+        return KEY_TAKEN if taken else super().rejection(view)
 
     def preparation(self) -> Command:
         return AddMember(self.node, self.peer_urls, False, self.key)
@@ -341,7 +341,7 @@ class MemberReplace(MemberAddWithKey):
         by_id = [node for node in view.configuration.everyone() if f"{node:x}" == self._wanted.lower().lstrip("0")]
         return by_id or [node for node, each in view.registrations.items() if each.member.name == self._wanted]
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if not self.group.supports(Feature.CONSENT):
             return NO_REPLACEMENT
         if len(self.key) != KEY_BYTES:
@@ -351,7 +351,7 @@ class MemberReplace(MemberAddWithKey):
         self._old = found[0]
         if self.key in dict(view.configuration.keys).values():
             return NO_NEW_KEY
-        others = {node: place for node, place in view.addresses.items() if node != self._old}
+        others = {node: address for node, address in view.addresses.items() if node != self._old}
         if _is_taken(self.host, replace(view, addresses=others), self.peer_urls):
             return PEER_URLS_EXIST
         has_quorum = view.quorum(self.target(view).voters)(self.host.connected | {self.host.identity.member})
@@ -383,7 +383,7 @@ class MemberRemove(MemberChange):
     def description(self) -> str:
         return f"remove the member {self.host.timeline.name(self.node)}"
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if self.node not in view.configuration.everyone():
             return MEMBER_NOT_FOUND
         if self.node in view.configuration.learners:
@@ -415,7 +415,7 @@ class MemberPromote(MemberChange):
     def description(self) -> str:
         return f"promote the member {self.host.timeline.name(self.node)}"
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if self.node not in view.configuration.everyone():
             return MEMBER_NOT_FOUND
         if self.node not in view.configuration.learners:
@@ -444,14 +444,14 @@ class MemberUpdate(MemberChange):
     def description(self) -> str:
         return f"change the peer URLs of {self.host.timeline.name(self.node)}"
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if self.node not in view.configuration.everyone():
             return MEMBER_NOT_FOUND
         return PEER_URLS_EXIST if _is_of_data_node(self.host, self.peer_urls) else None
 
     def is_done(self, view: MembershipView) -> bool:
-        place = view.addresses.get(self.node)
-        return place is not None and place.peer_urls == self.peer_urls
+        address = view.addresses.get(self.node)
+        return address is not None and address.peer_urls == self.peer_urls
 
     def preparation(self) -> Command:
         return UpdateMember(self.node, self.peer_urls)
@@ -466,7 +466,7 @@ class DataNodeUpdate(MemberUpdate):
     def _recorded(self) -> Node:
         return self.host.links.directory.data_nodes[self.node]
 
-    def objection(self, view: MembershipView) -> Refusal | None:
+    def rejection(self, view: MembershipView) -> Refusal | None:
         if self.node in self.host.links.directory.removed:
             return MEMBER_NOT_FOUND
         if _is_taken(self.host, view, tuple(sorted({*self.peer_urls} - {*self._recorded().peer_urls}))):
@@ -482,7 +482,7 @@ class DataNodeUpdate(MemberUpdate):
 
 def _is_taken(host: Host, view: MembershipView, peer_urls: tuple[str, ...]) -> bool:
     """True if a member or a data node has one of these peer URLs."""
-    members = [place for place in view.addresses.values() if place.status is MembershipStatus.MEMBER]
+    members = [address for address in view.addresses.values() if address.status is MembershipStatus.MEMBER]
     return _is_of_data_node(host, peer_urls) or any(url in each.peer_urls for each in members for url in peer_urls)
 
 

@@ -108,14 +108,14 @@ class Cluster:
         elif self.member.group.byzantine:
             change = MemberAddWithKey(host, self.member.group, urls, key)
         else:
-            node = identity.added_member_id(urls, host.dice.getrandbits(64))
+            node = identity.added_member_id(urls, host.rng.getrandbits(64))
             change = MemberAdd(host, self.member.group, node, urls, ask.isLearner)
         change.max_learners, change.is_strict = self.member.max_learners, self.member.checks_additions
         return change
 
     def _remove(self, call: ServerCall, ask: etcd.MemberRemoveRequest) -> MemberChange:
         change = MemberRemove(self.member.host, self.member.group, ask.ID)
-        change.obstacle = partial(self.member.buckets.removal_refusal, ask.ID)
+        change.blocker = partial(self.member.buckets.removal_refusal, ask.ID)
         if not self.member.group.byzantine:  # There, a single faulty member could silence all others.
             change.announce = self._departures.prepare
         return change
@@ -148,9 +148,9 @@ def known_members(member: Member) -> list[MemberInfo] | None:
         return None
     infos = []
     for node in view.configuration.everyone():
-        place, registration = view.addresses.get(node), view.registrations.get(node)
+        address, registration = view.addresses.get(node), view.registrations.get(node)
         said = MemberInfo(node, "", (), ()) if registration is None else registration.member
-        urls = place.peer_urls if place is not None and place.peer_urls else said.peer_urls
+        urls = address.peer_urls if address is not None and address.peer_urls else said.peer_urls
         if not urls and node in member.addresses:
             urls = (member.addresses[node],)
         infos.append(MemberInfo(node, said.name, urls, said.client_urls, node in view.configuration.learners))

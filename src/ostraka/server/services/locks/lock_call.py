@@ -41,8 +41,8 @@ class LockCall:
         user = self._rpc.member.access.identify_for_long(self.call.head, self.call.client_name)
         if not isinstance(user, Caller):
             raise CallRefused((Status.UNKNOWN, user[1]))
-        place = self._queue, name, lease, value, self._settled, user, self.call.guarded
-        self.waiter = self._rpc.keyspace.waiter(self._rpc, place)
+        arguments = self._queue, name, lease, value, self._settled, user, self.call.guarded
+        self.waiter = self._rpc.keyspace.waiter(self._rpc, arguments)
         if not self._queue.reserve(self.call, len(name) + len(value)):
             raise CallRefused(TOO_MANY_REQUESTS)
         self._rpc.note_result(self.waiter)

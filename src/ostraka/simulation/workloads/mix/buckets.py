@@ -59,11 +59,11 @@ class BucketCalls(BucketClients):
 
     min_fault_duration = 4 * SECOND
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, dice)
-        self.types = {name: TYPES[name] for name in draw_weights(dice, [pick(dice, [*TYPES]) for _ in range(4)])}
+    def __init__(self, world: Simulation, rng: Dice) -> None:
+        super().__init__(world, rng)
+        self.types = {name: TYPES[name] for name in draw_weights(rng, [pick(rng, [*TYPES]) for _ in range(4)])}
         self.keys = tuple(f"{name} {number}" for name in self.types for number in range(KEYS_PER_BUCKET))
-        self.replicas = min(pick(dice, (2, 3, 3)), len(world.all_nodes))
+        self.replicas = min(pick(rng, (2, 3, 3)), len(world.all_nodes))
         self._callers: Final[WeakKeyDictionary[Caller, Memory]] = WeakKeyDictionary()
         self._sessions: Final[set[int]] = set()  # The processes that have one.
         self._writes: Final[Counter[int]] = Counter()  # The most entries that one row has had for each element.
@@ -84,18 +84,18 @@ class BucketCalls(BucketClients):
                 bucket = buckets.get(bucket_of(key)) if bucket_of(key) in _WITH_ENTRY_PER_WRITE else None
                 row = bucket and buckets.driver and buckets.driver.replica.data.row(bucket.number, key.encode())
                 writes: Counter[int] = Counter()
-                for place, _, content in row.cell.entries if row else ():
-                    element = int(content if isinstance(content, bytes) else place[-1])
+                for path, _, content in row.cell.entries if row else ():
+                    element = int(content if isinstance(content, bytes) else path[-1])
                     writes[element] += 1
                     if writes[element] > self._writes[element]:
                         self._writes[element] += 1
                         world.judge.effects.took_effect(f"the write of {element}", f"in {key} at {world.now}")
         world.at(world.now + INSPECTION_INTERVAL, self._find_effects)
 
-    def draw_actions(self, dice: Dice) -> list[Action]:
+    def draw_actions(self, rng: Dice) -> list[Action]:
         """The calls of a run."""
-        rare = [each for each in (self.change_ring, self.use_short_lived) if roll(dice, 2)]
-        return [*[self.change] * 6, *draw_weights(dice, (self.change, self.read)), *rare]
+        rare = [each for each in (self.change_ring, self.use_short_lived) if roll(rng, 2)]
+        return [*[self.change] * 6, *draw_weights(rng, (self.change, self.read)), *rare]
 
     # The history.
 
@@ -147,7 +147,7 @@ class BucketCalls(BucketClients):
     # Calls.
 
     async def read(self, caller: Caller) -> None:
-        await self._read_key(caller, pick(caller.dice, self.keys))
+        await self._read_key(caller, pick(caller.rng, self.keys))
 
     async def _read_key(self, caller: Caller, key: str, f: str = "read") -> Any:
         value = self._value(caller, key)
@@ -159,13 +159,13 @@ class BucketCalls(BucketClients):
 
     async def change(self, caller: Caller) -> None:
         """Change one key a few times, so that later changes depend on earlier ones."""
-        key = pick(caller.dice, self.keys)
-        for _ in range(1 + roll(caller.dice, 3)):
+        key = pick(caller.rng, self.keys)
+        for _ in range(1 + roll(caller.rng, 3)):
             match bucket_of(key):
                 case "hits":
                     await self._count(caller)
                 case "stock":
-                    await self._change_stock(caller, key, roll(caller.dice, 9) - 3)
+                    await self._change_stock(caller, key, roll(caller.rng, 9) - 3)
                 case "titles" | "states":
                     await self._assign(caller, key)
                 case _:
@@ -174,13 +174,13 @@ class BucketCalls(BucketClients):
     async def _change_set(self, caller: Caller, key: str) -> None:
         value, memory = self._value(caller, key), self._memory(caller)
         seen = memory.seen.get(key, ())
-        if not seen or roll(caller.dice, 2):
+        if not seen or roll(caller.rng, 2):
             element = self._element()
             with self._calling(caller, "add", key, element, f"the write of {element}"):
                 await value.add(str(element))
             memory.seen[key] = (*seen, element)
-        elif roll(caller.dice, 4):
-            kept = roll(caller.dice, len(seen))
+        elif roll(caller.rng, 4):
+            kept = roll(caller.rng, len(seen))
             with self._calling(caller, "remove", key, seen[kept:]):
                 await value.remove(*map(str, seen[kept:]))
             memory.seen[key] = seen[:kept]
@@ -214,16 +214,16 @@ class BucketCalls(BucketClients):
         """Let a member leave the ring if enough others remain, or let it join in any failure domain."""
         client, actions = caller.client(), etcd.BucketChangeRingRequest
         ring = (await client.call(f"{_SERVICE}/List", etcd.BucketListRequest())).members
-        member = pick(caller.dice, self._world.all_nodes)
-        leaves = len(ring) > self.replicas + self.loses_disk and roll(caller.dice, 3)
-        action, domain = (actions.LEAVE, "") if leaves else (actions.JOIN, pick(caller.dice, ("", "a", "b")))
+        member = pick(caller.rng, self._world.all_nodes)
+        leaves = len(ring) > self.replicas + self.loses_disk and roll(caller.rng, 3)
+        action, domain = (actions.LEAVE, "") if leaves else (actions.JOIN, pick(caller.rng, ("", "a", "b")))
         if member not in self._world.destroyed:
             with caller.calling("leave the ring" if leaves else "join the ring", f"n{member} {domain}"):
                 await client.call(f"{_SERVICE}/ChangeRing", actions(member=member, action=action, domain=domain))
 
     async def use_short_lived(self, caller: Caller) -> None:
         """Create, change or delete another bucket. This must not disturb the others."""
-        client, name, choice = caller.client(), "short-lived", roll(caller.dice, 4)
+        client, name, choice = caller.client(), "short-lived", roll(caller.rng, 4)
         with caller.calling("another bucket", str(choice)):
             if choice == 0:
                 await client.call(f"{_SERVICE}/Create", etcd.BucketCreateRequest(name=name, type="counter"))
@@ -248,8 +248,8 @@ class BucketCalls(BucketClients):
 
     def judge(self, history: Sequence[Operation]) -> None:
         sums: dict[Value, Any] = {each.argument: each.result for each in history if each.f == "final" and each.result}
-        for place, name in enumerate(self._additions):
-            number, digit = divmod(place, DIGITS)
+        for index, name in enumerate(self._additions):
+            number, digit = divmod(index, DIGITS)
             for _ in range(sums.get(f"hits {number}", 0) // BASE**digit % BASE):
                 self._world.judge.effects.took_effect(name, "in the last value")
         assert_none(check_counters(operations_of(history, "hits")))

@@ -127,6 +127,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "ostraka.client.watch": {**_RETRY_PAUSES, "BUFFER": "MAX_BUFFERED_BYTES"},
     "ostraka.consensus.raft.messages": {
         "Claim": "PriorityClaim", "HardState.refilling": "recovering_log", "Refilling": "AnnounceLogRecovery",
+        "AskPreVote": "PreVoteRequest", "PreVote": "PreVoteResponse",
+        "AskRead": "ReadIndexRequest", "ReadAnswer": "ReadIndexResponse",
     },
     "ostraka.embed.node": {"MAX_SOCKET_PATH": "ostraka.transport.urls.MAX_SOCKET_PATH"},
     "ostraka.embed.replica.objects": {

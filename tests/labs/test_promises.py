@@ -68,7 +68,10 @@ def test_safety_a_short_log_gets_no_votes_and_an_old_entry_on_a_majority_is_repl
         "safety", "don't vote for it", "whose log is complete", "three of five members", "y=b is gone"
     )
     assert refused.subject not in refused.entries("x=a")
-    assert [flight.label.ok for flight in refused.sent("PreVote") if flight.to == refused.subject] == [False, False]
+    assert [flight.label.ok for flight in refused.sent("PreVoteResponse") if flight.to == refused.subject] == [
+        False,
+        False,
+    ]
     [leader] = elected.in_role("leader")
     assert leader in elected.entries("x=a")
 

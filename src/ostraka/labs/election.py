@@ -171,7 +171,7 @@ LAB = Lab(
     "Leader election",
     "In Raft, one member is the leader, and decides the order of all writes. This lab shows how the members elect a "
     "leader, and how they replace it after a crash.",
-    frozenset({"AskPreVote", "PreVote", "RequestVote", "Vote", "Heartbeat"}),
+    frozenset({"PreVoteRequest", "PreVoteResponse", "RequestVote", "Vote", "Heartbeat"}),
     play,
     (
         Exercise(

@@ -12,7 +12,7 @@ from ostraka.consensus.quorum import Quorum, reached
 from ostraka.consensus.raft import election, replication
 from ostraka.consensus.raft.engine import ON_MESSAGE
 from ostraka.consensus.raft.log import Log
-from ostraka.consensus.raft.messages import AskPreVote, RequestVote
+from ostraka.consensus.raft.messages import PreVoteRequest, RequestVote
 from ostraka.consensus.raft.replica import Replica
 from ostraka.labs import fencing
 from ostraka.labs.lesson import SETTINGS, Exercise, Lab, SimulatedCluster, Step
@@ -66,19 +66,19 @@ def _miss_entry(cluster: SimulatedCluster) -> Iterator[Step]:
         function=election.start_pre_vote,
         paper="Raft §5.4.1",
         node=far,
-        messages=["AskPreVote"],
+        messages=["PreVoteRequest"],
     )
 
 
 def _refuse(cluster: SimulatedCluster) -> Iterator[Step]:
     """The candidate gets no votes, and a member with the write wins."""
     far = cluster.in_role("pre-candidate")
-    cluster.until_sent("PreVote", arrived=2)
+    cluster.until_sent("PreVoteResponse", arrived=2)
     yield cluster.explain(
         f"The other members compare this position with the end of their own logs. The log of n{far} is older, so they "
         "don't vote for it.",
         look_at="the two refusals.",
-        function=election.on_ask_pre_vote,
+        function=election.on_pre_vote_request,
         paper="Raft §5.4.1",
         node=far,
     )
@@ -180,12 +180,12 @@ def _vote_blindly(voter: Replica, candidate: NodeId, ask: RequestVote) -> None:
     election.on_request_vote(voter, candidate, msgspec.structs.replace(ask, last=max(ask.last, voter.log.last)))
 
 
-def _support_blindly(voter: Replica, candidate: NodeId, ask: AskPreVote) -> None:
-    election.on_ask_pre_vote(voter, candidate, msgspec.structs.replace(ask, last=max(ask.last, voter.log.last)))
+def _support_blindly(voter: Replica, candidate: NodeId, ask: PreVoteRequest) -> None:
+    election.on_pre_vote_request(voter, candidate, msgspec.structs.replace(ask, last=max(ask.last, voter.log.last)))
 
 
 def _without_comparison() -> AbstractContextManager[object]:
-    return patch.dict(ON_MESSAGE, {RequestVote: _vote_blindly, AskPreVote: _support_blindly})
+    return patch.dict(ON_MESSAGE, {RequestVote: _vote_blindly, PreVoteRequest: _support_blindly})
 
 
 def _count_all_copies(quorum: Quorum, match: Mapping[NodeId, Index], log: Log, term: int, commit: Index) -> Index:
@@ -211,7 +211,7 @@ LAB = Lab(
     "A new leader may replace entries in the logs of other members. Two rules ensure that it never replaces a "
     "committed entry. The first rule is about votes, and the second about commits. In messages, 2.5 means "
     "index 5 of term 2.",
-    frozenset({"Append", "Appended", "AskPreVote", "PreVote", "RequestVote", "Vote"}),
+    frozenset({"Append", "Appended", "PreVoteRequest", "PreVoteResponse", "RequestVote", "Vote"}),
     play,
     (
         Exercise(

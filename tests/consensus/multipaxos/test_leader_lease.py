@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from ostraka.consensus.multipaxos.messages import (
     Accept,
-    AskRead,
     Ballot,
     HardState,
     Prepare,
     Promise,
-    ReadAnswer,
+    ReadIndexRequest,
+    ReadIndexResponse,
     TakeOver,
 )
 from ostraka.model.effects import ReadAt
@@ -117,5 +117,5 @@ def test_the_target_of_a_transfer_need_not_wait_for_a_released_lease() -> None:
 
 def test_followers_are_answered_at_once() -> None:
     lone = leading()
-    lone.receive(3, AskRead(lone.replica.promised, 77, 4))
-    assert lone.said(ReadAnswer) == ReadAnswer(lone.replica.promised, 77, 4, 1)
+    lone.receive(3, ReadIndexRequest(lone.replica.promised, 77, 4))
+    assert lone.said(ReadIndexResponse) == ReadIndexResponse(lone.replica.promised, 77, 4, 1)

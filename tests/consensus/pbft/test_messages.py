@@ -25,7 +25,7 @@ GOLDEN = {
     m.Commit(3, 7, b"d", b"s"): "95040307c40164c40173",
     m.Checkpoint(7, b"d", b"s"): "940507c40164c40173",
     m.Report(3, True, 4, 7): "960903c30407c2",
-    m.AskEntries(((7, b"d"),)): "920a919207c40164",
+    m.EntriesRequest(((7, b"d"),)): "920a919207c40164",
     m.Accepted(3, 7, b"d", b"s"): "95030307c40164c40173",
     m.Committed(3, 7, b"d", ((2, b"s"),)): "95050307c40164919202c40173",
 }

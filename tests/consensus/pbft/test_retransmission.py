@@ -5,7 +5,16 @@ from __future__ import annotations
 import pytest
 
 from ostraka.consensus.pbft.certificates import digest_of, no_op
-from ostraka.consensus.pbft.messages import AskEntries, Commit, Decided, Entries, NewView, Prepare, PrePrepare, Report
+from ostraka.consensus.pbft.messages import (
+    Commit,
+    Decided,
+    Entries,
+    EntriesRequest,
+    NewView,
+    Prepare,
+    PrePrepare,
+    Report,
+)
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import Discarded, RoleChanged
 from ostraka.model.events import Message, Propose, StoodStill
@@ -115,9 +124,9 @@ def test_missing_entries_with_known_digests_are_requested_and_sent() -> None:
     lone, other = Lone(own_id=4), decided()
     for node in (1, 2, 3):
         lone.receive(node, commit(A, node))
-    asked = lone.said(AskEntries)
+    asked = lone.said(EntriesRequest)
     assert asked.wanted == ((1, digest_of(A)),)
-    other.receive(4, asked, AskEntries(((9, b"?"),)))
+    other.receive(4, asked, EntriesRequest(((9, b"?"),)))
     assert other.said(Entries).entries == (A,)
 
 
@@ -127,7 +136,7 @@ def test_an_accepted_entry_stays_until_its_checkpoint_is_stable() -> None:
     lone.receive(1, pre_prepare(A))
     lone.receive(3, new_view(2, 3, digest_of(no_op(1)), digest_of(B), of=[prepared(B)]))
     assert lone.said(Prepare).digest == digest_of(no_op(1))
-    lone.receive(2, AskEntries(((1, digest_of(A)),)))
+    lone.receive(2, EntriesRequest(((1, digest_of(A)),)))
     assert lone.said(Entries).entries == (A,)
 
 

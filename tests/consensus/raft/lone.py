@@ -7,7 +7,7 @@ from random import Random
 from typing import TypeVar
 
 from ostraka.consensus.raft import RAFT
-from ostraka.consensus.raft.messages import Append, Appended, HardState, Logged, PreVote, Vote
+from ostraka.consensus.raft.messages import Append, Appended, HardState, Logged, PreVoteResponse, Vote
 from ostraka.consensus.raft.replica import Replica
 from ostraka.model.effects import Effect, Record, Save, Send
 from ostraka.model.engine import Settings
@@ -100,7 +100,7 @@ class Lone:
 
     def campaign(self) -> None:
         self.wake()
-        self.receive(2, PreVote(self.replica.term + 1, True))
+        self.receive(2, PreVoteResponse(self.replica.term + 1, True))
         self.save()
 
     def acknowledge(self, *followers: int, round_: int = 0) -> list[Effect]:

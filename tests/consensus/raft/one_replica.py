@@ -10,7 +10,7 @@ from ostraka.consensus.raft.messages import (
     Appended,
     HardState,
     Logged,
-    PreVote,
+    PreVoteResponse,
     Vote,
 )
 from ostraka.model.effects import Commit, Effect, Record, Save, Send
@@ -116,7 +116,7 @@ class Replica:
     def become_candidate(self) -> None:
         self.wake()
         for peer in (2, 3):
-            self.hear(peer, PreVote(self.term + 1, True))
+            self.hear(peer, PreVoteResponse(self.term + 1, True))
         assert self.role == "candidate"
 
     def become_leader(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.raft.messages import Append, AskRead, Forward, PreVote, Vote
+from ostraka.consensus.raft.messages import Append, Forward, PreVoteResponse, ReadIndexRequest, Vote
 from ostraka.model.engine import Settings
 from ostraka.model.events import Applied, LinkDown, Propose, Receive
 from ostraka.model.ids import MILLISECOND
@@ -119,7 +119,7 @@ def test_a_read_at_a_follower_ends_its_delay_for_some_time():
     lone = streaming(2, 3)
     propose(lone)
     lone.acknowledge(2)
-    lone.receive(3, AskRead(1, 7, 1))
+    lone.receive(3, ReadIndexRequest(1, 7, 1))
     assert sent(lone) == {3: [3]}
     asked_at = lone.now
     while len(propose(lone)) == 2:
@@ -137,7 +137,7 @@ def test_a_follower_that_forwards_requests_is_not_delayed():
 def test_a_quorum_of_five_voters_has_two_followers_and_no_learner():
     lone = Lone(members=Members((1, 2, 3, 4, 5), learners=(6,)))
     lone.campaign()
-    lone.receive(3, PreVote(1, True))
+    lone.receive(3, PreVoteResponse(1, True))
     lone.save()
     lone.do(Receive(2, Vote(1, True)), Receive(3, Vote(1, True)))
     lone.save()
@@ -164,7 +164,9 @@ def test_a_follower_that_can_get_no_entries_still_gets_heartbeats(settings, even
         assert lone.now - contact_at < 2 * DEFAULT.heartbeat
 
 
-@pytest.mark.parametrize("before", [[], [Receive(3, AskRead(1, 7, 1))]], ids=["still delayed", "delay just ended"])
+@pytest.mark.parametrize(
+    "before", [[], [Receive(3, ReadIndexRequest(1, 7, 1))]], ids=["still delayed", "delay just ended"]
+)
 def test_entries_are_not_compacted_before_a_delayed_follower_has_got_them(before):
     lone = streaming(2, 3, tail=1, compact_every=1)
     for _ in range(4):

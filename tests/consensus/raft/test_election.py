@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.raft.messages import Append, AskPreVote, HardState, PreVote, RequestVote, Vote
+from ostraka.consensus.raft.messages import Append, HardState, PreVoteRequest, PreVoteResponse, RequestVote, Vote
 from ostraka.model.effects import Discarded, RoleChanged, Send
 from ostraka.model.events import Receive, Saved, StoodStill
 from ostraka.model.ids import MILLISECOND, ORIGIN, Position
@@ -53,20 +53,20 @@ def test_a_vote_outlives_a_crash() -> None:
 @pytest.mark.parametrize(("last", "granted"), [((2, 2), False), ((1, 9), False), ((2, 3), True), ((3, 1), True)])
 def test_only_a_log_as_complete_as_ours_gets_votes(last: tuple[int, int], granted: bool) -> None:
     lone = Lone(logged(4, 1, 2, 2))
-    lone.receive(2, AskPreVote(5, Position(*last)))
-    assert lone.said(PreVote).granted == granted
+    lone.receive(2, PreVoteRequest(5, Position(*last)))
+    assert lone.said(PreVoteResponse).granted == granted
     lone.receive(2, RequestVote(5, Position(*last)))
     assert lone.said(Vote).granted == granted
 
 
 def test_a_pre_vote_changes_nothing_and_is_refused_while_a_leader_lives() -> None:
     lone = Lone()
-    lone.receive(3, AskPreVote(1, ORIGIN))
-    assert lone.said(PreVote) == PreVote(1, True)
+    lone.receive(3, PreVoteRequest(1, ORIGIN))
+    assert lone.said(PreVoteResponse) == PreVoteResponse(1, True)
     assert lone.replica.term == 0 and not lone.records()
     lone.receive(2, Append(1, ORIGIN, (), 0, 0))
-    lone.receive(3, AskPreVote(2, LATE))
-    assert lone.said(PreVote) == PreVote(1, False)
+    lone.receive(3, PreVoteRequest(2, LATE))
+    assert lone.said(PreVoteResponse) == PreVoteResponse(1, False)
     lone.receive(3, RequestVote(2, LATE))
     assert lone.all(Discarded) == [Discarded(3, "a leader lives")] and lone.replica.term == 1
     lone.do(later=lone.settings.election_timeout)
@@ -78,19 +78,19 @@ def test_a_pre_vote_changes_nothing_and_is_refused_while_a_leader_lives() -> Non
 def test_a_refused_pre_candidate_learns_the_term() -> None:
     lone = Lone()
     lone.wake()
-    assert lone.said(AskPreVote) == AskPreVote(1, ORIGIN) and lone.sends(AskPreVote)[0].to == (2, 3)
-    lone.receive(2, PreVote(6, False))
+    assert lone.said(PreVoteRequest) == PreVoteRequest(1, ORIGIN) and lone.sends(PreVoteRequest)[0].to == (2, 3)
+    lone.receive(2, PreVoteResponse(6, False))
     assert lone.replica.term == 6 and lone.replica.status().role == "follower"
     lone.wake()
-    assert lone.said(AskPreVote).term == 7
+    assert lone.said(PreVoteRequest).term == 7
 
 
 def test_votes_count_once_by_identity_and_only_of_this_campaign() -> None:
     lone = Lone(members=Members((1, 2, 3, 4, 5)))
     lone.wake()
-    lone.receive(2, PreVote(1, True), PreVote(1, True))
+    lone.receive(2, PreVoteResponse(1, True), PreVoteResponse(1, True))
     assert lone.replica.status().role == "pre-candidate"
-    lone.receive(3, PreVote(1, True))
+    lone.receive(3, PreVoteResponse(1, True))
     assert lone.replica.status().role == "candidate"
     lone.save()
     lone.receive(2, Vote(1, True), Vote(1, True), Vote(0, True))
@@ -103,7 +103,7 @@ def test_votes_count_once_by_identity_and_only_of_this_campaign() -> None:
 def test_our_own_vote_counts_once_it_is_saved() -> None:
     lone = Lone()
     lone.wake()
-    lone.receive(2, PreVote(1, True))
+    lone.receive(2, PreVoteResponse(1, True))
     assert lone.records() == (HardState(1, 1),) and lone.sends(RequestVote)[0].after == 1
     lone.receive(2, Vote(1, True))
     assert lone.replica.status().role == "candidate"

@@ -5,9 +5,9 @@ from __future__ import annotations
 from ostraka.consensus.raft.messages import (
     Append,
     Appended,
-    AskRead,
     HardState,
-    ReadAnswer,
+    ReadIndexRequest,
+    ReadIndexResponse,
     SnapshotOffer,
     TimeoutNow,
     Vote,
@@ -101,8 +101,8 @@ def test_only_a_committed_entry_makes_a_lease() -> None:
 
 def test_followers_are_answered_at_once() -> None:
     lone = leading()
-    lone.receive(3, AskRead(1, 77, 4))
-    assert lone.said(ReadAnswer) == ReadAnswer(1, 77, 4, 1)
+    lone.receive(3, ReadIndexRequest(1, 77, 4))
+    assert lone.said(ReadIndexResponse) == ReadIndexResponse(1, 77, 4, 1)
 
 
 def test_a_lease_also_answers_reads_that_wait_for_a_round() -> None:

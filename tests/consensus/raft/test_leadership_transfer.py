@@ -6,10 +6,10 @@ import pytest
 
 from ostraka.consensus.raft.messages import (
     Append,
-    AskPreVote,
     Forward,
     ForwardRefused,
-    PreVote,
+    PreVoteRequest,
+    PreVoteResponse,
     PriorityClaim,
     RequestVote,
     TimeoutNow,
@@ -181,8 +181,8 @@ def test_a_forgotten_leader_prevents_no_vote() -> None:
     deadline = lone.replica.deadline
     lone.do(ForgetLeader())
     assert lone.replica.leader == 0 and lone.replica.deadline == deadline
-    lone.receive(3, AskPreVote(2, Position(1, 1)))
-    assert lone.said(PreVote).granted
+    lone.receive(3, PreVoteRequest(2, Position(1, 1)))
+    assert lone.said(PreVoteResponse).granted
     lone.receive(2, Append(1, Position(1, 1), (), 1, 0))
     assert lone.replica.leader == 2, "the leader is alive after all"
     assert entries(1)[0].position == lone.replica.log.last

@@ -8,13 +8,13 @@ from ostraka.consensus.raft import membership
 from ostraka.consensus.raft.messages import (
     Append,
     Appended,
-    AskPreVote,
     ForwardChange,
     ForwardRefused,
     HardState,
     Logged,
     MembersChanged,
-    PreVote,
+    PreVoteRequest,
+    PreVoteResponse,
     RequestVote,
     SnapshotOffer,
     TimeoutNow,
@@ -74,7 +74,7 @@ def test_an_unknown_sender_is_heard_because_it_may_be_a_new_member() -> None:
     """A new member, or a voter that lags, may not know yet that the sender is a member."""
     lone = Lone(members=Members(()))
     assert lone.replica.deadline is None, "a replica without a configuration never campaigns"
-    lone.receive(9, AskPreVote(1, ORIGIN), RequestVote(1, ORIGIN))
+    lone.receive(9, PreVoteRequest(1, ORIGIN), RequestVote(1, ORIGIN))
     assert lone.said(Vote).granted
     lone.receive(9, Append(1, ORIGIN, entries(1), 1, 0))
     assert lone.replica.leader == 9 and lone.replica.commit == 1
@@ -151,7 +151,7 @@ def test_a_member_less_is_one_entry() -> None:
 def test_several_go_through_a_joint_configuration() -> None:
     lone = Lone(members=FIVE)
     lone.wake()
-    lone.do(*(Receive(voter, PreVote(1, True)) for voter in (2, 3)))
+    lone.do(*(Receive(voter, PreVoteResponse(1, True)) for voter in (2, 3)))
     lone.save()
     lone.do(*(Receive(voter, Vote(1, True)) for voter in (2, 3)))
     committed(lone, 2, 3)
@@ -279,7 +279,7 @@ def test_a_leader_that_is_a_learner_can_be_promoted() -> None:
     lone = Lone()
     lone.receive(2, Append(1, ORIGIN, (configuration(1, 1, Members((2, 3), (1,))),), 0, 0))
     lone.campaign()
-    lone.receive(3, PreVote(2, True))
+    lone.receive(3, PreVoteResponse(2, True))
     lone.save()
     for voter in (2, 3):
         lone.receive(voter, Vote(2, True))
@@ -323,8 +323,8 @@ def test_nothing_changes_before_an_entry_of_the_term_is_committed() -> None:
 def test_an_uncommitted_configuration_of_an_older_term_goes_first() -> None:
     lone = Lone([HardState(1, None), Logged(entries(1)[0]), Logged(configuration(2, 1, FIVE))])
     lone.wake()
-    lone.receive(2, PreVote(2, True))
-    lone.receive(3, PreVote(2, True))
+    lone.receive(2, PreVoteResponse(2, True))
+    lone.receive(3, PreVoteResponse(2, True))
     lone.save()
     lone.receive(2, Vote(2, True))
     lone.receive(3, Vote(2, True))
@@ -444,8 +444,8 @@ def test_one_that_was_removed_campaigns_until_that_is_committed() -> None:
     """Thesis §4.2.2: if only this member has C-new, no other member can win the election."""
     lone = Lone([HardState(1, None), Logged(entries(1)[0]), Logged(configuration(2, 1, Members((2,))))])
     lone.wake()
-    assert lone.sends(AskPreVote)[0].to == (2,)
-    lone.receive(2, PreVote(2, True))
+    assert lone.sends(PreVoteRequest)[0].to == (2,)
+    lone.receive(2, PreVoteResponse(2, True))
     lone.save()
     assert lone.replica.status().role == "candidate", "its own vote doesn't count"
     lone.receive(2, Vote(2, True))

@@ -14,8 +14,8 @@ from ostraka.model.requests import Batch, Entry, Kind, Members, SnapshotMeta
 ENTRY = Entry(7, 3, 99, Kind.REQUESTS, (Batch(2, 5, 1, b"ab"),))
 META = SnapshotMeta(3, 7, 99, Members((1, 2, 3)), b"d")
 GOLDEN: list[tuple[Message | Record, str]] = [
-    (messages.AskPreVote(4, Position(3, 7)), "9301049203 07"),
-    (messages.PreVote(4, True), "930204c3"),
+    (messages.PreVoteRequest(4, Position(3, 7)), "9301049203 07"),
+    (messages.PreVoteResponse(4, True), "930204c3"),
     (messages.RequestVote(4, Position(3, 7)), "940304920307c2"),
     (messages.Vote(4, False), "930404c2"),
     (messages.Append(4, Position(3, 6), (ENTRY,), 5, 2), "970504920306 91 9607036301 91940205 01c4026162 c0 05 02 00"),
@@ -23,8 +23,8 @@ GOLDEN: list[tuple[Message | Record, str]] = [
     (messages.SnapshotOffer(4, META), "940704 9603076394 93010203 90 90 90 c40164 c400 00"),
     (messages.Forward(4, 5, 1, b"ab"), "9508040501c4026162"),
     (messages.ForwardRefused(4, 5, 1, Why.NO_LEADER), "9509040501a96e6f206c6561646572"),
-    (messages.AskRead(4, 5, 1), "940a040501"),
-    (messages.ReadAnswer(4, 5, 1, 7), "950b04050107"),
+    (messages.ReadIndexRequest(4, 5, 1), "940a040501"),
+    (messages.ReadIndexResponse(4, 5, 1, 7), "950b04050107"),
     (messages.TimeoutNow(4, Position(3, 7)), "930c04920307"),
     (messages.ForwardChange(4, 5, 1, Members((1, 2)), None), "960d040501 94 920102 90 90 90 c0"),
     (messages.MembersChanged(4, 5, 1), "940e040501"),

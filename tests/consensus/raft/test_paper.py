@@ -11,7 +11,15 @@ from collections.abc import Sequence
 
 import pytest
 
-from ostraka.consensus.raft.messages import Append, Appended, AskPreVote, HardState, PreVote, RequestVote, Vote
+from ostraka.consensus.raft.messages import (
+    Append,
+    Appended,
+    HardState,
+    PreVoteRequest,
+    PreVoteResponse,
+    RequestVote,
+    Vote,
+)
 from ostraka.model.events import Applied, Message, Wake
 from ostraka.model.ids import ORIGIN, Position
 from tests.consensus.raft.one_replica import ME, SETTINGS, Replica, at, log, only
@@ -21,7 +29,7 @@ OF_A_HIGHER_TERM = (
     Append(5, ORIGIN, (), 0, 0),
     Appended(5, False, 0, 0),
     Vote(5, False),
-    PreVote(5, False),
+    PreVoteResponse(5, False),
 )
 
 
@@ -176,53 +184,55 @@ def test_a_leader_ignores_candidates() -> None:
     assert (replica.role, replica.term) == ("leader", 4)
 
 
-# PreVote.
+# PreVoteResponse.
 
 
 def test_a_pre_vote_changes_nothing() -> None:
     """The terms of both servers stay the same, and the voter can still vote. (Thesis §9.6)"""
     replica = Replica(term=3)
     for peer in (2, 3, 4):
-        assert replica.hear(peer, AskPreVote(9, ORIGIN)) == [PreVote(9, True)], "several candidates may get one"
+        assert replica.hear(peer, PreVoteRequest(9, ORIGIN)) == [PreVoteResponse(9, True)], (
+            "several candidates may get one"
+        )
     assert (replica.term, replica.voted_for, replica.records) == (3, None, [])
 
 
 @pytest.mark.parametrize(
     ("mine", "ask", "granted"),
     [
-        ((1, 1), AskPreVote(4, Position(1, 2)), True),
-        ((1, 1), AskPreVote(4, Position(1, 1)), False),
-        ((1, 2), AskPreVote(4, Position(1, 5)), False),
-        ((1, 1), AskPreVote(2, Position(1, 2)), False),
+        ((1, 1), PreVoteRequest(4, Position(1, 2)), True),
+        ((1, 1), PreVoteRequest(4, Position(1, 1)), False),
+        ((1, 2), PreVoteRequest(4, Position(1, 5)), False),
+        ((1, 1), PreVoteRequest(2, Position(1, 2)), False),
     ],
 )
-def test_a_pre_vote_is_granted_as_a_vote_would_be(mine: Sequence[int], ask: AskPreVote, granted: bool) -> None:
+def test_a_pre_vote_is_granted_as_a_vote_would_be(mine: Sequence[int], ask: PreVoteRequest, granted: bool) -> None:
     """A pre-vote is granted if the candidate's log and term would be good enough for a vote. (Thesis §9.6)"""
     replica = Replica(mine, term=3)
-    answer = only(replica.hear(2, ask), PreVote)
-    assert answer == PreVote(ask.term if granted else 3, granted)
+    answer = only(replica.hear(2, ask), PreVoteResponse)
+    assert answer == PreVoteResponse(ask.term if granted else 3, granted)
 
 
 def test_a_follower_with_a_live_leader_refuses_a_pre_vote() -> None:
     """A server grants none until a baseline election timeout has passed without a leader. (Thesis §9.6)"""
     replica = Replica(term=3)
     replica.hear(2, Append(3, ORIGIN, (), 0, 0))
-    assert PreVote(4, True) not in replica.hear(3, AskPreVote(4, ORIGIN))
+    assert PreVoteResponse(4, True) not in replica.hear(3, PreVoteRequest(4, ORIGIN))
 
 
 def test_a_member_without_pre_votes_does_not_raise_its_term() -> None:
     """A server increments its term only once a majority would vote for it. (Thesis §9.6)"""
     replica = Replica(term=3)
     asked = replica.wake()
-    assert {to for to, message in asked if message == AskPreVote(4, ORIGIN)} == {2, 3, 4, 5}
-    replica.hear(2, PreVote(4, True))
-    replica.hear(2, PreVote(4, True))
-    replica.hear(3, PreVote(3, False))
+    assert {to for to, message in asked if message == PreVoteRequest(4, ORIGIN)} == {2, 3, 4, 5}
+    replica.hear(2, PreVoteResponse(4, True))
+    replica.hear(2, PreVoteResponse(4, True))
+    replica.hear(3, PreVoteResponse(3, False))
     assert (replica.role, replica.term) == ("pre-candidate", 3)
     replica.wake()
     assert replica.term == 3
-    replica.hear(2, PreVote(4, True))
-    replica.hear(4, PreVote(4, True))
+    replica.hear(2, PreVoteResponse(4, True))
+    replica.hear(4, PreVoteResponse(4, True))
     assert (replica.role, replica.term) == ("candidate", 4)
 
 
@@ -230,8 +240,8 @@ def test_a_pre_vote_for_another_term_counts_for_nothing() -> None:
     """An answer counts only for the term that the candidate has asked about. (Thesis §9.6)"""
     replica = Replica(term=3)
     replica.wake()
-    replica.hear(2, PreVote(3, True))
-    replica.hear(3, PreVote(3, True))
+    replica.hear(2, PreVoteResponse(3, True))
+    replica.hear(3, PreVoteResponse(3, True))
     assert (replica.role, replica.term) == ("pre-candidate", 3)
 
 
@@ -289,8 +299,8 @@ def test_a_candidates_own_vote_counts_once_it_is_saved() -> None:
     replica = Replica((1,), term=3)
     replica.wake()
     replica.slow = True
-    replica.hear(2, PreVote(4, True))
-    replica.hear(3, PreVote(4, True))
+    replica.hear(2, PreVoteResponse(4, True))
+    replica.hear(3, PreVoteResponse(4, True))
     assert replica.role == "candidate"
     replica.hear(2, Vote(4, True))
     replica.hear(3, Vote(4, True))
@@ -321,5 +331,5 @@ def test_a_candidate_without_majority_tries_again() -> None:
     replica.wake()
     assert replica.role in ("pre-candidate", "candidate")
     for peer in (2, 3):
-        replica.hear(peer, PreVote(replica.term + 1, True))
+        replica.hear(peer, PreVoteResponse(replica.term + 1, True))
     assert (replica.role, replica.term) == ("candidate", 5)

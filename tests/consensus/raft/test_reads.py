@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ostraka.consensus.raft.messages import Append, Appended, AskRead, PreVote, ReadAnswer, Vote
+from ostraka.consensus.raft.messages import Append, Appended, PreVoteResponse, ReadIndexRequest, ReadIndexResponse, Vote
 from ostraka.model.effects import Commit, Discarded, ReadAt, Rejected, Save, Why
 from ostraka.model.events import LinkDown, Read
 from ostraka.model.ids import ORIGIN, Position
@@ -79,10 +79,10 @@ def test_a_single_voter_confirms_itself() -> None:
 def test_a_followers_reads_of_one_turn_share_one_request() -> None:
     lone = following()
     lone.do(Read((1, 2)), Read((3,)))
-    ask = lone.said(AskRead)
-    lone.receive(2, ReadAnswer(1, ask.life, ask.number, 7))
+    ask = lone.said(ReadIndexRequest)
+    lone.receive(2, ReadIndexResponse(1, ask.life, ask.number, 7))
     assert lone.all(ReadAt) == [ReadAt((1, 2, 3), 7)]
-    lone.receive(2, ReadAnswer(1, ask.life, ask.number, 7))
+    lone.receive(2, ReadIndexResponse(1, ask.life, ask.number, 7))
     assert lone.all(Discarded) and not lone.all(ReadAt)
 
 
@@ -91,23 +91,23 @@ def test_an_answer_covers_earlier_requests_but_not_later_ones_or_those_of_other_
     asks = []
     for token in (1, 2, 3):
         lone.do(Read((token,)))
-        asks.append(lone.said(AskRead))
-    lone.receive(2, ReadAnswer(1, asks[1].life + 1, asks[1].number, 7))
+        asks.append(lone.said(ReadIndexRequest))
+    lone.receive(2, ReadIndexResponse(1, asks[1].life + 1, asks[1].number, 7))
     assert not lone.all(ReadAt), "the answer is for another life of this process"
-    lone.receive(2, ReadAnswer(1, asks[1].life, asks[1].number, 7))
+    lone.receive(2, ReadIndexResponse(1, asks[1].life, asks[1].number, 7))
     assert lone.all(ReadAt) == [ReadAt((1, 2), 7)]
 
 
 def test_an_unanswered_read_request_is_repeated_and_finally_rejected() -> None:
     lone = following()
     lone.do(Read((1,)))
-    first, asked = lone.said(AskRead), lone.now
+    first, asked = lone.said(ReadIndexRequest), lone.now
     numbers = {first.number}
     while not lone.all(Rejected):
         lone.wake()
         lone.receive(2, Append(1, ORIGIN, (), 0, 0))
         lone.do()
-        numbers |= {send.message.number for send in lone.sends(AskRead)}  # type: ignore[attr-defined]
+        numbers |= {send.message.number for send in lone.sends(ReadIndexRequest)}  # type: ignore[attr-defined]
         if lone.now >= asked + 5 * lone.settings.election_timeout:
             break
     assert lone.now == asked + 5 * lone.settings.election_timeout and not lone.replica.pending.reads
@@ -116,31 +116,31 @@ def test_an_unanswered_read_request_is_repeated_and_finally_rejected() -> None:
 def test_a_new_leader_is_asked_at_once() -> None:
     lone = following()
     lone.do(Read((1,)))
-    before = lone.said(AskRead)
+    before = lone.said(ReadIndexRequest)
     lone.receive(3, Append(2, ORIGIN, (), 0, 0))
-    (send,) = lone.sends(AskRead)
-    after = lone.said(AskRead)
+    (send,) = lone.sends(ReadIndexRequest)
+    after = lone.said(ReadIndexRequest)
     assert send.to == (3,) and after.term == 2 and after.number > before.number
-    lone.receive(2, ReadAnswer(2, before.life, before.number, 5))
+    lone.receive(2, ReadIndexResponse(2, before.life, before.number, 5))
     assert not lone.all(ReadAt)
-    lone.receive(3, ReadAnswer(2, after.life, after.number, 6))
+    lone.receive(3, ReadIndexResponse(2, after.life, after.number, 6))
     assert lone.all(ReadAt) == [ReadAt((1,), 6)]
 
 
 def test_with_three_members_a_followers_read_request_needs_no_round() -> None:
     lone = Lone().lead()
-    lone.receive(2, AskRead(1, 77, 4))
-    (send,) = lone.sends(ReadAnswer)
-    assert send.to == (2,) and send.message == ReadAnswer(1, 77, 4, 1) and not lone.sends(Append)
+    lone.receive(2, ReadIndexRequest(1, 77, 4))
+    (send,) = lone.sends(ReadIndexResponse)
+    assert send.to == (2,) and send.message == ReadIndexResponse(1, 77, 4, 1) and not lone.sends(Append)
 
 
 def test_a_read_request_of_an_earlier_term_confirms_nothing() -> None:
     """The sender may have voted for another leader since it asked in term 0."""
     lone = Lone().lead()
-    lone.receive(2, AskRead(0, 77, 4))
-    assert not lone.sends(ReadAnswer) and lone.said(Append).round == 1
+    lone.receive(2, ReadIndexRequest(0, 77, 4))
+    assert not lone.sends(ReadIndexResponse) and lone.said(Append).round == 1
     lone.acknowledge(3, round_=1)
-    assert lone.said(ReadAnswer) == ReadAnswer(1, 77, 4, 1)
+    assert lone.said(ReadIndexResponse) == ReadIndexResponse(1, 77, 4, 1)
 
 
 def test_a_follower_learns_the_commit_index_with_the_answer() -> None:
@@ -149,16 +149,16 @@ def test_a_follower_learns_the_commit_index_with_the_answer() -> None:
     lone.receive(2, Append(1, Position(1, 2), entries(1, 1, 1)[2:], 1, 0))
     lone.save()
     lone.do(Read((1,)))
-    ask = lone.said(AskRead)
-    lone.receive(2, ReadAnswer(1, ask.life, ask.number, 3))
+    ask = lone.said(ReadIndexRequest)
+    lone.receive(2, ReadIndexResponse(1, ask.life, ask.number, 3))
     assert [entry.index for commit in lone.all(Commit) for entry in commit.entries] == [2, 3]
 
     lone = Lone(logged(1, 1, 1))
     lone.receive(2, Append(2, Position(1, 1), (), 1, 0))
     lone.save()
     lone.do(Read((1,)))
-    ask = lone.said(AskRead)
-    lone.receive(2, ReadAnswer(2, ask.life, ask.number, 2))
+    ask = lone.said(ReadIndexRequest)
+    lone.receive(2, ReadIndexResponse(2, ask.life, ask.number, 2))
     assert lone.replica.commit == 1, "the leader may have another entry 2"
     lone.receive(2, Append(2, Position(1, 1), (Entry(2, 2, 9),), 1, 0))
     assert lone.replica.commit == 2, "the earlier answer counts once the entry is there"
@@ -167,28 +167,28 @@ def test_a_follower_learns_the_commit_index_with_the_answer() -> None:
 def test_the_leader_of_five_answers_followers_by_rounds_like_itself() -> None:
     lone = Lone(members=Members((1, 2, 3, 4, 5)))
     lone.wake()
-    lone.receive(2, PreVote(1, True))
-    lone.receive(3, PreVote(1, True))
+    lone.receive(2, PreVoteResponse(1, True))
+    lone.receive(3, PreVoteResponse(1, True))
     lone.save()
     lone.receive(2, Vote(1, True))
     lone.receive(3, Vote(1, True))
     lone.save()
     lone.acknowledge(2, 3)
-    lone.receive(2, AskRead(1, 77, 4))
-    lone.receive(3, AskRead(1, 88, 9))
+    lone.receive(2, ReadIndexRequest(1, 77, 4))
+    lone.receive(3, ReadIndexRequest(1, 88, 9))
     lone.acknowledge(3, 4, round_=1)
-    (send,) = lone.sends(ReadAnswer)
-    assert send.to == (2,) and send.message == ReadAnswer(1, 77, 4, 1)
+    (send,) = lone.sends(ReadIndexResponse)
+    assert send.to == (2,) and send.message == ReadIndexResponse(1, 77, 4, 1)
     lone.acknowledge(3, 4, round_=2)
-    (send,) = lone.sends(ReadAnswer)
-    assert send.to == (3,) and send.message == ReadAnswer(1, 88, 9, 1)
+    (send,) = lone.sends(ReadIndexResponse)
+    assert send.to == (3,) and send.message == ReadIndexResponse(1, 88, 9, 1)
 
 
 def test_reads_of_a_deposed_leader_are_asked_of_the_next() -> None:
     lone = Lone().lead()
     lone.do(Read((1,)))
     lone.receive(3, Append(2, ORIGIN, (), 0, 0))
-    assert [send.to for send in lone.sends(AskRead)] == [(3,)]
+    assert [send.to for send in lone.sends(ReadIndexRequest)] == [(3,)]
     assert not lone.all(Rejected)
 
 

@@ -92,7 +92,7 @@ def forgets_its_vote(patch: Patch) -> None:
 
 
 def votes_for_every_candidate(patch: Patch) -> None:
-    for name, message in (("on_request_vote", messages.RequestVote), ("on_ask_pre_vote", messages.AskPreVote)):
+    for name, message in (("on_request_vote", messages.RequestVote), ("on_pre_vote_request", messages.PreVoteRequest)):
         rewrite(patch, election, name, " and ask.last >= replica.log.last", "")
         patch.setitem(ON_MESSAGE, message, getattr(election, name))
 
@@ -157,7 +157,7 @@ def denies_possible_executions(patch: Patch) -> None:
 
 
 def votes_before_log_recovery(patch: Patch) -> None:
-    for name, message in (("on_request_vote", messages.RequestVote), ("on_ask_pre_vote", messages.AskPreVote)):
+    for name, message in (("on_request_vote", messages.RequestVote), ("on_pre_vote_request", messages.PreVoteRequest)):
         rewrite(patch, election, name, " and replica.recovery is None", "")
         patch.setitem(ON_MESSAGE, message, getattr(election, name))
 

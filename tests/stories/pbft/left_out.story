@@ -2,7 +2,7 @@
 engine pbft
 nodes 4
 settings linger=0
-hide saves discards losses Prepare Commit Report AskEntries
+hide saves discards losses Prepare Commit Report EntriesRequest
 
 only 1 2 3
 propose 1 a

@@ -2,7 +2,7 @@
 engine pbft
 nodes 5
 settings linger=0 checkpoint_every=2 tail=0 compact_every=1
-hide Report discards PrePrepare Prepare Commit Forward saves ChangeRequest losses Checkpoint ViewChange NewView AskEntries snapshots roles
+hide Report discards PrePrepare Prepare Commit Forward saves ChangeRequest losses Checkpoint ViewChange NewView EntriesRequest snapshots roles
 
 flush 1
 flush 2

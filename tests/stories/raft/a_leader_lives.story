@@ -13,11 +13,11 @@ campaign 3
 role 3
 ---
 n3 follower → pre-candidate, term 1
-n3 → n1 AskPreVote(term=2, last=1.1)
-n3 → n2 AskPreVote(term=2, last=1.1)
-n1 → n3 PreVote(term=1, granted=False)
+n3 → n1 PreVoteRequest(term=2, last=1.1)
+n3 → n2 PreVoteRequest(term=2, last=1.1)
+n1 → n3 PreVoteResponse(term=1, granted=False)
 n3 discards, from n1: not a pre-vote for this campaign
-n2 → n3 PreVote(term=2, granted=True)
+n2 → n3 PreVoteResponse(term=2, granted=True)
 n3 pre-candidate → candidate, term 2
 n3: candidate, term 2
 
@@ -49,11 +49,11 @@ n3 → n1 Appended(term=2, ok=False, match=1, round=0)
 n1 leader → follower, term 2
 n1 discards, from n3: an answer to another term's leader
 n1 follower → pre-candidate, term 2
-n1 → n2 AskPreVote(term=3, last=1.1)
-n1 → n3 AskPreVote(term=3, last=1.1)
-n2 → n1 PreVote(term=3, granted=True)
+n1 → n2 PreVoteRequest(term=3, last=1.1)
+n1 → n3 PreVoteRequest(term=3, last=1.1)
+n2 → n1 PreVoteResponse(term=3, granted=True)
 n1 pre-candidate → candidate, term 3
-n3 → n1 PreVote(term=3, granted=True)
+n3 → n1 PreVoteResponse(term=3, granted=True)
 n1 discards, from n3: not a pre-vote for this campaign
 n1 → n2 RequestVote(term=3, last=1.1)
 n2 follower, term 3

@@ -3,7 +3,7 @@
 # committed. (Thesis §4.2.1, Figure 4.4)
 nodes 3
 spare 1
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 propose 1 a

@@ -20,8 +20,8 @@ role 3
 ---
 n1 crashes
 n2 follower → pre-candidate, term 1
-n2 → n3 AskPreVote(term=2, last=1.2)
-n3 → n2 PreVote(term=2, granted=True)
+n2 → n3 PreVoteRequest(term=2, last=1.2)
+n3 → n2 PreVoteResponse(term=2, granted=True)
 n2 pre-candidate → candidate, term 2
 n2 → n3 RequestVote(term=2, last=1.2)
 n3 follower, term 2
@@ -30,8 +30,8 @@ n2 candidate → leader, term 2
 n2 crashes
 n2 starts
 n2 follower → pre-candidate, term 2
-n2 → n3 AskPreVote(term=3, last=2.3)
-n3 → n2 PreVote(term=3, granted=True)
+n2 → n3 PreVoteRequest(term=3, last=2.3)
+n3 → n2 PreVoteResponse(term=3, granted=True)
 n2 pre-candidate → candidate, term 3
 n2 → n3 RequestVote(term=3, last=2.3)
 n3 follower, term 3
@@ -46,8 +46,8 @@ campaign 1
 role 1
 ---
 n1 follower → pre-candidate, term 1
-n1 → n3 AskPreVote(term=2, last=1.3)
-n3 → n1 PreVote(term=3, granted=False)
+n1 → n3 PreVoteRequest(term=2, last=1.3)
+n3 → n1 PreVoteResponse(term=3, granted=False)
 n1 pre-candidate → follower, term 3
 n1: follower, term 3
 
@@ -55,8 +55,8 @@ campaign 1
 role 1
 ---
 n1 follower → pre-candidate, term 3
-n1 → n3 AskPreVote(term=4, last=1.3)
-n3 → n1 PreVote(term=4, granted=True)
+n1 → n3 PreVoteRequest(term=4, last=1.3)
+n3 → n1 PreVoteResponse(term=4, granted=True)
 n1 pre-candidate → candidate, term 4
 n1 → n3 RequestVote(term=4, last=1.3)
 n3 follower, term 4

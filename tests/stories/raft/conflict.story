@@ -1,6 +1,6 @@
 # An isolated leader still appends entries for a while. The log of its successor replaces them. (§5.3)
 nodes 3
-hide losses AskPreVote PreVote discards saves
+hide losses PreVoteRequest PreVoteResponse discards saves
 
 elect 1
 

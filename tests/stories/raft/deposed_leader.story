@@ -1,7 +1,7 @@
 # n1 led term 1, and its last message to n3 is late. n2 leads term 2, and has committed another entry with n3 at the
 # same index. n3 refuses n1's entry, and tells n1 the new term. (§5.1; Figure 2, AppendEntries 1)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves losses
 
 elect 1
 heartbeat 1

@@ -19,16 +19,16 @@ advance 1500
 role 3
 ---
 n3 follower → pre-candidate, term 1
-n3 → n1 AskPreVote(term=2, last=1.1)
-n3 → n2 AskPreVote(term=2, last=1.1)
-n1 → n3 PreVote(term=1, granted=False)
+n3 → n1 PreVoteRequest(term=2, last=1.1)
+n3 → n2 PreVoteRequest(term=2, last=1.1)
+n1 → n3 PreVoteResponse(term=1, granted=False)
 n3 discards, from n1: not a pre-vote for this campaign
-n2 → n3 PreVote(term=1, granted=False)
+n2 → n3 PreVoteResponse(term=1, granted=False)
 n3 discards, from n2: not a pre-vote for this campaign
 n3: pre-candidate, term 1
 
 # Later requests get none either.
-hide AskPreVote PreVote discards
+hide PreVoteRequest PreVoteResponse discards
 advance 60000
 role 1 2 3
 ---

@@ -6,12 +6,12 @@ hide discards
 advance 1150
 ---
 n1 follower → pre-candidate, term 0
-n1 → n2 AskPreVote(term=1, last=0.0)
-n1 → n3 AskPreVote(term=1, last=0.0)
-n2 → n1 PreVote(term=1, granted=True)
+n1 → n2 PreVoteRequest(term=1, last=0.0)
+n1 → n3 PreVoteRequest(term=1, last=0.0)
+n2 → n1 PreVoteResponse(term=1, granted=True)
 n1 pre-candidate → candidate, term 1
 n1 saved HardState(term=1, voted_for=1)
-n3 → n1 PreVote(term=1, granted=True)
+n3 → n1 PreVoteResponse(term=1, granted=True)
 n1 → n2 RequestVote(term=1, last=0.0)
 n2 follower, term 1
 n2 saved HardState(term=1, voted_for=None)

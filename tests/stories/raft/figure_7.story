@@ -10,7 +10,7 @@ past 5: 1 1 1 4 4 5 5 6 6 6 7 7
 past 6: 1 1 1 4 4 4 4
 past 7: 1 1 1 2 2 2 3 3 3 3 3
 past term 7
-hide AskPreVote PreVote saves discards commits
+hide PreVoteRequest PreVoteResponse saves discards commits
 
 # (a), (b), (e) and (f) vote for n1. (c) and (d) have longer logs and refuse. Their votes aren't needed.
 hold Append

@@ -2,7 +2,7 @@
 # counting copies. Here each message carries one entry, so that "a" can spread without the entries after it. (§5.4.2)
 nodes 5
 settings max_append=1
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 

@@ -2,7 +2,7 @@
 # entry is committed by counting, and "a" with it. n5 can't win any more. (§5.4.2)
 nodes 5
 settings max_append=1
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 
@@ -55,7 +55,7 @@ drop
 crash 1
 start 5
 only 2 3 4 5
-show AskPreVote PreVote
+show PreVoteRequest PreVoteResponse
 nearly_time_out 2
 nearly_time_out 3
 nearly_time_out 4
@@ -65,18 +65,18 @@ role 5
 ---
 n1 crashes
 n5 follower → pre-candidate, term 2
-n5 → n2 AskPreVote(term=3, last=2.2)
-n5 → n3 AskPreVote(term=3, last=2.2)
-n5 → n4 AskPreVote(term=3, last=2.2)
-n2 → n5 PreVote(term=3, granted=False)
+n5 → n2 PreVoteRequest(term=3, last=2.2)
+n5 → n3 PreVoteRequest(term=3, last=2.2)
+n5 → n4 PreVoteRequest(term=3, last=2.2)
+n2 → n5 PreVoteResponse(term=3, granted=False)
 n5 pre-candidate → follower, term 3
-n3 → n5 PreVote(term=3, granted=False)
-n4 → n5 PreVote(term=3, granted=True)
+n3 → n5 PreVoteResponse(term=3, granted=False)
+n4 → n5 PreVoteResponse(term=3, granted=True)
 n5 follower → pre-candidate, term 3
-n5 → n2 AskPreVote(term=4, last=2.2)
-n5 → n3 AskPreVote(term=4, last=2.2)
-n5 → n4 AskPreVote(term=4, last=2.2)
-n2 → n5 PreVote(term=3, granted=False)
-n3 → n5 PreVote(term=3, granted=False)
-n4 → n5 PreVote(term=4, granted=True)
+n5 → n2 PreVoteRequest(term=4, last=2.2)
+n5 → n3 PreVoteRequest(term=4, last=2.2)
+n5 → n4 PreVoteRequest(term=4, last=2.2)
+n2 → n5 PreVoteResponse(term=3, granted=False)
+n3 → n5 PreVoteResponse(term=3, granted=False)
+n4 → n5 PreVoteResponse(term=4, granted=True)
 n5: pre-candidate, term 3

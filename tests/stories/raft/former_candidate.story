@@ -6,17 +6,17 @@ past 2: 1 1
 past 3: 1
 past 4: 1
 past 5: 1
-hide AskPreVote PreVote saves commits discards losses
+hide PreVoteRequest PreVoteResponse saves commits discards losses
 
 # n1, n2 and n3 time out at once, and n4 and n5 would vote for each of them.
-hold AskPreVote
+hold PreVoteRequest
 campaign 1
 campaign 2
 campaign 3
 hold RequestVote
-deliver AskPreVote to 4
-deliver AskPreVote to 5
-drop AskPreVote
+deliver PreVoteRequest to 4
+deliver PreVoteRequest to 5
+drop PreVoteRequest
 ---
 n1 follower → pre-candidate, term 1
 n2 follower → pre-candidate, term 1

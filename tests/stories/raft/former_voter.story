@@ -1,14 +1,14 @@
 # n3 voted for n1, which leads term 1, but n3 doesn't hear it. n3 times out, and asks for pre-votes, still in the same
 # term. n2, another candidate of that term, gets no second vote from n3. (§5.2; thesis §9.6)
 nodes 3
-hide AskPreVote PreVote saves commits discards losses
+hide PreVoteRequest PreVoteResponse saves commits discards losses
 
-hold AskPreVote
+hold PreVoteRequest
 campaign 1
 campaign 2
 hold RequestVote
-deliver AskPreVote to 3
-drop AskPreVote
+deliver PreVoteRequest to 3
+drop PreVoteRequest
 ---
 n1 follower → pre-candidate, term 0
 n2 follower → pre-candidate, term 0
@@ -26,7 +26,7 @@ n1 candidate → leader, term 1
 n1: leader, term 1
 
 campaign 3
-drop AskPreVote
+drop PreVoteRequest
 role 3
 ---
 n3 follower → pre-candidate, term 1

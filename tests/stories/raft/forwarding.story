@@ -1,7 +1,7 @@
 # A client calls n2, which is not the leader. n2 forwards the request to n1, and n1 tells n2 at once when it is
 # committed.
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves
 
 elect 1
 

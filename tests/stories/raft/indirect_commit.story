@@ -2,7 +2,7 @@
 # one of its own. n2's log ends with a later term than the committed entry, but n2 can't commit its own entry, and takes
 # n1's in the end. (§5.4.2)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 

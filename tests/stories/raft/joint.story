@@ -2,7 +2,7 @@
 # change, a commit needs a majority of the old voters and a majority of the new ones. (§6)
 nodes 3
 spare 2
-hide AskPreVote PreVote RequestVote Vote saves discards Appended
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards Appended
 
 elect 1
 change 1 1 2 3 learning 4 5

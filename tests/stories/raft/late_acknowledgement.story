@@ -3,7 +3,7 @@
 # ignores them. (§5.1)
 nodes 5
 settings linger=0
-hide AskPreVote PreVote RequestVote Vote saves losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves losses
 
 elect 1
 heartbeat 1

@@ -2,7 +2,7 @@
 # removed, and n2 has acknowledged the later ones. (§5.3; Figure 2, AppendEntries 3)
 nodes 5
 settings linger=0
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 heartbeat 1

@@ -1,7 +1,7 @@
 # n1's campaign of term 1 failed, because the votes were late. They arrive during its campaign of term 2, and are
 # ignored: n2 and n3 may have voted for another candidate in term 2. (§5.2)
 nodes 5
-hide AskPreVote PreVote saves
+hide PreVoteRequest PreVoteResponse saves
 
 hold Vote
 campaign 1

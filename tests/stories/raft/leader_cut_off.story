@@ -1,7 +1,7 @@
 # n1 is cut off from the others without knowing it. For an election timeout it still acts as leader. Then it steps down,
 # so that its callers ask another member. Its term stays. (Thesis §6.2)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 heartbeat 1

@@ -1,7 +1,7 @@
 # n1 transfers its leadership to n2, which lacks an entry. First n2 gets the entry, then n1 tells it to campaign. n3
 # votes for n2 although it has just heard from n1. (Thesis §3.10)
 nodes 3
-hide AskPreVote PreVote saves discards
+hide PreVoteRequest PreVoteResponse saves discards
 
 elect 1
 

@@ -1,7 +1,7 @@
 # n1 is asked to transfer its leadership to n3, which does not answer. In the meantime n1 accepts no requests. After an
 # election timeout it gives up, and serves requests again. (Thesis §3.10)
 nodes 3
-hide Append Appended AskPreVote PreVote RequestVote Vote saves discards commits
+hide Append Appended PreVoteRequest PreVoteResponse RequestVote Vote saves discards commits
 
 elect 1
 heartbeat 1

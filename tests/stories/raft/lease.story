@@ -2,7 +2,7 @@
 # none of them before the lease is over by its own clock. (LeaseGuard)
 nodes 3
 settings lease=5000000000
-hide AskPreVote PreVote RequestVote Vote discards saves losses TimeoutNow Appended Append
+hide PreVoteRequest PreVoteResponse RequestVote Vote discards saves losses TimeoutNow Appended Append
 
 elect 1
 

@@ -5,7 +5,7 @@ past 1: 1 2 2 2 4 4 4 6 6 6 8 8
 past 2: 1 3 3 3 5 5 5 7 7 7 9
 past 3: 1
 past term 9
-hide AskPreVote PreVote RequestVote Vote saves commits discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves commits discards losses
 
 # n2's last entry is of term 9: it wins.
 elect 2

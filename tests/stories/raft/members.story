@@ -2,7 +2,7 @@
 # caught up, it becomes a voter by a second configuration. (Raft §6, thesis §4.2.1)
 nodes 3
 spare 1
-hide AskPreVote PreVote RequestVote Vote saves discards
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards
 
 elect 1
 propose 1 a

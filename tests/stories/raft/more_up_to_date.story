@@ -3,7 +3,7 @@
 # committed it. (Figure 8; invariants.MoreUpToDateCorrect)
 nodes 5
 settings max_append=1
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 
@@ -98,7 +98,7 @@ crash 1
 drop
 start 5
 heal
-show PreVote AskPreVote
+show PreVoteResponse PreVoteRequest
 nearly_time_out 2
 nearly_time_out 3
 nearly_time_out 4
@@ -109,19 +109,19 @@ committed 4
 ---
 n1 crashes
 n5 follower → pre-candidate, term 2
-n5 → n2 AskPreVote(term=3, last=2.2)
-n5 → n3 AskPreVote(term=3, last=2.2)
-n5 → n4 AskPreVote(term=3, last=2.2)
-n2 → n5 PreVote(term=3, granted=False)
+n5 → n2 PreVoteRequest(term=3, last=2.2)
+n5 → n3 PreVoteRequest(term=3, last=2.2)
+n5 → n4 PreVoteRequest(term=3, last=2.2)
+n2 → n5 PreVoteResponse(term=3, granted=False)
 n5 pre-candidate → follower, term 3
-n3 → n5 PreVote(term=3, granted=False)
-n4 → n5 PreVote(term=3, granted=False)
+n3 → n5 PreVoteResponse(term=3, granted=False)
+n4 → n5 PreVoteResponse(term=3, granted=False)
 n5 follower → pre-candidate, term 3
-n5 → n2 AskPreVote(term=4, last=2.2)
-n5 → n3 AskPreVote(term=4, last=2.2)
-n5 → n4 AskPreVote(term=4, last=2.2)
-n2 → n5 PreVote(term=3, granted=False)
-n3 → n5 PreVote(term=3, granted=False)
-n4 → n5 PreVote(term=4, granted=True)
+n5 → n2 PreVoteRequest(term=4, last=2.2)
+n5 → n3 PreVoteRequest(term=4, last=2.2)
+n5 → n4 PreVoteRequest(term=4, last=2.2)
+n2 → n5 PreVoteResponse(term=3, granted=False)
+n3 → n5 PreVoteResponse(term=3, granted=False)
+n4 → n5 PreVoteResponse(term=4, granted=True)
 n5: pre-candidate, term 3
 n4: 2

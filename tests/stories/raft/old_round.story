@@ -1,7 +1,7 @@
 # A read is not confirmed by the acknowledgement of a round that began before the read: n1 may have been deposed in
 # between. (Thesis §6.4)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 heartbeat 1
@@ -50,12 +50,12 @@ n1 leader → follower, term 2
 n2 → n3 Append(term=2, prev=2.3, entries=[], commit=3, round=0)
 n3 commits 2.3 "new"
 n1 → n2 Appended(term=2, ok=True, match=1, round=0)
-n1 → n2 AskRead(term=2, number=3)
+n1 → n2 ReadIndexRequest(term=2, number=3)
 n3 → n2 Appended(term=2, ok=True, match=3, round=0)
 n2 → n1 Append(term=2, prev=1.1, entries=[2.2 noop, 2.3 "new"], commit=3, round=0)
 n1 commits 2.2 noop
 n1 commits 2.3 "new"
-n2 → n1 ReadAnswer(term=2, number=3, index=3)
+n2 → n1 ReadIndexResponse(term=2, number=3, index=3)
 n1 read: sees new
 n1 → n2 Appended(term=2, ok=True, match=3, round=0)
 n2 → n1 Append(term=2, prev=2.3, entries=[], commit=3, round=0)

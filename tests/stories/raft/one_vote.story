@@ -1,12 +1,12 @@
 # A vote must survive a crash, so it is saved before it is sent. (§5.2; Figure 2, persistent state)
 nodes 3
-hide Append Appended AskPreVote PreVote discards
+hide Append Appended PreVoteRequest PreVoteResponse discards
 
-hold PreVote
+hold PreVoteResponse
 hold RequestVote
 campaign 1
 campaign 2
-deliver PreVote
+deliver PreVoteResponse
 ---
 n1 follower → pre-candidate, term 0
 n2 follower → pre-candidate, term 0

@@ -12,10 +12,10 @@ role 1 2 3
 ---
 n1 leader → follower, term 1
 n2 follower → pre-candidate, term 1
-n2 → n1 AskPreVote(term=2, last=1.1)
-n2 → n3 AskPreVote(term=2, last=1.1)
-n1 → n2 PreVote(term=2, granted=True) is lost
-n3 → n2 PreVote(term=2, granted=True)
+n2 → n1 PreVoteRequest(term=2, last=1.1)
+n2 → n3 PreVoteRequest(term=2, last=1.1)
+n1 → n2 PreVoteResponse(term=2, granted=True) is lost
+n3 → n2 PreVoteResponse(term=2, granted=True)
 n2 pre-candidate → candidate, term 2
 n2 → n1 RequestVote(term=2, last=1.1)
 n1 follower, term 2

@@ -7,7 +7,7 @@ past 2: 1 1 1
 past 3: 1 1
 past term 1
 settings max_append=1
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 # n1 leads term 2, and commits its no-op and "new" with n3.
 only 1 3

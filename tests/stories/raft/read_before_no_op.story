@@ -1,7 +1,7 @@
 # "a" is committed, but n2, the next leader, doesn't know that. It must not answer a read before an entry of its own
 # term is committed, even if a majority confirms at once that it leads. (§8; thesis §6.4, step 1)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 propose 1 a

@@ -1,6 +1,6 @@
 # A read needs no log entry, but the leader must confirm that it still leads. (§8; thesis §6.4)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves losses
 
 elect 1
 propose 1 a
@@ -19,8 +19,8 @@ n3 → n1 Appended(term=1, ok=True, match=2, round=1)
 # in the leader's term when the question arrives, so no other leader was elected before it was sent: no round is needed.
 read 3
 ---
-n3 → n1 AskRead(term=1, number=1)
-n1 → n3 ReadAnswer(term=1, number=1, index=2)
+n3 → n1 ReadIndexRequest(term=1, number=1)
+n1 → n3 ReadIndexResponse(term=1, number=1, index=2)
 n3 read: sees a
 
 # n1 is cut off. It can't confirm that it leads, and gives no answer.
@@ -56,17 +56,17 @@ n1 leader → follower, term 2
 n2 → n3 Append(term=2, prev=2.4, entries=[], commit=4, round=0)
 n3 commits 2.4 "b"
 n1 → n2 Appended(term=2, ok=True, match=2, round=0)
-n1 → n2 AskRead(term=2, number=3)
+n1 → n2 ReadIndexRequest(term=2, number=3)
 n3 → n2 Appended(term=2, ok=True, match=4, round=0)
 n2 → n1 Append(term=2, prev=1.2, entries=[2.3 noop, 2.4 "b"], commit=4, round=0)
 n1 commits 2.3 noop
 n1 commits 2.4 "b"
-n2 → n1 ReadAnswer(term=2, number=3, index=4)
+n2 → n1 ReadIndexResponse(term=2, number=3, index=4)
 n1 read: sees a b
 n1 → n2 Appended(term=2, ok=True, match=4, round=0)
 
 read 1
 ---
-n1 → n2 AskRead(term=2, number=4)
-n2 → n1 ReadAnswer(term=2, number=4, index=4)
+n1 → n2 ReadIndexRequest(term=2, number=4)
+n2 → n1 ReadIndexResponse(term=2, number=4, index=4)
 n1 read: sees a b

@@ -1,6 +1,6 @@
 # n3 is removed while its acknowledgement is on its way. That no longer counts: the entry needs both n1 and n2. (§6)
 nodes 3
-hide AskPreVote PreVote RequestVote Vote saves losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves losses
 
 elect 1
 heartbeat 1

@@ -1,7 +1,7 @@
 # Acknowledgements arrive out of order. matchIndex only grows: an earlier one that arrives late changes nothing. (Figure 2)
 nodes 5
 settings linger=0
-hide AskPreVote PreVote RequestVote Vote saves losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves losses
 
 elect 1
 heartbeat 1

@@ -5,7 +5,7 @@ past 1: 1 1 1 3 3 5 5
 past 2: 1 1 1 2 2 4 4 4
 past 3: 1 1 1 3 3 5 5
 past term 5
-hide AskPreVote PreVote RequestVote Vote saves commits
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves commits
 
 only 1 3
 elect 1

@@ -9,27 +9,27 @@ only 1 2
 advance 1350
 ---
 n3 follower → pre-candidate, term 1
-n3 → n1 AskPreVote(term=2, last=1.1) is lost
-n3 → n2 AskPreVote(term=2, last=1.1) is lost
+n3 → n1 PreVoteRequest(term=2, last=1.1) is lost
+n3 → n2 PreVoteRequest(term=2, last=1.1) is lost
 
-hide AskPreVote
+hide PreVoteRequest
 advance 10000
 role 1 3
 ---
 n1: leader, term 1
 n3: pre-candidate, term 1
 
-show AskPreVote
+show PreVoteRequest
 
 # n3 is back, and asks the others before it hears the leader. They hear n1, and refuse.
 heal
 campaign 3
 ---
-n3 → n1 AskPreVote(term=2, last=1.1)
-n3 → n2 AskPreVote(term=2, last=1.1)
-n1 → n3 PreVote(term=1, granted=False)
+n3 → n1 PreVoteRequest(term=2, last=1.1)
+n3 → n2 PreVoteRequest(term=2, last=1.1)
+n1 → n3 PreVoteResponse(term=1, granted=False)
 n3 discards, from n1: not a pre-vote for this campaign
-n2 → n3 PreVote(term=1, granted=False)
+n2 → n3 PreVoteResponse(term=1, granted=False)
 n3 discards, from n2: not a pre-vote for this campaign
 
 heartbeat 1

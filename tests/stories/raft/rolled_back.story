@@ -2,7 +2,7 @@
 # invalid: a configuration counts only while its entry is in the log. (§6; thesis §4.1)
 nodes 3
 spare 1
-hide AskPreVote PreVote RequestVote Vote saves discards losses
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses
 
 elect 1
 heartbeat 1

@@ -3,7 +3,7 @@
 # majority of five and n2's of three might have no member in common. So n2 waits for its no-op.
 nodes 4
 spare 1
-hide AskPreVote PreVote RequestVote Vote saves discards losses Appended
+hide PreVoteRequest PreVoteResponse RequestVote Vote saves discards losses Appended
 
 elect 1
 change 1 1 2 3 4 learning 5

@@ -2,7 +2,7 @@
 # restart needs. n3 is disconnected for a while. First n1 can read the missing entries from its disk. (Raft §5.3, §7)
 nodes 3
 settings max_held=1 tail=3 compact_every=1 linger=0
-hide AskPreVote PreVote RequestVote Vote discards saves losses Appended commits answers
+hide PreVoteRequest PreVoteResponse RequestVote Vote discards saves losses Appended commits answers
 
 elect 1
 

@@ -1,13 +1,13 @@
 # Four nodes and two candidates with two votes each: no candidate wins the term. (§5.2)
 nodes 4
-hide Append Appended AskPreVote PreVote saves discards
+hide Append Appended PreVoteRequest PreVoteResponse saves discards
 
 # Both time out before they hear of each other.
-hold PreVote
+hold PreVoteResponse
 hold RequestVote
 campaign 1
 campaign 2
-deliver PreVote
+deliver PreVoteResponse
 ---
 n1 follower → pre-candidate, term 0
 n2 follower → pre-candidate, term 0

@@ -20,8 +20,8 @@ role 3
 ---
 n1 crashes
 n3 follower → pre-candidate, term 1
-n3 → n2 AskPreVote(term=2, last=1.1)
-n2 → n3 PreVote(term=1, granted=False)
+n3 → n2 PreVoteRequest(term=2, last=1.1)
+n2 → n3 PreVoteResponse(term=1, granted=False)
 n3: pre-candidate, term 1
 
 # n2 is elected, and n3 gets the missing entry.
@@ -30,8 +30,8 @@ heartbeat 2
 log 2 3
 ---
 n2 follower → pre-candidate, term 1
-n2 → n3 AskPreVote(term=2, last=1.2)
-n3 → n2 PreVote(term=2, granted=True)
+n2 → n3 PreVoteRequest(term=2, last=1.2)
+n3 → n2 PreVoteResponse(term=2, granted=True)
 n2 pre-candidate → candidate, term 2
 n2 → n3 RequestVote(term=2, last=1.2)
 n3 pre-candidate → follower, term 2

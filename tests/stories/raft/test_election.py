@@ -257,7 +257,7 @@ def test_a_candidate_that_crashes_before_its_vote_is_saved_may_vote_for_another(
     assert s.role(2) == "leader"
 
 
-@pytest.mark.parametrize("late", ["Vote", "PreVote"])
+@pytest.mark.parametrize("late", ["Vote", "PreVoteResponse"])
 def test_late_votes_of_an_earlier_term_are_ignored(late: str) -> None:
     """n1's campaign in term 1 failed. The votes for it arrive during its campaign in term 2."""
     s = Story(nodes=5)

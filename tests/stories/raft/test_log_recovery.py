@@ -51,7 +51,7 @@ def test_a_node_in_log_recovery_does_not_campaign() -> None:
     s = story_with_a_damaged_log()
     s.only(2, 3)
     s.advance(20_000)
-    assert s.said("n2 → n3 AskPreVote") == 0 and s.said("n2 → n3 AnnounceLogRecovery") > 0
+    assert s.said("n2 → n3 PreVoteRequest") == 0 and s.said("n2 → n3 AnnounceLogRecovery") > 0
 
 
 def test_log_recovery_goes_on_after_a_crash() -> None:

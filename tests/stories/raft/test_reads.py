@@ -204,7 +204,7 @@ def test_a_read_through_a_deposed_leader_is_not_stale() -> None:
 def test_a_read_whose_question_is_lost_ends() -> None:
     s = Story(nodes=3)
     s.elect(1)
-    s.lose("AskRead")
+    s.lose("ReadIndexRequest")
     token = s.read(2)
     s.advance(10_000)
     assert (s.answer(token) or "").startswith(("rejected", "lost"))
@@ -213,19 +213,19 @@ def test_a_read_whose_question_is_lost_ends() -> None:
 def test_a_duplicated_answer_ends_a_read_once() -> None:
     s = Story(nodes=3)
     s.elect(1)
-    s.hold("ReadAnswer")
+    s.hold("ReadIndexResponse")
     token = s.read(2)
     s.settle()
-    s.deliver("ReadAnswer", keep=True)
+    s.deliver("ReadIndexResponse", keep=True)
     s.settle()
     assert s.answer(token) == "sees nothing"
     later = s.read(2)
-    s.deliver("ReadAnswer", keep=False)
+    s.deliver("ReadIndexResponse", keep=False)
     s.work()
     assert s.answer(later) is None, "the answer to the first read does not answer the second"
     s.free()
     s.advance(3)
-    s.deliver("ReadAnswer")
+    s.deliver("ReadIndexResponse")
     s.settle()
     assert s.answer(later) == "sees nothing"
 
@@ -234,22 +234,22 @@ def test_an_answer_sent_before_a_restart_is_ignored() -> None:
     """n2 asks, crashes, and asks again. The leader's answer to the first question must not answer the second."""
     s = Story(nodes=3)
     s.elect(1)
-    s.hold("ReadAnswer")
+    s.hold("ReadIndexResponse")
     s.read(2)
     s.settle()
     s.restart(2)
     s.propose(1, "a")
     s.heartbeat(1)
     token = s.read(2)
-    s.hold("AskRead")
+    s.hold("ReadIndexRequest")
     s.settle()
-    s.deliver("ReadAnswer")
+    s.deliver("ReadIndexResponse")
     s.settle()
     assert s.answer(token) is None
     s.free()
-    s.deliver("AskRead")
+    s.deliver("ReadIndexRequest")
     s.advance(5)
-    s.deliver("ReadAnswer")
+    s.deliver("ReadIndexResponse")
     s.settle()
     assert s.answer(token) == "sees a"
 

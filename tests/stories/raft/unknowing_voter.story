@@ -2,7 +2,7 @@
 # candidate's configuration decides who the voters are, not n4's own. (§6; thesis §4.2.2)
 nodes 3
 spare 1
-hide saves discards losses commits Append Appended AskPreVote
+hide saves discards losses commits Append Appended PreVoteRequest
 
 elect 1
 change 1 1 2 3 learning 4
@@ -22,9 +22,9 @@ n4: members 1 2 3 learning 4
 # n3 crashes for good, n1 for a while. Three of four votes are needed: n1, n2, n4.
 crash 3
 crash 1
-hide PreVote roles
+hide PreVoteResponse roles
 advance 2500
-show PreVote roles
+show PreVoteResponse roles
 start 1
 free
 campaign 1
@@ -34,8 +34,8 @@ role 1
 n3 crashes
 n1 crashes
 n1 follower → pre-candidate, term 1
-n2 → n1 PreVote(term=2, granted=True)
-n4 → n1 PreVote(term=2, granted=True)
+n2 → n1 PreVoteResponse(term=2, granted=True)
+n4 → n1 PreVoteResponse(term=2, granted=True)
 n1 pre-candidate → candidate, term 2
 n1 → n2 RequestVote(term=2, last=1.3)
 n2 pre-candidate → follower, term 2

@@ -2,7 +2,7 @@
 # the candidates. Without that vote no leader could be elected here. (§6; thesis §4.1)
 nodes 3
 spare 1
-hide saves discards losses commits Append Appended AskPreVote
+hide saves discards losses commits Append Appended PreVoteRequest
 
 elect 1
 only 1 2 4
@@ -12,9 +12,9 @@ crash 1
 members 2 3 4
 ---
 n1 follower → pre-candidate, term 0
-n2 → n1 PreVote(term=1, granted=True)
+n2 → n1 PreVoteResponse(term=1, granted=True)
 n1 pre-candidate → candidate, term 1
-n3 → n1 PreVote(term=1, granted=True)
+n3 → n1 PreVoteResponse(term=1, granted=True)
 n1 → n2 RequestVote(term=1, last=0.0)
 n2 follower, term 1
 n1 → n3 RequestVote(term=1, last=0.0)
@@ -38,8 +38,8 @@ campaign 4
 role 4
 ---
 n4 follower → pre-candidate, term 1
-n2 → n4 PreVote(term=2, granted=True)
-n3 → n4 PreVote(term=2, granted=True)
+n2 → n4 PreVoteResponse(term=2, granted=True)
+n3 → n4 PreVoteResponse(term=2, granted=True)
 n4 pre-candidate → candidate, term 2
 n4 → n2 RequestVote(term=2, last=1.3)
 n2 follower, term 2

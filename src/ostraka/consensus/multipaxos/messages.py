@@ -166,15 +166,15 @@ class ForwardRefused(PaxosMessage, frozen=True, gc=False, tag=12):
     why: Why
 
 
-class AskRead(PaxosMessage, frozen=True, gc=False, tag=13):
+class ReadIndexRequest(PaxosMessage, frozen=True, gc=False, tag=13):
     """A follower asks for an index at which its reads up to this number are linearizable."""
 
     life: int  # The answer repeats this number, so that after a restart the sender ignores answers to old requests.
     number: int
 
 
-class ReadAnswer(PaxosMessage, frozen=True, gc=False, tag=14):
-    """The answer to AskRead. It is valid for all reads with the same `life` up to this number."""
+class ReadIndexResponse(PaxosMessage, frozen=True, gc=False, tag=14):
+    """The answer to ReadIndexRequest. It is valid for all reads with the same `life` up to this number."""
 
     life: int
     number: int
@@ -225,8 +225,8 @@ MultiPaxosMessage = (
     | SnapshotOffer
     | Forward
     | ForwardRefused
-    | AskRead
-    | ReadAnswer
+    | ReadIndexRequest
+    | ReadIndexResponse
     | TakeOver
     | ForwardChange
     | MembersChanged

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ostraka.consensus.multipaxos import leader_lease, membership, proposals
-from ostraka.consensus.multipaxos.messages import AskRead, ReadAnswer, Slot
+from ostraka.consensus.multipaxos.messages import ReadIndexRequest, ReadIndexResponse, Slot
 from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader
 from ostraka.consensus.quorum import reached
@@ -27,10 +27,10 @@ def ask(replica: Replica, number: int) -> None:
     if isinstance(replica.role, Leader):
         replica.role.waiting_reads[replica.id] = (replica.life, number)
     else:
-        replica.send_now((replica.leader,), AskRead(replica.promised, replica.life, number))
+        replica.send_now((replica.leader,), ReadIndexRequest(replica.promised, replica.life, number))
 
 
-def on_ask_read(replica: Replica, sender: NodeId, message: AskRead) -> None:
+def on_read_index_request(replica: Replica, sender: NodeId, message: ReadIndexRequest) -> None:
     """Add the request to the next round. A repeated request does no harm."""
     if not isinstance(replica.role, Leader):
         replica.discard(sender, "a read request, but this replica does not lead")
@@ -87,10 +87,10 @@ def reply(replica: Replica, role: Leader, asks: Mapping[NodeId, tuple[int, int]]
         if node == replica.id:
             replica.pending.reads_answered(number, index)
         else:
-            replica.send_now((node,), ReadAnswer(role.ballot, life, number, index))
+            replica.send_now((node,), ReadIndexResponse(role.ballot, life, number, index))
 
 
-def on_read_answer(replica: Replica, sender: NodeId, message: ReadAnswer) -> None:
+def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexResponse) -> None:
     """Complete the reads that the answer covers.
 
     The answer stays valid even if that leader has been replaced: it still led after the request was sent.

@@ -281,7 +281,7 @@ ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
     messages.ViewChange: view_change.on_view_change,
     messages.NewView: view_change.on_new_view,
     messages.Report: retransmission.on_report,
-    messages.AskEntries: retransmission.on_ask_entries,
+    messages.EntriesRequest: retransmission.on_entries_request,
     messages.Entries: retransmission.on_entries,
     messages.Decided: retransmission.on_decided,
     messages.ChangeRequest: reconfiguration.on_change_request,

@@ -204,14 +204,14 @@ class Report(Message, frozen=True, gc=False, tag=9):
     suspects: bool = False  # True if the sender suspects that the primary is faulty.
 
 
-class AskEntries(Message, frozen=True, gc=False, tag=10):
+class EntriesRequest(Message, frozen=True, gc=False, tag=10):
     """A request for entries whose digests are proposed or decided."""
 
     wanted: tuple[tuple[Index, Digest], ...]
 
 
 class Entries(Message, frozen=True, gc=False, tag=11):
-    """The answer to `AskEntries`. The receiver ignores entries that it did not request, or whose digest is wrong."""
+    """The answer to `EntriesRequest`. The receiver ignores entries that it did not request, or whose digest is wrong."""
 
     entries: tuple[Entry, ...]
 
@@ -246,7 +246,7 @@ PbftMessage = (
     | ViewChange
     | NewView
     | Report
-    | AskEntries
+    | EntriesRequest
     | Entries
     | Decided
     | ChangeRequest

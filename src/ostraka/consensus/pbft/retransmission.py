@@ -17,11 +17,11 @@ from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.log import Slot
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
 from ostraka.consensus.pbft.messages import (
-    AskEntries,
     Committed,
     Decided,
     Digest,
     Entries,
+    EntriesRequest,
     Kept,
     NewView,
     PrePrepare,
@@ -69,7 +69,7 @@ def send_report(replica: Replica) -> None:
         replica.reports.lacks = False
         wanted = missing(replica)
         if wanted and replica.peers:
-            replica.send_now(replica.peers, AskEntries(wanted))
+            replica.send_now(replica.peers, EntriesRequest(wanted))
 
 
 def ours(replica: Replica) -> Report:
@@ -86,7 +86,7 @@ def missing(replica: Replica) -> tuple[tuple[Index, Digest], ...]:
     return tuple(dict.fromkeys(found))
 
 
-def on_ask_entries(replica: Replica, sender: NodeId, message: AskEntries) -> None:
+def on_entries_request(replica: Replica, sender: NodeId, message: EntriesRequest) -> None:
     """Send the requested entries, up to the size of a message. (§4.4: a primary without a request asks for it)"""
     found: list[Entry] = []
     for index, digest in message.wanted[:MAX_REQUESTED_ENTRIES]:

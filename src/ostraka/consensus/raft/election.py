@@ -12,8 +12,8 @@ from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.raft import leader_lease, new_entries
 from ostraka.consensus.raft.messages import (
-    AskPreVote,
-    PreVote,
+    PreVoteRequest,
+    PreVoteResponse,
     RequestVote,
     Vote,
 )
@@ -105,10 +105,10 @@ def start_pre_vote(replica: Replica) -> None:
     if replica.quorum({replica.id}):
         campaign(replica)
     else:
-        replica.send_now(electorate(replica), AskPreVote(replica.term + 1, replica.log.last))
+        replica.send_now(electorate(replica), PreVoteRequest(replica.term + 1, replica.log.last))
 
 
-def on_ask_pre_vote(replica: Replica, sender: NodeId, ask: AskPreVote) -> None:
+def on_pre_vote_request(replica: Replica, sender: NodeId, ask: PreVoteRequest) -> None:
     """Grant a pre-vote to a log at least as up to date as this one, if no leader is active. (Thesis §9.6)"""
     granted = (
         ask.term > replica.term
@@ -118,10 +118,10 @@ def on_ask_pre_vote(replica: Replica, sender: NodeId, ask: AskPreVote) -> None:
     )
     if granted and failover.give_way(replica, sender) and isinstance(replica.role, PreCandidate):
         replica.become(Follower(), 0)
-    replica.send_now((sender,), PreVote(ask.term if granted else replica.term, granted))
+    replica.send_now((sender,), PreVoteResponse(ask.term if granted else replica.term, granted))
 
 
-def on_pre_vote(replica: Replica, sender: NodeId, answer: PreVote) -> None:
+def on_pre_vote_response(replica: Replica, sender: NodeId, answer: PreVoteResponse) -> None:
     """Start the election once a quorum has granted pre-votes."""
     role = replica.role
     if not isinstance(role, PreCandidate) or not answer.granted or answer.term != replica.term + 1:

@@ -157,7 +157,7 @@ def on_receive(replica: Replica, event: events.Receive) -> None:
 def on_higher_term(replica: Replica, sender: NodeId, message: Message, term: Term) -> bool:
     """Adopt a higher term, unless the message only asks about it. Return whether to handle the message. (§5.1)"""
     match message:
-        case messages.AskPreVote() | messages.PreVote(granted=True) | messages.AnnounceLogRecovery():
+        case messages.PreVoteRequest() | messages.PreVoteResponse(granted=True) | messages.AnnounceLogRecovery():
             return True  # No election has begun in that term, or the message needs no common term.
         case messages.RequestVote(handed_over=False) if election.has_live_leader(replica):
             # A candidate that the leader can't reach must not depose the leader. (Thesis §4.2.3)
@@ -207,8 +207,8 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
 }
 
 ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
-    messages.AskPreVote: election.on_ask_pre_vote,
-    messages.PreVote: election.on_pre_vote,
+    messages.PreVoteRequest: election.on_pre_vote_request,
+    messages.PreVoteResponse: election.on_pre_vote_response,
     messages.RequestVote: election.on_request_vote,
     messages.Vote: election.on_vote,
     messages.Append: replication.on_append,
@@ -216,8 +216,8 @@ ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
     messages.SnapshotOffer: log_compaction.on_offer,
     messages.Forward: forwarding.on_forward,
     messages.ForwardRefused: forwarding.on_forward_refused,
-    messages.AskRead: reads.on_ask_read,
-    messages.ReadAnswer: reads.on_read_answer,
+    messages.ReadIndexRequest: reads.on_read_index_request,
+    messages.ReadIndexResponse: reads.on_read_index_response,
     messages.TimeoutNow: leadership_transfer.on_timeout_now,
     messages.PriorityClaim: on_priority_claim,
     messages.ForwardChange: membership_change.on_forward_change,
@@ -226,5 +226,5 @@ ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
     messages.AnnounceLogRecovery: on_announce_log_recovery,
 }
 
-FROM_ANYONE: Final = frozenset({messages.AskPreVote, messages.RequestVote, messages.Append, messages.SnapshotOffer})
+FROM_ANYONE: Final = frozenset({messages.PreVoteRequest, messages.RequestVote, messages.Append, messages.SnapshotOffer})
 """Messages that are accepted from non-members: this replica's configuration may be older than the sender's. (§6)"""

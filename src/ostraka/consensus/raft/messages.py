@@ -39,17 +39,19 @@ class ToLeader(Message, frozen=True, array_like=True, gc=False):
         return self.term
 
 
-class AskPreVote(Message, frozen=True, gc=False, tag=1):
+class PreVoteRequest(Message, frozen=True, gc=False, tag=1):
     """A pre-candidate asks whether it would get a vote, before it raises its term. (Thesis §9.6)"""
 
     term: Term  # The term of the election that would follow: the sender's current term + 1.
     last: Position  # The last entry of the sender's log.
 
 
-class PreVote(Message, frozen=True, gc=False, tag=2):
-    """The answer to AskPreVote. It promises nothing, so the voter saves nothing before it answers."""
+class PreVoteResponse(Message, frozen=True, gc=False, tag=2):
+    """The answer to PreVoteRequest. It promises nothing, so the voter saves nothing before it answers."""
 
-    term: Term  # If granted, the term in AskPreVote. If refused, the voter's current term, which the sender may lack.
+    term: (
+        Term  # If granted, the term in PreVoteRequest. If refused, the voter's current term, which the sender may lack.
+    )
     granted: bool
 
 
@@ -119,7 +121,7 @@ class ForwardRefused(Message, frozen=True, gc=False, tag=9):
     why: Why
 
 
-class AskRead(Message, frozen=True, gc=False, tag=10):
+class ReadIndexRequest(Message, frozen=True, gc=False, tag=10):
     """A follower asks for an index at which its reads up to this number are linearizable. (Thesis §6.4)"""
 
     term: Term
@@ -127,8 +129,8 @@ class AskRead(Message, frozen=True, gc=False, tag=10):
     number: int
 
 
-class ReadAnswer(Message, frozen=True, gc=False, tag=11):
-    """The answer to AskRead. It is valid for all reads with the same `life` up to this number."""
+class ReadIndexResponse(Message, frozen=True, gc=False, tag=11):
+    """The answer to ReadIndexRequest. It is valid for all reads with the same `life` up to this number."""
 
     term: Term
     life: int
@@ -181,8 +183,8 @@ class AnnounceLogRecovery(Message, frozen=True, gc=False, tag=21):
 
 
 RaftMessage = (
-    AskPreVote
-    | PreVote
+    PreVoteRequest
+    | PreVoteResponse
     | RequestVote
     | Vote
     | Append
@@ -190,8 +192,8 @@ RaftMessage = (
     | SnapshotOffer
     | Forward
     | ForwardRefused
-    | AskRead
-    | ReadAnswer
+    | ReadIndexRequest
+    | ReadIndexResponse
     | TimeoutNow
     | ForwardChange
     | MembersChanged

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.raft import delayed_followers, leader_lease, new_entries, replication
-from ostraka.consensus.raft.messages import AskRead, ReadAnswer
+from ostraka.consensus.raft.messages import ReadIndexRequest, ReadIndexResponse
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader
 from ostraka.model.ids import Index, NodeId
@@ -27,10 +27,10 @@ def ask(replica: Replica, number: int) -> None:
     if isinstance(replica.role, Leader):
         replica.role.waiting_reads[replica.id] = (replica.life, number)
     else:
-        replica.send_now((replica.leader,), AskRead(replica.term, replica.life, number))
+        replica.send_now((replica.leader,), ReadIndexRequest(replica.term, replica.life, number))
 
 
-def on_ask_read(replica: Replica, sender: NodeId, ask: AskRead) -> None:
+def on_read_index_request(replica: Replica, sender: NodeId, ask: ReadIndexRequest) -> None:
     """Answer at once if the request itself confirms this leader; otherwise add the request to the next round.
 
     A node that sends a request in the leader's term had not voted in a later term before. So if that node and the
@@ -47,7 +47,7 @@ def on_ask_read(replica: Replica, sender: NodeId, ask: AskRead) -> None:
         and not replica.settings.lease  # With leases a round is needed, because it renews the lease.
         and replica.quorum({replica.id, sender})
     ):
-        replica.send_now((sender,), ReadAnswer(replica.term, ask.life, ask.number, replica.commit))
+        replica.send_now((sender,), ReadIndexResponse(replica.term, ask.life, ask.number, replica.commit))
         return
     life, number = replica.role.waiting_reads.get(sender, (ask.life, 0))
     replica.role.waiting_reads[sender] = (ask.life, max(number, ask.number) if life == ask.life else ask.number)
@@ -89,10 +89,10 @@ def reply(replica: Replica, asks: Mapping[NodeId, tuple[int, int]], index: Index
         if node == replica.id:
             replica.pending.reads_answered(number, index)
         else:
-            replica.send_now((node,), ReadAnswer(replica.term, life, number, index))
+            replica.send_now((node,), ReadIndexResponse(replica.term, life, number, index))
 
 
-def on_read_answer(replica: Replica, sender: NodeId, message: ReadAnswer) -> None:
+def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexResponse) -> None:
     """Complete the reads that the answer covers, and learn the commit index from it.
 
     The answer stays valid even if that leader has been replaced: it still led after the request was sent.

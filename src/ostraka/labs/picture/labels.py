@@ -29,7 +29,7 @@ class Labels:
         """None: no lab shows this message, such as the answer to a heartbeat."""
         name = type(message).__name__
         match message:
-            case raft.PreVote() | raft.Vote():
+            case raft.PreVoteResponse() | raft.Vote():
                 return Label(name, "yes" if message.granted else "no", message.granted)
             case raft.Append(entries=()):
                 return Label("Heartbeat", f"commit {message.commit}" if self._about_logs else f"term {message.term}")
@@ -47,7 +47,7 @@ class Labels:
 
     def _detail(self, link: Link, message: object) -> str:
         match message:
-            case raft.AskPreVote() | raft.RequestVote():
+            case raft.PreVoteRequest() | raft.RequestVote():
                 return f"last {message.last.epoch}.{message.last.index}" if self._about_logs else f"term {message.term}"
             case raft.Append(entries=entries) | paxos.Accept(values=entries) if content := _contents(entries):
                 self._unanswered[link] = (entries[-1].index, content)

@@ -40,11 +40,11 @@ class Forward(events.Message, frozen=True, tag=":forward"):  # The reader's tags
     batch: Batch
 
 
-class AskRead(events.Message, frozen=True, tag=":ask"):
+class ReadIndexRequest(events.Message, frozen=True, tag=":ask"):
     read: Read
 
 
-class ReadAnswer(events.Message, frozen=True, tag=":answer"):
+class ReadIndexResponse(events.Message, frozen=True, tag=":answer"):
     read: Read
     index: Index
 
@@ -69,7 +69,7 @@ def make_engine(member: type[RaftMember], messages: Any) -> Consensus:
     if member.__init__ is not RaftMember.__init__:
         raise TypeError(f"{member.__name__} must not define __init__: create its attributes in on_start")
     restore = partial(Replica, member, msgspec.msgpack.Decoder(messages))
-    return Consensus(ENGINE_NAME, messages | Forward | AskRead | ReadAnswer, Voted | Logged, restore)
+    return Consensus(ENGINE_NAME, messages | Forward | ReadIndexRequest | ReadIndexResponse, Voted | Logged, restore)
 
 
 class Replica:
@@ -83,7 +83,7 @@ class Replica:
         decoder: msgspec.msgpack.Decoder[Message],
         own_id: NodeId,
         settings: Settings,
-        dice: Dice,
+        rng: Dice,
         sign: Sign,
         records: Sequence[effects.Record],
         applied: SnapshotMeta,
@@ -94,10 +94,10 @@ class Replica:
         self.member: Final = member(own_id, tuple(n for n in applied.members.voters if n != own_id), self)
         self.handling: events.Message | None = None  # The last handler's message, for the report of a mistake.
         self._effects: Final[list[effects.Effect]] = []
-        self.pending = PendingRequests(own_id, dice.getrandbits(62), settings, self._effects)
+        self.pending = PendingRequests(own_id, rng.getrandbits(62), settings, self._effects)
         self.pending.stopped = own_id not in applied.members.voters
         self._decoder: Final = decoder
-        self._dice: Final = dice
+        self._dice: Final = rng
         self._members: Final = applied.members
         self._inbox: Final[deque[events.Receive]] = deque()
         self._forwarded: Final[dict[tuple[NodeId, int], SeenNumbers]] = {}
@@ -214,9 +214,9 @@ class Replica:
             case Forward(term, batch) if self._leads and term == self.member.current_term:
                 if self._forwarded.setdefault((batch.origin, batch.life), SeenNumbers()).first_time(batch.number):
                     self.member.on_command(_encode((self._clock_offset + self._now, batch)))
-            case AskRead(read) if self._leads:
+            case ReadIndexRequest(read) if self._leads:
                 self.member.on_read(read)
-            case ReadAnswer(read, index) if read.life == self.pending.life:
+            case ReadIndexResponse(read, index) if read.life == self.pending.life:
                 self.pending.reads_answered(read.number, index)
 
     def _deliver(self) -> None:
@@ -254,7 +254,7 @@ class Replica:
         return True
 
     def _ask_read(self, number: int) -> None:
-        self._post(self.pending.leader, AskRead(Read(self.member.id, self.pending.life, number)))
+        self._post(self.pending.leader, ReadIndexRequest(Read(self.member.id, self.pending.life, number)))
 
     def _post(self, to: NodeId, message: events.Message) -> None:
         if to == self.member.id:
@@ -298,7 +298,7 @@ class Replica:
     def answer_read(self, read: Any) -> None:
         if not isinstance(read, Read):
             raise TypeError(f"answer_read takes an argument of on_read, not {read!r}")
-        self._post(read.origin, ReadAnswer(read, self._commit))
+        self._post(read.origin, ReadIndexResponse(read, self._commit))
 
 
 def common_length(one: Sequence[Entry], other: Sequence[Entry]) -> int:

@@ -20,7 +20,7 @@ from ostraka.consensus.multipaxos.messages import (
     MultiPaxosMessage,
     Prepare,
     Promise,
-    ReadAnswer,
+    ReadIndexResponse,
     Slot,
 )
 from ostraka.consensus.multipaxos.replica import Replica
@@ -96,7 +96,7 @@ class MultiPaxosJudge:
                     self._check_proposal(node, message.ballot, value)
             case Accepted() if message.first <= message.last:
                 self._check_acceptance(node, message)
-            case ReadAnswer() if self._leased_ballot(node) is not None:
+            case ReadIndexResponse() if self._leased_ballot(node) is not None:
                 self._world.counts["a follower's read by a lease"] += 1
         return message
 

@@ -13,8 +13,8 @@ import msgspec
 from ostraka.consensus.raft.messages import (
     Append,
     Appended,
-    AskPreVote,
-    PreVote,
+    PreVoteRequest,
+    PreVoteResponse,
     RaftMessage,
     RequestVote,
     Term,
@@ -39,7 +39,7 @@ class PersistenceCheck:
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         """Record the promises in a frame that a node sends. Returns the message in the frame; None for other frames."""
         message = decode_message(frame, _decode)
-        if message is None or isinstance(message, AskPreVote | PreVote):
+        if message is None or isinstance(message, PreVoteRequest | PreVoteResponse):
             return message  # Messages of a pre-vote contain no promise.
         if message.term > self.term.get(node, 0):
             self.term[node] = message.term

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from ostraka.consensus.raft import leader_lease
 from ostraka.consensus.raft.invariants import CommittedIsDurable, Invariants
 from ostraka.consensus.raft.log import Log
-from ostraka.consensus.raft.messages import ReadAnswer
+from ostraka.consensus.raft.messages import ReadIndexResponse
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
 from ostraka.model.ids import Index, NodeId, Position
@@ -61,7 +61,7 @@ class RaftJudge:
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         message = self._persistence.sent(node, to, frame)
-        if isinstance(message, ReadAnswer) and self._holds_lease(node):
+        if isinstance(message, ReadIndexResponse) and self._holds_lease(node):
             self._world.counts["a follower's read by a lease"] += 1
         return message
 

@@ -39,8 +39,8 @@ async def waiting_findings(client: AsyncClient, consent: Consent | None = None) 
     if any(each.tls for each in addresses):  # Loading the certificates must not count toward a timeout.
         tls = Tls(given["ca_cert"], given["cert"], given["cert_key"], given["server_name"], given["verify"])
         tls.context()
-    answers = await asyncio.gather(*[_ask(each, tls if each.tls else None, consent) for each in addresses])
-    return [each for each in answers if each is not None]
+    responses = await asyncio.gather(*[_ask(each, tls if each.tls else None, consent) for each in addresses])
+    return [each for each in responses if each is not None]
 
 
 def lasting_wait(client: Client, deadline: float) -> Finding | None:

@@ -71,18 +71,20 @@ class Memory(NamedTuple):
 # Acceptors: P1a, "an acceptor can accept a proposal numbered n iff it has not responded to a prepare request … > n".
 
 
-def on_prepare(acceptor: Acceptor, memory: Memory, ask: Prepare) -> tuple[Memory, Promise] | None:
+def on_prepare(acceptor: Acceptor, memory: Memory, request: Prepare) -> tuple[Memory, Promise] | None:
     """Promise a ballot higher than the last promised one, and report the accepted value. (§2.2, phase 1b)"""
-    if ask.ballot <= memory.promised:
+    if request.ballot <= memory.promised:
         return None
-    return memory._replace(promised=ask.ballot), Promise(acceptor, ask.ballot, memory.vote)
+    return memory._replace(promised=request.ballot), Promise(acceptor, request.ballot, memory.vote)
 
 
-def on_accept(acceptor: Acceptor, memory: Memory, ask: Accept) -> tuple[Memory, Accepted] | None:
+def on_accept(acceptor: Acceptor, memory: Memory, request: Accept) -> tuple[Memory, Accepted] | None:
     """Accept, unless a higher ballot was promised. (§2.2, phase 2b)"""
-    if ask.ballot < memory.promised:
+    if request.ballot < memory.promised:
         return None
-    return Memory(ask.ballot, Vote(ask.ballot, ask.value)), Accepted(acceptor, ask.ballot, ask.value)
+    return Memory(request.ballot, Vote(request.ballot, request.value)), Accepted(
+        acceptor, request.ballot, request.value
+    )
 
 
 # Proposers: P2c, "either no acceptor in S has accepted … or v is the value of the highest-numbered proposal …".

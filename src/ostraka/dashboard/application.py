@@ -186,10 +186,10 @@ class Dashboard:
                 asked = asyncio.get_running_loop().run_in_executor(self._threads, self._access.health, node)
                 asked.add_done_callback(partial(self._answered, node.id))
 
-    def _answered(self, node: str, answer: asyncio.Future[Health | None]) -> None:
+    def _answered(self, node: str, reply: asyncio.Future[Health | None]) -> None:
         self._asking.discard(node)
         if self._pages:
-            self._answers[node] = None if answer.cancelled() or answer.exception() else answer.result()
+            self._answers[node] = None if reply.cancelled() or reply.exception() else reply.result()
 
 
 def make_dashboard(member: Member, config: ServerConfig, router: Router) -> ASGIApp:

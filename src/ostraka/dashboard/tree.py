@@ -64,17 +64,17 @@ class Tree:
     def close(self) -> None:
         self._connection.close("the tree is no longer needed")
 
-    async def level(self, ask: LevelRequest) -> Level:
+    async def level(self, request: LevelRequest) -> Level:
         """List the entries below a prefix. Raises Refused."""
-        level = Level([], b"", self._readable(ask.prefix or b"\0", prefix_end(ask.prefix)))
-        entries, position = level.entries, ask.start
+        level = Level([], b"", self._readable(request.prefix or b"\0", prefix_end(request.prefix)))
+        entries, position = level.entries, request.start
         for start, end in level.ranges:
             position, limit = max(position, start), 1
             while limit and (position < end or end == LAST_KEY):
                 keys = await self._read(position, end, limit)
                 is_folder = False
                 for key in keys:
-                    slash = key.find(b"/", len(ask.prefix) + 1)
+                    slash = key.find(b"/", len(request.prefix) + 1)
                     is_folder = slash >= 0
                     entries.append(key[: slash + 1] if is_folder else key)
                     position = prefix_end(entries[-1]) if is_folder else key + b"\0"

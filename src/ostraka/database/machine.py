@@ -146,8 +146,8 @@ class Database:
 
     def read(self, query: Query[QueryAnswer], table: Table) -> QueryAnswer:
         """Answer a query from the applied state: see `queries.answer`."""
-        answer: QueryAnswer = queries.answer(self._context_of(table), query)
-        return answer
+        result: QueryAnswer = queries.answer(self._context_of(table), query)
+        return result
 
     def digest(self, table: Table) -> bytes:
         """The digest of all replicated state: 32 bytes."""

@@ -235,9 +235,9 @@ class Proxied(Cluster):
                 return
             with contextlib.closing(outward):
                 outward.write(hello)
-                answer = await read_hello(inward)
+                response = await read_hello(inward)
                 await self._until_open((node.name, sender))
-                writer.write(answer)
+                writer.write(response)
                 if said.channel not in (wire.NEWCOMER, wire.FOR_CLIENT):
                     confirmation = await read_hello(reader)
                     await self._until_open((sender, node.name))

@@ -130,10 +130,10 @@ def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
 # The exercise.
 
 
-def _vote_again(voter: Replica, candidate: NodeId, ask: RequestVote) -> None:
+def _vote_again(voter: Replica, candidate: NodeId, request: RequestVote) -> None:
     if isinstance(voter.role, Follower):
         voter.voted_for = None
-    election.on_request_vote(voter, candidate, ask)
+    election.on_request_vote(voter, candidate, request)
 
 
 def _without_single_vote() -> AbstractContextManager[object]:

@@ -176,12 +176,14 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], rival: N
 # The exercises.
 
 
-def _vote_blindly(voter: Replica, candidate: NodeId, ask: RequestVote) -> None:
-    election.on_request_vote(voter, candidate, msgspec.structs.replace(ask, last=max(ask.last, voter.log.last)))
+def _vote_blindly(voter: Replica, candidate: NodeId, request: RequestVote) -> None:
+    election.on_request_vote(voter, candidate, msgspec.structs.replace(request, last=max(request.last, voter.log.last)))
 
 
-def _support_blindly(voter: Replica, candidate: NodeId, ask: PreVoteRequest) -> None:
-    election.on_pre_vote_request(voter, candidate, msgspec.structs.replace(ask, last=max(ask.last, voter.log.last)))
+def _support_blindly(voter: Replica, candidate: NodeId, request: PreVoteRequest) -> None:
+    election.on_pre_vote_request(
+        voter, candidate, msgspec.structs.replace(request, last=max(request.last, voter.log.last))
+    )
 
 
 def _without_comparison() -> AbstractContextManager[object]:

@@ -111,7 +111,7 @@ class BucketDriver(Driver):
         self.table.put(_ACTOR, _encode(self._actor))
         rows = [each for each in records if not isinstance(each, OwnActor)]
         member, now = host.identity.member, host.clock.now()
-        self.replica: Final = BucketEngine(member, self._actor, host.dice, self.table, rows, now)
+        self.replica: Final = BucketEngine(member, self._actor, host.rng, self.table, rows, now)
         self.deadline = self.replica.deadline
         self._wall_clock: Final = wall_clock
         self._token: Token = 0
@@ -132,7 +132,7 @@ class BucketDriver(Driver):
         self.is_first_start = not named and not records
         has_all = self.table.get(_ACTOR) is not None or any(each.mark() == 1 for each in records)
         if not self.is_first_start and (host.log.hard_state_of(BUCKETS).log_damage or not has_all):
-            return host.dice.getrandbits(62) | 1 << 62
+            return host.rng.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk
 
     def ask(self, request: BucketRequest | Announce, answered: Answered, requester: Requester | None = None) -> None:
@@ -215,9 +215,9 @@ class BucketDriver(Driver):
         self.unsent.clear()
         self._later_effects.clear()
         self._requesters.clear()
-        answers, self._answers = self._answers, {}
-        for token in sorted(answers):
-            answers[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
+        replies, self._answers = self._answers, {}
+        for token in sorted(replies):
+            replies[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
 
     def hard_state(self) -> tuple[Record, ...]:
         return (OwnActor(self._actor),)

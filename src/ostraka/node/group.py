@@ -273,8 +273,8 @@ class Group(Driver):
 
     def query(self, query: Query[QueryAnswer]) -> QueryAnswer:
         """Read the applied state of this node at once. The answer is serializable, and may be stale."""
-        answer: QueryAnswer = self.machine.read(query, self.table)
-        return answer
+        result: QueryAnswer = self.machine.read(query, self.table)
+        return result
 
     def supports(self, feature: Feature) -> bool:
         """True if the cluster has a feature, with its engine and its command version. Only the default group knows."""

@@ -22,9 +22,9 @@ class MemberKeys:
         key = dict(self._group.status().members.keys).get(peer)
         if key is None:
             return None
-        answers: list[bool] = []  # The signer of a server answers at once.
-        self._group.signer.verify(((key, statement, signature),), answers.append)
-        return answers == [True]
+        responses: list[bool] = []  # The signer of a server answers at once.
+        self._group.signer.verify(((key, statement, signature),), responses.append)
+        return responses == [True]
 
     def are_required(self) -> bool:
         return self._group.supports(Feature.CONSENT)

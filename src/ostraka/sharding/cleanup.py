@@ -89,8 +89,8 @@ class Cleanup:
         if self._idle_rounds % ROUNDS_PER_COUNT:
             return False
         query = IsCrowded(snapshot.timestamp, MAX_IDLE_RECORDS)
-        answers: list[bool | Exception] = yield Together(tuple([ask(group, query) for group in snapshot.needed]))
-        return True in answers
+        results: list[bool | Exception] = yield Together(tuple([ask(group, query) for group in snapshot.needed]))
+        return True in results
 
     def _release_old_locks(self, group: GroupId) -> Work[None]:
         """Release the locks of transactions that make no progress, since their coordinators have probably crashed."""

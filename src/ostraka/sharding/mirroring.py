@@ -148,8 +148,8 @@ def _versions_refusal(coordinator: Coordinator, pairs: list[KeyValue], revision:
     for key in sorted({pair.key for pair in pairs}):
         owned.setdefault(owner_of(snapshot.ranges, key, revision), []).append(key)
     for group, keys in owned.items():
-        answers = yield from read_keys(group, ReadKeys(keys, [revision] * len(keys), snapshot.needed.get(group, 0)))
-        for key, found in zip(keys, answers, strict=True):
+        results = yield from read_keys(group, ReadKeys(keys, [revision] * len(keys), snapshot.needed.get(group, 0)))
+        for key, found in zip(keys, results, strict=True):
             if found is None:
                 done = yield from coordinator.read(Range(key, keys_only=True), revision)
                 if isinstance(done, Failure):  # Only a later step can have compacted this revision.

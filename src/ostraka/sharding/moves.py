@@ -230,8 +230,8 @@ class Moves:
     def _settle(self) -> Work[dict[GroupId, HeldRanges]]:
         """Make the ranges of all data groups agree with the range map. Returns the ranges that they held before."""
         snapshot = yield from fresh_snapshot(self._ledger)
-        answers = yield from all_of([ask(group, ListHeldRanges(), is_current=True) for group in snapshot.needed])
-        held: dict[GroupId, HeldRanges] = dict(zip(snapshot.needed, answers, strict=True))
+        results = yield from all_of([ask(group, ListHeldRanges(), is_current=True) for group in snapshot.needed])
+        held: dict[GroupId, HeldRanges] = dict(zip(snapshot.needed, results, strict=True))
         is_settled = True
         for owned in snapshot.ranges:
             commands = _missing_commands(owned, held)

@@ -263,9 +263,9 @@ class PageFetcher:
         while True:
             backwards = listing.backwards
             group, keys = first_piece(self._snapshot.ranges, wanted, at, backwards)
-            piece = query if keys == wanted else replace(query, key=keys.start, range_end=keys.end or OPEN_END)
-            ask = ReadAt(piece, at, backwards, listing.packs, listing.item_depth)
-            found = yield from _read_piece(ledger, group, self._snapshot, ask)
+            subquery = query if keys == wanted else replace(query, key=keys.start, range_end=keys.end or OPEN_END)
+            request = ReadAt(subquery, at, backwards, listing.packs, listing.item_depth)
+            found = yield from _read_piece(ledger, group, self._snapshot, request)
             if isinstance(found, Failure):
                 return found
             if isinstance(found, NotMine):  # The keys have just moved to another group.

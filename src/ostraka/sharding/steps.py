@@ -176,5 +176,5 @@ def ask(group: GroupId, query: Query[QueryAnswer], is_current: bool = False) -> 
     """Query a group. `is_current`: the answer shows all that was committed before."""
     if is_current:
         yield ReadIndex(group)
-    answer: QueryAnswer = yield Ask(group, query)
-    return answer
+    result: QueryAnswer = yield Ask(group, query)
+    return result

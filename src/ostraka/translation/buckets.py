@@ -37,19 +37,19 @@ def type_named(name: str) -> ValueType:
         ) from None
 
 
-def operation_of(ask: etcd.BucketOperation) -> AnyOperation:
+def operation_of(request: etcd.BucketOperation) -> AnyOperation:
     """The operation of a `BucketOperation`. Raises Refused."""
-    match ask.WhichOneof("operation"):
+    match request.WhichOneof("operation"):
         case "add":
-            return Add(ask.add)
+            return Add(request.add)
         case "set_flag":
-            return SetFlag(ask.set_flag)
+            return SetFlag(request.set_flag)
         case "change_set":
-            return ChangeSet(tuple(ask.change_set.add), tuple(ask.change_set.remove))
+            return ChangeSet(tuple(request.change_set.add), tuple(request.change_set.remove))
         case "assign":
-            return Assign(ask.assign)
+            return Assign(request.assign)
         case "change_map":
-            change = ask.change_map
+            change = request.change_map
             return ChangeMap(
                 tuple(
                     [
@@ -59,7 +59,7 @@ def operation_of(ask: etcd.BucketOperation) -> AnyOperation:
                 ),
                 tuple([(each.name, type_named(each.type)) for each in change.remove]),
             )
-        case "delete" if ask.delete:
+        case "delete" if request.delete:
             return Delete()
     raise Refused("the request has no operation: set one, such as add or assign; nothing was done")
 

@@ -24,33 +24,33 @@ def leader_response(packer: Packer, revision: int, pair: KeyValueLike) -> bytes:
     return packer.header(revision) + b"\x12" + varint(len(packed)) + packed
 
 
-def leader_or_refusal(packer: Packer, found: RangeDone, ask: etcd.LeaderRequest) -> bytes | Refusal:
+def leader_or_refusal(packer: Packer, found: RangeDone, request: etcd.LeaderRequest) -> bytes | Refusal:
     """The response to `v3electionpb.LeaderRequest`. `found`: the result of `owner_query`."""
     return leader_response(packer, found.revision, found.kvs[0]) if found.kvs else NO_ELECTED_LEADER
 
 
-def proclaim_command(ask: etcd.ProclaimRequest) -> Command | Refusal:
+def proclaim_command(request: etcd.ProclaimRequest) -> Command | Refusal:
     """The command for `v3electionpb.ProclaimRequest`."""
-    if not ask.HasField("leader"):
+    if not request.HasField("leader"):
         return MISSING_LEADER_FIELD
-    leader = ask.leader
+    leader = request.leader
     return if_created_in(
-        leader.key, leader.rev, Put(leader.key, ask.value, leader.lease, ignore_lease=not leader.lease)
+        leader.key, leader.rev, Put(leader.key, request.value, leader.lease, ignore_lease=not leader.lease)
     )
 
 
-def proclaim_response(packer: Packer, done: TxnDone, ask: Txn) -> bytes | Refusal:
+def proclaim_response(packer: Packer, done: TxnDone, command: Txn) -> bytes | Refusal:
     """The encoded `v3electionpb.ProclaimResponse`."""
     return packer.header(done.revision) if done.succeeded else (Status.UNKNOWN, NOT_LEADER.message)
 
 
-def resign_command(ask: etcd.ResignRequest) -> Command | Refusal:
+def resign_command(request: etcd.ResignRequest) -> Command | Refusal:
     """The command for `v3electionpb.ResignRequest`."""
-    if not ask.HasField("leader"):
+    if not request.HasField("leader"):
         return MISSING_LEADER_FIELD
-    return if_created_in(ask.leader.key, ask.leader.rev, DeleteRange(ask.leader.key))
+    return if_created_in(request.leader.key, request.leader.rev, DeleteRange(request.leader.key))
 
 
-def resign_response(packer: Packer, done: TxnDone, ask: Txn) -> bytes:
+def resign_response(packer: Packer, done: TxnDone, command: Txn) -> bytes:
     """The encoded `v3electionpb.ResignResponse`."""
     return packer.header(done.revision)

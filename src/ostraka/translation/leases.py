@@ -7,13 +7,13 @@ from ostraka.api.packing import Packer
 from ostraka.database.commands import LeaseGrant, LeaseGranted, LeaseTimeLeft, LeaseTimeToLive
 
 
-def grant_response(packer: Packer, done: LeaseGranted, ask: LeaseGrant) -> bytes:
+def grant_response(packer: Packer, done: LeaseGranted, command: LeaseGrant) -> bytes:
     """The encoded `etcdserverpb.LeaseGrantResponse`."""
-    response = etcd.LeaseGrantResponse(ID=ask.id, TTL=done.ttl)
+    response = etcd.LeaseGrantResponse(ID=command.id, TTL=done.ttl)
     return packer.header(done.revision) + bytes(response.SerializeToString())
 
 
-def time_to_live_response(packer: Packer, done: LeaseTimeLeft, ask: LeaseTimeToLive) -> bytes:
+def time_to_live_response(packer: Packer, done: LeaseTimeLeft, command: LeaseTimeToLive) -> bytes:
     """The encoded `etcdserverpb.LeaseTimeToLiveResponse`."""
-    response = etcd.LeaseTimeToLiveResponse(ID=ask.id, TTL=done.remaining, grantedTTL=done.granted, keys=done.keys)
+    response = etcd.LeaseTimeToLiveResponse(ID=command.id, TTL=done.remaining, grantedTTL=done.granted, keys=done.keys)
     return packer.header(done.revision) + bytes(response.SerializeToString())

@@ -28,12 +28,12 @@ LOCK: Final = "/v3lockpb.Lock/Lock"
 UNLOCK: Final = "/v3lockpb.Lock/Unlock"
 
 
-def unlock_command(ask: etcd.UnlockRequest) -> DeleteRange:
+def unlock_command(request: etcd.UnlockRequest) -> DeleteRange:
     """The command for `v3lockpb.UnlockRequest`."""
-    return DeleteRange(ask.key)
+    return DeleteRange(request.key)
 
 
-def unlock_response(packer: Packer, done: DeleteDone, ask: DeleteRange) -> bytes:
+def unlock_response(packer: Packer, done: DeleteDone, command: DeleteRange) -> bytes:
     """The encoded `v3lockpb.UnlockResponse`."""
     return packer.header(done.revision)
 

@@ -38,46 +38,46 @@ _VALUE: Final = int(CompareTarget.VALUE)
 _UNKNOWN_TARGET: Final = -1
 
 
-def range_of(ask: etcd.RangeRequest) -> Range:
+def range_of(request: etcd.RangeRequest) -> Range:
     """The command for `etcdserverpb.RangeRequest`. It ignores `serializable`."""
     return Range(
-        ask.key,
-        ask.range_end,
-        ask.limit,
-        ask.revision,
-        ask.sort_order,
-        ask.sort_target,
-        ask.keys_only,
-        ask.count_only,
-        ask.min_mod_revision,
-        ask.max_mod_revision,
-        ask.min_create_revision,
-        ask.max_create_revision,
+        request.key,
+        request.range_end,
+        request.limit,
+        request.revision,
+        request.sort_order,
+        request.sort_target,
+        request.keys_only,
+        request.count_only,
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
     )
 
 
-def put_of(ask: etcd.PutRequest) -> Put:
+def put_of(request: etcd.PutRequest) -> Put:
     """The command for `etcdserverpb.PutRequest`."""
-    return Put(ask.key, ask.value, ask.lease, ask.prev_kv, ask.ignore_value, ask.ignore_lease)
+    return Put(request.key, request.value, request.lease, request.prev_kv, request.ignore_value, request.ignore_lease)
 
 
-def delete_of(ask: etcd.DeleteRangeRequest) -> DeleteRange:
+def delete_of(request: etcd.DeleteRangeRequest) -> DeleteRange:
     """The command for `etcdserverpb.DeleteRangeRequest`."""
-    return DeleteRange(ask.key, ask.range_end, ask.prev_kv)
+    return DeleteRange(request.key, request.range_end, request.prev_kv)
 
 
-def txn_of(ask: etcd.TxnRequest) -> Txn:
+def txn_of(request: etcd.TxnRequest) -> Txn:
     """The command for `etcdserverpb.TxnRequest`."""
     return Txn(  # The slices copy protobuf's lists, which are slower to iterate over.
-        tuple(map(_compare_of, ask.compare[:])),
-        tuple(map(_operation_of, ask.success[:])),
-        tuple(map(_operation_of, ask.failure[:])),
+        tuple(map(_compare_of, request.compare[:])),
+        tuple(map(_operation_of, request.success[:])),
+        tuple(map(_operation_of, request.failure[:])),
     )
 
 
-def count_operations(ask: etcd.TxnRequest, limit: int) -> int:
+def count_operations(request: etcd.TxnRequest, limit: int) -> int:
     """The number of comparisons and operations in a `TxnRequest`, with nested ones; at most `limit` + 1."""
-    number, waiting = 0, [ask]
+    number, waiting = 0, [request]
     while waiting:
         each = waiting.pop()
         number += len(each.compare) + len(each.success) + len(each.failure)
@@ -88,29 +88,29 @@ def count_operations(ask: etcd.TxnRequest, limit: int) -> int:
     return number
 
 
-def is_serializable(ask: etcd.TxnRequest) -> bool:
+def is_serializable(request: etcd.TxnRequest) -> bool:
     """True if a member may answer a `TxnRequest` from its own state, since all operations are serializable ranges.
 
     A transaction without operations is linearizable, unlike in etcd.
     """
-    operations = (*ask.success, *ask.failure)
+    operations = (*request.success, *request.failure)
     return bool(operations) and all(each.request_range.serializable for each in operations)
 
 
-def _compare_of(ask: etcd.Compare) -> Compare:
-    target, given = ask.target, ask.WhichOneof("target_union")
+def _compare_of(request: etcd.Compare) -> Compare:
+    target, given = request.target, request.WhichOneof("target_union")
     if given is None:
-        return Compare(ask.key, ask.range_end, target, ask.result)
+        return Compare(request.key, request.range_end, target, request.result)
     if _FIELD_OF_TARGET.get(target) != given:
-        return Compare(ask.key, ask.range_end, _UNKNOWN_TARGET)
+        return Compare(request.key, request.range_end, _UNKNOWN_TARGET)
     if target == _VALUE:
-        return Compare(ask.key, ask.range_end, target, ask.result, 0, ask.value)
-    return Compare(ask.key, ask.range_end, target, ask.result, getattr(ask, given))
+        return Compare(request.key, request.range_end, target, request.result, 0, request.value)
+    return Compare(request.key, request.range_end, target, request.result, getattr(request, given))
 
 
-def _operation_of(ask: etcd.RequestOp) -> Operation | None:
-    name = ask.WhichOneof("request")
-    return None if name is None else _OPERATIONS[name](getattr(ask, name))
+def _operation_of(request: etcd.RequestOp) -> Operation | None:
+    name = request.WhichOneof("request")
+    return None if name is None else _OPERATIONS[name](getattr(request, name))
 
 
 _OPERATIONS: Final[dict[str, Callable[[Any], Operation]]] = {

@@ -13,15 +13,17 @@ MAX_GRANTED_KEYS: Final = 16  # Keys whose values come with a reservation, so th
 MAX_GRANTED_BYTES: Final = 4 << 10  # Size of each of these keys with its value.
 
 
-def commit_of(ask: etcd.CommitRequest) -> CommitTransaction:
+def commit_of(request: etcd.CommitRequest) -> CommitTransaction:
     """The command for a `CommitRequest`."""
-    writes = tuple([_write_of(each) for each in ask.writes])
-    return CommitTransaction(ask.revision, _reads_of(ask), writes, ask.request if ask.reservation else b"")
+    writes = tuple([_write_of(each) for each in request.writes])
+    return CommitTransaction(
+        request.revision, _reads_of(request), writes, request.request if request.reservation else b""
+    )
 
 
-def reserve_of(ask: etcd.ReserveRequest) -> ReserveKeys:
+def reserve_of(request: etcd.ReserveRequest) -> ReserveKeys:
     """The command for a `ReserveRequest`."""
-    return ReserveKeys(ask.request, ask.first_revision, _reads_of(ask), tuple(ask.writes))
+    return ReserveKeys(request.request, request.first_revision, _reads_of(request), tuple(request.writes))
 
 
 def granted_keys(command: ReserveKeys) -> list[bytes]:
@@ -35,11 +37,11 @@ def reserve_response(packer: Packer, revision: int = 0, reservation: int = 1, pa
     return packer.reserve_response(revision, reservation, small)
 
 
-def _reads_of(ask: etcd.CommitRequest | etcd.ReserveRequest) -> tuple[tuple[bytes, bytes], ...]:
-    return tuple([(each.key, each.range_end) for each in ask.reads])
+def _reads_of(request: etcd.CommitRequest | etcd.ReserveRequest) -> tuple[tuple[bytes, bytes], ...]:
+    return tuple([(each.key, each.range_end) for each in request.reads])
 
 
-def _write_of(ask: etcd.Write) -> Put | DeleteRange | Add:
-    if ask.delete:
-        return DeleteRange(ask.key, ask.range_end)
-    return Add(ask.key, ask.amount) if ask.add else Put(ask.key, ask.value, ask.lease)
+def _write_of(request: etcd.Write) -> Put | DeleteRange | Add:
+    if request.delete:
+        return DeleteRange(request.key, request.range_end)
+    return Add(request.key, request.amount) if request.add else Put(request.key, request.value, request.lease)

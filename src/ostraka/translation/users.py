@@ -22,60 +22,66 @@ INVALID_HASH: Final[Refusal] = (
 )
 
 
-def _add_user(ask: etcd.AuthUserAddRequest) -> Command | Refusal:
-    if ask.options.no_password or not ask.hashedPassword:  # Without the option, the user can get a password later.
-        return commands.UserAdd(ask.name, b"", ask.options.no_password)
-    stored = _stored_hash(ask)
-    return commands.UserAdd(ask.name, stored) if isinstance(stored, bytes) else stored
+def _add_user(request: etcd.AuthUserAddRequest) -> Command | Refusal:
+    if (
+        request.options.no_password or not request.hashedPassword
+    ):  # Without the option, the user can get a password later.
+        return commands.UserAdd(request.name, b"", request.options.no_password)
+    stored = _stored_hash(request)
+    return commands.UserAdd(request.name, stored) if isinstance(stored, bytes) else stored
 
 
-def _change_password(ask: etcd.AuthUserChangePasswordRequest) -> Command | Refusal:
-    stored = _stored_hash(ask)
-    return commands.UserChangePassword(ask.name, stored) if isinstance(stored, bytes) else stored
+def _change_password(request: etcd.AuthUserChangePasswordRequest) -> Command | Refusal:
+    stored = _stored_hash(request)
+    return commands.UserChangePassword(request.name, stored) if isinstance(stored, bytes) else stored
 
 
-def _stored_hash(ask: etcd.AuthUserAddRequest | etcd.AuthUserChangePasswordRequest) -> bytes | Refusal:
+def _stored_hash(request: etcd.AuthUserAddRequest | etcd.AuthUserChangePasswordRequest) -> bytes | Refusal:
     """The hash of the password in a request. As in etcd, a client may send the hash itself."""
-    if not ask.hashedPassword:
+    if not request.hashedPassword:
         return PASSWORD_MISSING
     try:
-        return b64decode(ask.hashedPassword, validate=True)
+        return b64decode(request.hashedPassword, validate=True)
     except ValueError:
         return INVALID_HASH
 
 
-def _grant_permission(ask: etcd.AuthRoleGrantPermissionRequest) -> Command:
-    given = Permission(ask.perm.key, ask.perm.range_end, ask.perm.permType) if ask.HasField("perm") else None
-    return commands.RoleGrantPermission(ask.name, given)
+def _grant_permission(request: etcd.AuthRoleGrantPermissionRequest) -> Command:
+    given = (
+        Permission(request.perm.key, request.perm.range_end, request.perm.permType)
+        if request.HasField("perm")
+        else None
+    )
+    return commands.RoleGrantPermission(request.name, given)
 
 
-def _revoke_permission(ask: etcd.AuthRoleRevokePermissionRequest) -> Command:
-    return commands.RoleRevokePermission(ask.role, ask.key, ask.range_end)
+def _revoke_permission(request: etcd.AuthRoleRevokePermissionRequest) -> Command:
+    return commands.RoleRevokePermission(request.role, request.key, request.range_end)
 
 
-def _delete_user(ask: etcd.AuthUserDeleteRequest) -> Command:
-    return commands.UserDelete(ask.name)
+def _delete_user(request: etcd.AuthUserDeleteRequest) -> Command:
+    return commands.UserDelete(request.name)
 
 
-def _grant_role(ask: etcd.AuthUserGrantRoleRequest) -> Command:
-    return commands.UserGrantRole(ask.user, ask.role)
+def _grant_role(request: etcd.AuthUserGrantRoleRequest) -> Command:
+    return commands.UserGrantRole(request.user, request.role)
 
 
-def _revoke_role(ask: etcd.AuthUserRevokeRoleRequest) -> Command:
-    return commands.UserRevokeRole(ask.name, ask.role)
+def _revoke_role(request: etcd.AuthUserRevokeRoleRequest) -> Command:
+    return commands.UserRevokeRole(request.name, request.role)
 
 
-def _add_role(ask: etcd.AuthRoleAddRequest) -> Command:
-    return commands.RoleAdd(ask.name)
+def _add_role(request: etcd.AuthRoleAddRequest) -> Command:
+    return commands.RoleAdd(request.name)
 
 
-def _delete_role(ask: etcd.AuthRoleDeleteRequest) -> Command:
-    return commands.RoleDelete(ask.role)
+def _delete_role(request: etcd.AuthRoleDeleteRequest) -> Command:
+    return commands.RoleDelete(request.role)
 
 
 COMMANDS: Final[dict[str, Callable[[Any], Command | Refusal]]] = {
-    "AuthEnable": lambda ask: commands.AuthEnable(),
-    "AuthDisable": lambda ask: commands.AuthDisable(),
+    "AuthEnable": lambda command: commands.AuthEnable(),
+    "AuthDisable": lambda command: commands.AuthDisable(),
     "UserAdd": _add_user,
     "UserDelete": _delete_user,
     "UserChangePassword": _change_password,

@@ -18,18 +18,18 @@ DUPLICATE: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY: Final = "mvcc: watcher range is empty"
 
 
-def watch_error(ask: etcd.WatchCreateRequest, taken: Container[int]) -> str | None:
+def watch_error(request: etcd.WatchCreateRequest, taken: Container[int]) -> str | None:
     """The message with which etcd refuses this request; None if the request is valid.
 
     `taken`: the ids of the watches on the same stream.
     """
     try:
-        interval_of(ask.key, ask.range_end)
+        interval_of(request.key, request.range_end)
     except EmptyRangeError:
         return EMPTY
-    if ask.start_revision < 0:
+    if request.start_revision < 0:
         return COMPACTED
-    return DUPLICATE if ask.watch_id and ask.watch_id in taken else None
+    return DUPLICATE if request.watch_id and request.watch_id in taken else None
 
 
 def refused_watch(header: bytes, reason: str) -> bytes:

@@ -187,11 +187,11 @@ class SurvivingKeyspace:
         return group in self.lost_groups or (self._last[group].index if prepared is None else prepared) >= needed
 
     def _find_tear(self, group: GroupId) -> Tear | None:
-        work, answer = find_tear(self._ledger, group), None
+        work, result = find_tear(self._ledger, group), None
         try:
             while True:
-                step = work.send(answer)
-                answer = self._ask(step.group, step.query) if isinstance(step, Ask) else None
+                step = work.send(result)
+                result = self._ask(step.group, step.query) if isinstance(step, Ask) else None
         except StopIteration as end:
             tear: Tear | None = end.value
         needed = self._ask(self._ledger, ReadClock()).needed.get(group, 0)
@@ -215,8 +215,8 @@ class SurvivingKeyspace:
         return snapshot.timestamp
 
     def _ask(self, group: GroupId, query: Query[QueryAnswer]) -> QueryAnswer:
-        answer: QueryAnswer = self._machines[group].read(query, self._tables[group])
-        return answer
+        result: QueryAnswer = self._machines[group].read(query, self._tables[group])
+        return result
 
     def _resolve(self, group: GroupId) -> None:
         """Complete the prepared transactions that the ledger has committed, and abort the others."""

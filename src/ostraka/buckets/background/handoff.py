@@ -115,14 +115,14 @@ class _Round:
     def _size(self) -> int:
         return sum([len(stored_key) + len(value) for stored_key, value in self._batch])
 
-    def _on_answers(self, answers: Answers) -> None:
+    def _on_answers(self, responses: Answers) -> None:
         replica, hints = self._replica, self._replica.durable_hints
         for owner in self._owners:
-            if owner not in answers:
+            if owner not in responses:
                 replica.peers.windows[owner].timed_out(self._size())
-            elif len(answers) == len(self._owners):
+            elif len(responses) == len(self._owners):
                 replica.peers.windows[owner].answered(self._size(), replica.now - self._sent_at)
-        self._owners = sorted(answers)
+        self._owners = sorted(responses)
         clock = hints.clock(self._bucket.number, self._partition)
         if not clock and _are_enough(replica, self._bucket, self._partition, self._owners):
             if _keep_rows(replica, self._bucket, self._partition, self._owners):

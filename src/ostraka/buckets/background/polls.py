@@ -85,9 +85,9 @@ def find_unhinted(
         return
     nodes = [replica.id, *replica.ring_members()]
 
-    def conclude(answers: Answers) -> None:
-        hinted = {partition for each in answers.values() for partition in each.partitions}
-        free = [each for each in range(PARTITIONS) if each not in hinted] if len(answers) == len(nodes) else []
+    def conclude(responses: Answers) -> None:
+        hinted = {partition for each in responses.values() for partition in each.partitions}
+        free = [each for each in range(PARTITIONS) if each not in hinted] if len(responses) == len(nodes) else []
         for partition in free:
             replica.first_unhinted.setdefault((bucket.number, partition), replica.now)
         then(free)

@@ -152,8 +152,8 @@ class Comparison(OpenComparison):
         replica.send(self._peer, question)
         replica.tasks.wake(self, replica.now + RESEND_INTERVAL + window.time_for(size))
 
-    def _measure(self, answer: Compared) -> None:
-        size = len(msgspec.msgpack.encode(answer.rows))
+    def _measure(self, response: Compared) -> None:
+        size = len(msgspec.msgpack.encode(response.rows))
         self._most_received_bytes = max(self._most_received_bytes, size)
         self._replica.peers.windows[self._peer].answered(self._sent_bytes + size, self._replica.now - self._asked_at)
 
@@ -268,8 +268,8 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
             requests = replica.requests.executed(message.bucket, partition) if replica.is_ring_changing() else ()
             seen = known.seen if known.whole else {}  # After damage, the clock may contain writes whose rows are lost.
             clocks.append(Clocks(partition, dict(seen), dict(known.purged), requests))
-    answer, visit.sent_bytes = _differences(data, tree, message, tuple(clocks), replica.peers.message_bytes(sender))
-    replica.send(sender, answer)
+    response, visit.sent_bytes = _differences(data, tree, message, tuple(clocks), replica.peers.message_bytes(sender))
+    replica.send(sender, response)
 
 
 def _note_visit(replica: BucketReplica, sender: NodeId, message: Compare) -> Visit:

@@ -84,11 +84,11 @@ class Purging(Task):
 
         poll(replica, owners, question, partial(self._purge, owners, rows))
 
-    def _purge(self, owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> None:
+    def _purge(self, owners: tuple[NodeId, ...], rows: Digests, responses: Answers) -> None:
         """Of the rows that all owners have confirmed, remove the empty ones, and clear the others."""
         replica, bucket = self._replica, self._replica.buckets.get(self._bucket)
         empty = []
-        for key, digest in _confirmed_rows(owners, rows, answers):
+        for key, digest in _confirmed_rows(owners, rows, responses):
             row = replica.data.row(self._bucket, key)
             if bucket is None or row is None or replica.data.digest(self._bucket, key) != digest:
                 continue
@@ -105,9 +105,9 @@ class Purging(Task):
         self._replica.tasks.wake(self, self._replica.now + _STEP_PAUSE)
 
 
-def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> Digests:
+def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, responses: Answers) -> Digests:
     """The rows that all owners have confirmed in their answers to `AskDeleted`."""
-    confirmed = [set(answers[each].keys if each in answers else ()) for each in owners]
+    confirmed = [set(responses[each].keys if each in responses else ()) for each in owners]
     return tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
 
 

@@ -42,11 +42,11 @@ def when_confirmed(replica: BucketReplica, bucket: Bucket, key: bytes, then: Cal
     """
     number, partition = bucket.number, partition_of(key)
 
-    def decide(answers: list[ReadDone] | None) -> None:
+    def decide(responses: list[ReadDone] | None) -> None:
         known, actor = replica.knowledge(number, partition), replica.actor(number, partition)
         last = known.seen.get(actor, 0)
-        newest = [known.newest(), *(each.newest for each in answers or ())]
-        has_all = answers is not None and all(each is not None and each.get(actor, 0) <= last for each in newest)
+        newest = [known.newest(), *(each.newest for each in responses or ())]
+        has_all = responses is not None and all(each is not None and each.get(actor, 0) <= last for each in newest)
         if not has_all and not is_confirmed(replica, bucket, partition):
             known.actor = replica.new_actor()
             replica.data.changed(number, partition)

@@ -60,15 +60,16 @@ def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> 
     owners = {each: replica.owners(replica.buckets[each[0]], each[1]).everyone for each in partitions}
     asked = tuple([each for each in partitions if all(map(replica.is_reachable, owners[each]))])
 
-    def note(answers: Answers) -> None:
+    def note(responses: Answers) -> None:
         replica.asks_clocks = False
         for index, partition_id in enumerate(asked):
             bucket = partition_id[0]
             receipts = {
-                node: answers[node].receipts.get(bucket, 0) if node in answers else 0 for node in owners[partition_id]
+                node: responses[node].receipts.get(bucket, 0) if node in responses else 0
+                for node in owners[partition_id]
             }
             if all(receipts.values()):
-                stable = common([answers[node].clocks[index] for node in owners[partition_id]])
+                stable = common([responses[node].clocks[index] for node in owners[partition_id]])
                 replica.stable[partition_id] = joined(replica.stable.get(partition_id, {}), stable)
                 replica.receipts[bucket] = joined(replica.receipts.get(bucket, {}), receipts)
 
@@ -105,11 +106,11 @@ def _find_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, own: 
     """Get the rows of all owners. These have all writes that the owners made before they saw the marks."""
     found, epoch = replica.stable_marks, replica.epoch
 
-    def note(answers: list[ReadDone] | None) -> None:
-        if answers is None or replica.epoch != epoch:
+    def note(responses: list[ReadDone] | None) -> None:
+        if responses is None or replica.epoch != epoch:
             found.pop((bucket.number, key), None)
         else:
-            others = [{} if each.row is None else each.row.cell.context for each in answers if not each.same]
+            others = [{} if each.row is None else each.row.cell.context for each in responses if not each.same]
             found[bucket.number, key] = common([own, *others])
 
     def ask_owners(unhinted: Collection[int]) -> None:

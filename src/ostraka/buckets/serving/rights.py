@@ -80,9 +80,9 @@ class Rights:
         # An actor that appears during the survey may be newer than its owner's answer. So the list is made before.
         holders = {actor for actor, held in self._holders().items() if held > 0}
 
-        def decide(answers: list[ReadDone] | None) -> None:
-            if answers is not None and replica.epoch == epoch and all(each.newest is not None for each in answers):
-                ended = holders - {self.actor(), *(each.actor for each in answers)}
+        def decide(responses: list[ReadDone] | None) -> None:
+            if responses is not None and replica.epoch == epoch and all(each.newest is not None for each in responses):
+                ended = holders - {self.actor(), *(each.actor for each in responses)}
                 if ended:
                     self._write(TakeOver(tuple(sorted(ended))))
             then()

@@ -79,26 +79,26 @@ class StandIn:
     def _write_question(self, number: Count, node: NodeId) -> KeepHint:
         return KeepHint(number, self._replica.epoch, self._bucket.number, self._request.key, self._row)
 
-    def _on_rows(self, answers: Answers) -> None:
+    def _on_rows(self, replies: Answers) -> None:
         def proceed(found: OstrakaError | Dot | None) -> None:
             if isinstance(found, OstrakaError):
                 self._reply(found)
             else:
-                self._serve(answers, has_claim=found is None)
+                self._serve(replies, has_claim=found is None)
 
         request = self._request
         if isinstance(request, Change) and request.may_be_retry and not request.age:
             when_new(self._replica, self._bucket, request, proceed)
         else:
-            self._serve(answers, has_claim=False)
+            self._serve(replies, has_claim=False)
 
-    def _serve(self, answers: Answers, has_claim: bool) -> None:
+    def _serve(self, replies: Answers, has_claim: bool) -> None:
         """`has_claim`: the other members have just left the request's id to this attempt."""
         replica, bucket, request = self._replica, self._bucket, self._request
         if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.
             StandIn(replica, bucket, request, self._wall_clock, self._reply, self._token).begin()
             return
-        for row in (replica.row_with_hint(bucket, request.key), *[each.row for each in answers.values()]):
+        for row in (replica.row_with_hint(bucket, request.key), *[each.row for each in replies.values()]):
             if row is not None:
                 self._row = merged(self._row, row)
         if isinstance(request, Get):
@@ -119,7 +119,7 @@ class StandIn:
         acknowledge = partial(self._reply, changed)
         # Even with W = 1, the first peer gets a copy: the other members of this side read there.
         copies = max(1, quorum_sizes(bucket, request)[0] - 1)
-        keepers = [each for each in self._peers if each in answers and replica.is_in_ring(each)][:copies]
+        keepers = [each for each in self._peers if each in replies and replica.is_in_ring(each)][:copies]
         poll(replica, keepers, self._write_question, lambda _: replica.when_saved(acknowledge), SLOPPY_TIMEOUT)
 
     def _session(self) -> Session:

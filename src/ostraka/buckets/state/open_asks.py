@@ -19,10 +19,10 @@ class OpenAsks:
         self.tokens: Final[set[Token]] = set()
         self.held: Final[dict[Token, Change]] = {}
 
-    def add(self, ask: Ask) -> None:
-        self.tokens.add(ask.token)
-        if isinstance(ask.request, Change):
-            self.held[ask.token] = ask.request
+    def add(self, event: Ask) -> None:
+        self.tokens.add(event.token)
+        if isinstance(event.request, Change):
+            self.held[event.token] = event.request
 
     def note_sent(self, token: Token) -> None:
         self.held.pop(token, None)

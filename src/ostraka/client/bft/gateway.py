@@ -126,19 +126,19 @@ class Gateway:
         if ask is not None:
             self._calls.in_background(self._ask(call, ask, answer))
 
-    async def _ask(self, call: ServerCall, ask: Any, answer: Callable[[bytes], None]) -> None:
-        outcome = await self.outcome(call, call.path, ask, call.metadata)
+    async def _ask(self, call: ServerCall, request: Any, answer: Callable[[bytes], None]) -> None:
+        outcome = await self.outcome(call, call.path, request, call.metadata)
         if outcome.status:
             call.fail(outcome.status, outcome.message)
         else:
             answer(outcome.body)
 
-    async def outcome(self, call: ServerCall, path: str, ask: Any, metadata: Mapping[str, str]) -> Outcome:
+    async def outcome(self, call: ServerCall, path: str, message: Any, metadata: Mapping[str, str]) -> Outcome:
         """The confirmed reply to a request, or an error that tells if it was executed."""
         # The timeout ends before the caller's deadline, so that the caller receives the reason for a failure.
         left = None if call.deadline is None else max(0.9 * (call.deadline - now()) / SECOND, 0.001)
         try:
-            outcome = await self._calls.outcome(path, ask, left, metadata)
+            outcome = await self._calls.outcome(path, message, left, metadata)
         except Unauthenticated:
             return Outcome(USER_EMPTY.code, USER_EMPTY.message)
         except NotExecuted as error:
@@ -170,16 +170,16 @@ class _Run:
 
     def on_message(self, message: bytes) -> None:
         """Serve a request."""
-        if (ask := parsed(self._call, message)) is not None:
+        if (request := parsed(self._call, message)) is not None:
             self._is_busy = True
             self._call.pause()
-            self._calls.in_background(self._serve(ask))
+            self._calls.in_background(self._serve(request))
 
-    async def _serve(self, ask: etcd.RunRequest) -> None:
-        call, number = self._call, ask.commit.number
-        field, path = ("commit", COMMIT) if ask.HasField("commit") else ("range", RANGE)
+    async def _serve(self, request: etcd.RunRequest) -> None:
+        call, number = self._call, request.commit.number
+        field, path = ("commit", COMMIT) if request.HasField("commit") else ("range", RANGE)
         metadata = {**call.metadata, "ostraka-request": str(number), "ostraka-acked": str(number - 1)}
-        outcome = await self._gateway.outcome(call, path, getattr(ask, field), metadata)
+        outcome = await self._gateway.outcome(call, path, getattr(request, field), metadata)
         if outcome.status:
             response = etcd.RunResponse(error={"code": outcome.status, "message": outcome.message})
         else:
@@ -258,35 +258,37 @@ class _Watches:
 
     def on_message(self, message: bytes) -> None:
         """Handle a request, as `server.services.watch.service` does."""
-        ask: etcd.WatchRequest | None = parsed(self._call, message)
-        if ask is None:
+        request: etcd.WatchRequest | None = parsed(self._call, message)
+        if request is None:
             self.on_cancel()
-        elif ask.HasField("create_request"):
-            self._create(ask.create_request)
-        elif ask.HasField("cancel_request"):
-            number = ask.cancel_request.watch_id
+        elif request.HasField("create_request"):
+            self._create(request.create_request)
+        elif request.HasField("cancel_request"):
+            number = request.cancel_request.watch_id
             watch = self._watches.pop(number, None)
             if watch is not None:
                 watch.cancel()
                 self._call.send(self._calls.packer.header(watch.confirmed_to) + pack_watch_id(number) + CANCELED)
-        elif ask.HasField("progress_request"):
+        elif request.HasField("progress_request"):
             for watch in self._watches.values():
                 watch.send(message)
 
-    def _create(self, ask: etcd.WatchCreateRequest) -> None:
-        objection = watch_error(ask, self._watches)
-        if objection is not None:
-            self._call.send(refused_watch(self._calls.packer.header(0), objection))
+    def _create(self, request: etcd.WatchCreateRequest) -> None:
+        rejection = watch_error(request, self._watches)
+        if rejection is not None:
+            self._call.send(refused_watch(self._calls.packer.header(0), rejection))
             return
-        if not ask.watch_id:
+        if not request.watch_id:
             while self._next_id in self._watches:
                 self._next_id += 1
-            ask.watch_id = self._next_id
+            request.watch_id = self._next_id
             self._next_id += 1
         needs_leader = self._call.metadata.get("hasleader") == "true"
         self._call.pause()  # No further requests until the watch is created: clients match responses by their order.
-        watch = self._watches[ask.watch_id] = QuorumWatch(self._calls, _WatchCaller(self, ask.watch_id), needs_leader)
-        watch.send(etcd.WatchRequest(create_request=ask).SerializeToString())
+        watch = self._watches[request.watch_id] = QuorumWatch(
+            self._calls, _WatchCaller(self, request.watch_id), needs_leader
+        )
+        watch.send(etcd.WatchRequest(create_request=request).SerializeToString())
 
     def send(self, message: bytes) -> None:
         """Send a watch's response."""

@@ -61,15 +61,15 @@ class Maintenance:
             router.unary(path, partial(self._begin, handler))
 
     def _begin(self, handler: Handler, call: ServerCall, message: bytes) -> None:
-        if (ask := parsed(call, message)) is not None:
-            self._calls.in_background(self._serve(handler, call, ask))
+        if (request := parsed(call, message)) is not None:
+            self._calls.in_background(self._serve(handler, call, request))
 
-    async def _serve(self, handler: Handler, call: ServerCall, ask: Any) -> None:
+    async def _serve(self, handler: Handler, call: ServerCall, request: Any) -> None:
         timeout = DEFRAGMENT_TIMEOUT if call.path == DEFRAGMENT else self._calls.timeout
         if call.deadline is not None:  # End before it, so that the caller receives the reason for a failure.
             timeout = max(0.9 * (call.deadline - now()) / SECOND, 0.001)
         try:
-            call.reply(await handler(ask, timeout))
+            call.reply(await handler(request, timeout))
         except OstrakaError as error:
             call.fail(*refusal_of(self._calls, error))
 
@@ -81,7 +81,7 @@ class Maintenance:
     def _packed(self, revision: int, response: Any) -> bytes:
         return self._calls.packer.header(revision) + bytes(response.SerializeToString())
 
-    async def _health(self, ask: etcd.HealthCheckRequest, timeout: float) -> bytes:
+    async def _health(self, request: etcd.HealthCheckRequest, timeout: float) -> bytes:
         kind = etcd.HealthCheckResponse
         try:
             await self._describe(timeout)
@@ -89,7 +89,7 @@ class Maintenance:
             return bytes(kind(status=kind.NOT_SERVING).SerializeToString())
         return bytes(kind(status=kind.SERVING).SerializeToString())
 
-    async def _status(self, ask: etcd.StatusRequest, timeout: float) -> bytes:
+    async def _status(self, request: etcd.StatusRequest, timeout: float) -> bytes:
         found, sizes = await asyncio.gather(self._describe(timeout), self._sizes(min(timeout / 2, SIZES_TIMEOUT)))
         voters = Members(tuple([each.id for each in found.members if not each.learner]))
         response = etcd.StatusResponse(
@@ -119,7 +119,7 @@ class Maintenance:
                     found.append(etcd.StatusResponse.FromString(outcome.body))
         return found if len(found) > 2 * calls.faulty else [etcd.StatusResponse()]
 
-    async def _members(self, ask: etcd.MemberListRequest, timeout: float) -> bytes:
+    async def _members(self, request: etcd.MemberListRequest, timeout: float) -> bytes:
         """List the members, each with the gateway's URL. With their own URLs, a client would believe a single one."""
         members = [
             etcd.Member(
@@ -129,21 +129,21 @@ class Maintenance:
         ]
         return self._packed(0, etcd.MemberListResponse(members=members))
 
-    async def _alarm(self, ask: etcd.AlarmRequest, timeout: float) -> bytes:
-        raises = ask.action == etcd.AlarmRequest.ACTIVATE
-        if ask.action == etcd.AlarmRequest.GET:
+    async def _alarm(self, request: etcd.AlarmRequest, timeout: float) -> bytes:
+        raises = request.action == etcd.AlarmRequest.ACTIVATE
+        if request.action == etcd.AlarmRequest.GET:
             found = await self._describe(timeout)
-            revision, alarms = found.revision, [each for each in found.alarms if ask.alarm in (0, each[0])]
-        elif ask.alarm not in tuple(AlarmKind) or not (raises or ask.action == etcd.AlarmRequest.DEACTIVATE):
+            revision, alarms = found.revision, [each for each in found.alarms if request.alarm in (0, each[0])]
+        elif request.alarm not in tuple(AlarmKind) or not (raises or request.action == etcd.AlarmRequest.DEACTIVATE):
             raise Refused("there is no alarm or action of this kind; nothing was done")
         else:
-            done = await self._calls.administer(SetAlarm(ask.memberID, ask.alarm, raises), timeout)
+            done = await self._calls.administer(SetAlarm(request.memberID, request.alarm, raises), timeout)
             assert isinstance(done, AlarmSet), "a correct member has signed it"
-            revision, alarms = done.revision, [(ask.alarm, ask.memberID)] if raises or done.found else []
+            revision, alarms = done.revision, [(request.alarm, request.memberID)] if raises or done.found else []
         listed = [etcd.AlarmMember(memberID=member, alarm=kind) for kind, member in alarms]
         return self._packed(revision, etcd.AlarmResponse(alarms=listed))
 
-    async def _defragment(self, ask: etcd.DefragmentRequest, timeout: float) -> bytes:
+    async def _defragment(self, request: etcd.DefragmentRequest, timeout: float) -> bytes:
         """Ask all members. They serve meanwhile."""
 
         async def failure_of(endpoint: Endpoint) -> str:

@@ -129,11 +129,11 @@ class QuorumWatch:
 
     def send(self, message: bytes) -> None:
         """Create the watch, or request its progress: `etcd.WatchRequest`."""
-        ask = etcd.WatchRequest.FromString(message)
-        if ask.HasField("create_request"):
-            self._request = ask.create_request
+        request = etcd.WatchRequest.FromString(message)
+        if request.HasField("create_request"):
+            self._request = request.create_request
             self._beginning = self.calls.in_background(self._begin())
-        elif ask.HasField("progress_request"):
+        elif request.HasField("progress_request"):
             self._request_progress()
 
     def _request_progress(self) -> None:
@@ -174,7 +174,7 @@ class QuorumWatch:
 
     async def _begin(self) -> None:
         """Agree on the first revision, and wait until f + 1 members have created the watch."""
-        calls, ask = self.calls, self._request
+        calls, request = self.calls, self._request
         if calls.open_watches > MAX_WATCHES:
             text = f"there are already {MAX_WATCHES} watches: watch ranges in the place of single keys"
             self.end(Outcome(Status.RESOURCE_EXHAUSTED, text, answered=True))
@@ -182,11 +182,11 @@ class QuorumWatch:
         # Both steps below end before the caller's timeout, so that the caller receives the reason for a failure.
         timeout = 0.4 * calls.timeout
         try:
-            self.confirmed_to = ask.start_revision - 1
-            if not ask.start_revision or not calls.packer.cluster_id:
-                query = Get(ask.key or b"\0", count_only=True).message()
+            self.confirmed_to = request.start_revision - 1
+            if not request.start_revision or not calls.packer.cluster_id:
+                query = Get(request.key or b"\0", count_only=True).message()
                 now = etcd.RangeResponse.FromString((await calls.agreed(RANGE, query, timeout, writes=False)).body)
-                self.confirmed_to = self.confirmed_to if ask.start_revision else now.header.revision
+                self.confirmed_to = self.confirmed_to if request.start_revision else now.header.revision
             calls.trusted.on_change[self._follow_members] = None
             self._follow_members()
             async with asyncio.timeout(timeout):
@@ -205,7 +205,7 @@ class QuorumWatch:
             present = highest_confirmed(
                 ((each.unconfirmed.key, each.unconfirmed.begun_at) for each in self._members), calls.faulty
             )
-            self._deliver(present if ask.start_revision else self.confirmed_to, CREATED)
+            self._deliver(present if request.start_revision else self.confirmed_to, CREATED)
             self._created = True
             self.deliver_confirmed()
 
@@ -230,13 +230,13 @@ class QuorumWatch:
 
     def request(self) -> bytes:
         """The request to a member, for all events that are not confirmed yet."""
-        ask = self._request
+        request = self._request
         create = etcd.WatchCreateRequest(
-            key=ask.key,
-            range_end=ask.range_end,
+            key=request.key,
+            range_end=request.range_end,
             start_revision=self.confirmed_to + 1,
-            filters=ask.filters,
-            prev_kv=ask.prev_kv,
+            filters=request.filters,
+            prev_kv=request.prev_kv,
             progress_notify=True,  # So that a watch without events can resume at a recent revision.
         )
         return bytes(etcd.WatchRequest(create_request=create).SerializeToString())

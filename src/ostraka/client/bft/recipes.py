@@ -46,29 +46,29 @@ class Recipes:
 
     def acquire(self, call: ServerCall, message: bytes) -> None:
         """Acquire a lock or a leadership, and then reply."""
-        ask = parsed(call, message)
-        if ask is None:
+        request = parsed(call, message)
+        if request is None:
             return
-        acquiring = self._calls.in_background(self._acquire(call, ask))
+        acquiring = self._calls.in_background(self._acquire(call, request))
 
         def cancel() -> None:
             acquiring.cancel()
 
         call.on_cancel = cancel
 
-    async def _acquire(self, call: ServerCall, ask: etcd.LockRequest | etcd.CampaignRequest) -> None:
+    async def _acquire(self, call: ServerCall, request: etcd.LockRequest | etcd.CampaignRequest) -> None:
         calls = self._calls
-        value = ask.value if isinstance(ask, etcd.CampaignRequest) else b""
+        value = request.value if isinstance(request, etcd.CampaignRequest) else b""
         try:
             # As in etcd, a lease that is created here lives for a minute, and is not renewed.
-            lease = ask.lease or (await calls.unary(GRANT, etcd.LeaseGrantRequest(TTL=SESSION_TTL))).ID
-            entry = AsyncQueuedKey(calls, ask.name, SESSION_TTL, AsyncLease(calls, SESSION_TTL, lease), value)
+            lease = request.lease or (await calls.unary(GRANT, etcd.LeaseGrantRequest(TTL=SESSION_TTL))).ID
+            entry = AsyncQueuedKey(calls, request.name, SESSION_TTL, AsyncLease(calls, SESSION_TTL, lease), value)
             revision = await entry.wait_until_owner()
         except OstrakaError as error:
             call.fail(*refusal_of(calls, error))
             return
         if call.path == CAMPAIGN:
-            leader = etcd.LeaderKey(name=ask.name, key=entry.key, rev=entry.token, lease=lease)
+            leader = etcd.LeaderKey(name=request.name, key=entry.key, rev=entry.token, lease=lease)
             response = calls.packer.header(entry.token) + etcd.CampaignResponse(leader=leader).SerializeToString()
         else:
             response = calls.packer.header(revision) + etcd.LockResponse(key=entry.key).SerializeToString()
@@ -87,9 +87,9 @@ class Observer:
 
     def on_message(self, message: bytes) -> None:
         """Observe the election that the request names."""
-        ask: etcd.LeaderRequest | None = parsed(self._call, message)
-        if ask is not None and self._observing is None:
-            self._observing = self._calls.in_background(self._observe(ask.name))
+        request: etcd.LeaderRequest | None = parsed(self._call, message)
+        if request is not None and self._observing is None:
+            self._observing = self._calls.in_background(self._observe(request.name))
 
     def on_half_close(self) -> None:
         """Implement `Receiver.on_half_close`."""

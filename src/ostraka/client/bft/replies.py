@@ -56,48 +56,48 @@ class Replies:
         loop, endpoints, members = self._calls.loop, self._calls.endpoints, self._members
         first = [each for each in self._first if each.connected]
         asks_all = len(first) <= members.voters.faulty
-        answers = Answers(self._calls, members, request, deadline)
+        replies = Answers(self._calls, members, request, deadline)
         asked: dict[Endpoint, asyncio.Task[None]] = {}
-        began, is_race = loop.time(), asks_all
+        began, is_broadcast = loop.time(), asks_all
         until = began + min(self._timeout, max(FIRST_MEMBERS_TIMEOUT, (deadline - began) / 2))
         try:
             while loop.time() < deadline and not endpoints.closed:
                 for each in endpoints.each if asks_all else first:
                     if each not in asked:
-                        asked[each] = loop.create_task(answers.ask(each, not asks_all and each is not first[0]))
+                        asked[each] = loop.create_task(replies.ask(each, not asks_all and each is not first[0]))
                 pending = [task for task in asked.values() if not task.done()]
                 timeout = min(until, deadline) - loop.time()
                 if pending:
                     await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-                if (found := answers.agreed()) is not None:
+                if (found := replies.agreed()) is not None:
                     reply, signers = found
-                    self._learn(signers, loop.time() - began, is_race)
-                    if asks_all and not is_race:
+                    self._learn(signers, loop.time() - began, is_broadcast)
+                    if asks_all and not is_broadcast:
                         self._first, self._slow = [], first
                     return decode_reply(reply)
                 silent = [each for each, task in asked.items() if each.connected and not task.done()]
-                if asks_all and len(silent) <= members.voters.faulty and (refusal := answers.refusal()) is not None:
+                if asks_all and len(silent) <= members.voters.faulty and (refusal := replies.refusal()) is not None:
                     return refusal
                 if asks_all and not pending:
                     break
                 if loop.time() >= until and not endpoints.closed:
                     until, asks_all = loop.time() + self._timeout, True
                     members.refresh()
-                asks_all = asks_all or not pending or bool(answers.failures)
+                asks_all = asks_all or not pending or bool(replies.failures)
         finally:
             for task in asked.values():
                 task.cancel()
-        raise OutcomeUnknown(f"no {members.voters.faulty + 1} members sent the same reply in time ({answers})")
+        raise OutcomeUnknown(f"no {members.voters.faulty + 1} members sent the same reply in time ({replies})")
 
-    def _learn(self, signers: list[Endpoint], took: float, is_race: bool) -> None:
+    def _learn(self, signers: list[Endpoint], took: float, is_broadcast: bool) -> None:
         """Choose the first members, and their timeout. `is_race`: all were asked at once.
 
         Only a race can raise the timeout, since f members can't delay it.
         """
         self._timeout = min(
-            max(3 * took, FIRST_MEMBERS_TIMEOUT), MAX_FIRST_MEMBERS_TIMEOUT if is_race else self._timeout
+            max(3 * took, FIRST_MEMBERS_TIMEOUT), MAX_FIRST_MEMBERS_TIMEOUT if is_broadcast else self._timeout
         )
-        if is_race:  # A member that has failed to propose may still be the fastest to reply.
+        if is_broadcast:  # A member that has failed to propose may still be the fastest to reply.
             self._first = sorted(signers, key=lambda each: each in self._slow[:1])
 
 

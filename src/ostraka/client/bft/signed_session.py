@@ -189,9 +189,9 @@ class SignedSession:
         loop, key = self._calls.loop, _random_key()
         while True:
             request = self._signed(Request(encode(RegisterSession(secrets.randbits(63)))), key)
-            answers = Answers(self._calls, self._members, request, loop.time() + REGISTER_TIMEOUT)
-            await answers.ask(await self._calls.endpoints.next(loop, deadline))
-            for reply in answers.replies:
+            replies = Answers(self._calls, self._members, request, loop.time() + REGISTER_TIMEOUT)
+            await replies.ask(await self._calls.endpoints.next(loop, deadline))
+            for reply in replies.replies:
                 with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                     if isinstance(begun := decode_reply(reply), SessionBegun) and 0 < begun.client < 1 << 63:
                         return _Session(begun.client, key, False)

@@ -34,28 +34,28 @@ class Translation(NamedTuple):
     refused_as: Status | None = None  # The gRPC status of all refusals; None: each refusal has its own.
 
 
-def _compact(ask: etcd.CompactionRequest) -> Command:
-    return Compact(ask.revision)
+def _compact(request: etcd.CompactionRequest) -> Command:
+    return Compact(request.revision)
 
 
-def _leader(ask: etcd.LeaderRequest) -> Command:
-    return owner_query(ask.name)
+def _leader(request: etcd.LeaderRequest) -> Command:
+    return owner_query(request.name)
 
 
-def _grant(ask: etcd.LeaseGrantRequest) -> Command:
-    return LeaseGrant(ask.ID or secrets.randbits(62) + 1, ask.TTL)
+def _grant(request: etcd.LeaseGrantRequest) -> Command:
+    return LeaseGrant(request.ID or secrets.randbits(62) + 1, request.TTL)
 
 
-def _revoke(ask: etcd.LeaseRevokeRequest) -> Command:
-    return LeaseRevoke(ask.ID)
+def _revoke(request: etcd.LeaseRevokeRequest) -> Command:
+    return LeaseRevoke(request.ID)
 
 
-def _time_to_live(ask: etcd.LeaseTimeToLiveRequest) -> Command:
-    return LeaseTimeToLive(ask.ID, ask.keys)
+def _time_to_live(request: etcd.LeaseTimeToLiveRequest) -> Command:
+    return LeaseTimeToLive(request.ID, request.keys)
 
 
-def _renew(ask: etcd.LeaseKeepAliveRequest) -> Command:
-    return LeaseRenew((ask.ID,))
+def _renew(request: etcd.LeaseKeepAliveRequest) -> Command:
+    return LeaseRenew((request.ID,))
 
 
 def _renewed(packer: Packer, done: LeaseRenewed, asked: LeaseRenew) -> bytes:
@@ -63,9 +63,9 @@ def _renewed(packer: Packer, done: LeaseRenewed, asked: LeaseRenew) -> bytes:
     return packer.header(done.revision) + bytes(response.SerializeToString())
 
 
-def _user_command(command_of: Callable[[Any], Command | Refusal], ask: Any) -> Command | Refusal:
+def _user_command(command_of: Callable[[Any], Command | Refusal], request: Any) -> Command | Refusal:
     refusal = error_messages.NO_PASSWORDS_WITH_PBFT
-    return (refusal.code, refusal.message) if getattr(ask, "password", "") else command_of(ask)
+    return (refusal.code, refusal.message) if getattr(request, "password", "") else command_of(request)
 
 
 TRANSLATIONS: Final[Mapping[str, Translation]] = {

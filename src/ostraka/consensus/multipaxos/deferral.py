@@ -41,17 +41,17 @@ def chooses(replica: Replica, role: Leader) -> bool:
 
 def is_late(replica: Replica, role: Leader, event: Receive) -> bool:
     """Return whether this answer changes nothing: it is about chosen slots, and no request or read is in progress."""
-    answer, progress = cast(Accepted, event.message), role.progress.get(event.sender)
+    response, progress = cast(Accepted, event.message), role.progress.get(event.sender)
     busy = (
         role.open or role.waiting_reads or role.confirming_reads or role.priorities or role.change or replica.transfer
     )
     return (
         progress is not None
         and not busy
-        and answer.ballot == role.ballot
-        and answer.round <= role.round
-        and answer.last < role.next
-        and not answer.life
+        and response.ballot == role.ballot
+        and response.round <= role.round
+        and response.last < role.next
+        and not response.life
         and len(replica.schedule) == 1
         and proposals.is_settled(replica, role)
     )

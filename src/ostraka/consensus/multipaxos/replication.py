@@ -326,11 +326,11 @@ def on_accept(replica: Replica, sender: NodeId, message: Accept) -> None:
         role.round = max(role.round, message.round)
         replica.send_now((sender,), Accepted(message.ballot, 1, 0, replica.chosen, message.round, life(replica)))
     learn_from_ballot(replica, message)
-    answer = Accepted(message.ballot, first, last, replica.chosen, message.round, life(replica))
+    response = Accepted(message.ballot, first, last, replica.chosen, message.round, life(replica))
     if message.values:
-        replica.send(sender, answer)
+        replica.send(sender, response)
     else:
-        replica.send_now((sender,), answer)
+        replica.send_now((sender,), response)
     if message.chosen > replica.chosen:
         ask_to_learn(replica, sender)
 

@@ -48,15 +48,15 @@ def is_settled(replica: Replica, role: Leader, event: Receive) -> bool:
 
     If a read, a membership change or a leadership transfer is in progress, the answer may be needed for it.
     """
-    answer, progress = cast(Appended, event.message), role.progress.get(event.sender)
+    response, progress = cast(Appended, event.message), role.progress.get(event.sender)
     busy = role.waiting_reads or role.confirming_reads or role.priorities or role.change or replica.transfer
     return (
         progress is not None
         and not progress.probing
-        and answer.ok
-        and answer.match == replica.commit == replica.log.last.index
-        and answer.term == replica.term
-        and not answer.life
+        and response.ok
+        and response.match == replica.commit == replica.log.last.index
+        and response.term == replica.term
+        and not response.life
         and not busy
         and len(replica.configurations) == 1
     )

@@ -108,23 +108,23 @@ def start_pre_vote(replica: Replica) -> None:
         replica.send_now(electorate(replica), PreVoteRequest(replica.term + 1, replica.log.last))
 
 
-def on_pre_vote_request(replica: Replica, sender: NodeId, ask: PreVoteRequest) -> None:
+def on_pre_vote_request(replica: Replica, sender: NodeId, request: PreVoteRequest) -> None:
     """Grant a pre-vote to a log at least as up to date as this one, if no leader is active. (Thesis §9.6)"""
     granted = (
-        ask.term > replica.term
-        and ask.last >= replica.log.last
+        request.term > replica.term
+        and request.last >= replica.log.last
         and not has_live_leader(replica)
         and replica.recovery is None
     )
     if granted and failover.give_way(replica, sender) and isinstance(replica.role, PreCandidate):
         replica.become(Follower(), 0)
-    replica.send_now((sender,), PreVoteResponse(ask.term if granted else replica.term, granted))
+    replica.send_now((sender,), PreVoteResponse(request.term if granted else replica.term, granted))
 
 
-def on_pre_vote_response(replica: Replica, sender: NodeId, answer: PreVoteResponse) -> None:
+def on_pre_vote_response(replica: Replica, sender: NodeId, response: PreVoteResponse) -> None:
     """Start the election once a quorum has granted pre-votes."""
     role = replica.role
-    if not isinstance(role, PreCandidate) or not answer.granted or answer.term != replica.term + 1:
+    if not isinstance(role, PreCandidate) or not response.granted or response.term != replica.term + 1:
         replica.discard(sender, "not a pre-vote for this campaign")
         return
     role.votes.add(sender)
@@ -144,13 +144,13 @@ def campaign(replica: Replica, handed_over: bool = False) -> None:
         replica.effects.append(Send(others, RequestVote(replica.term, replica.log.last, handed_over), role.vote_saved))
 
 
-def on_request_vote(replica: Replica, sender: NodeId, ask: RequestVote) -> None:
+def on_request_vote(replica: Replica, sender: NodeId, request: RequestVote) -> None:
     """Vote at most once in a term, and only for a log at least as up to date as this one. (§5.2, §5.4.1)
 
     A replica that is recovering its log grants no vote, because it can't know which entries it had.
     """
     free = replica.voted_for == sender or (replica.voted_for is None and replica.leader == 0)
-    granted = ask.term == replica.term and free and ask.last >= replica.log.last and replica.recovery is None
+    granted = request.term == replica.term and free and request.last >= replica.log.last and replica.recovery is None
     if granted:
         if replica.voted_for is None:
             replica.voted_for = sender

@@ -30,7 +30,7 @@ def ask(replica: Replica, number: int) -> None:
         replica.send_now((replica.leader,), ReadIndexRequest(replica.term, replica.life, number))
 
 
-def on_read_index_request(replica: Replica, sender: NodeId, ask: ReadIndexRequest) -> None:
+def on_read_index_request(replica: Replica, sender: NodeId, request: ReadIndexRequest) -> None:
     """Answer at once if the request itself confirms this leader; otherwise add the request to the next round.
 
     A node that sends a request in the leader's term had not voted in a later term before. So if that node and the
@@ -42,15 +42,18 @@ def on_read_index_request(replica: Replica, sender: NodeId, ask: ReadIndexReques
         return
     delayed_followers.on_client_of(replica, replica.role, sender)
     if (
-        ask.term == replica.term
+        request.term == replica.term
         and replica.commit >= replica.role.first
         and not replica.settings.lease  # With leases a round is needed, because it renews the lease.
         and replica.quorum({replica.id, sender})
     ):
-        replica.send_now((sender,), ReadIndexResponse(replica.term, ask.life, ask.number, replica.commit))
+        replica.send_now((sender,), ReadIndexResponse(replica.term, request.life, request.number, replica.commit))
         return
-    life, number = replica.role.waiting_reads.get(sender, (ask.life, 0))
-    replica.role.waiting_reads[sender] = (ask.life, max(number, ask.number) if life == ask.life else ask.number)
+    life, number = replica.role.waiting_reads.get(sender, (request.life, 0))
+    replica.role.waiting_reads[sender] = (
+        request.life,
+        max(number, request.number) if life == request.life else request.number,
+    )
 
 
 def confirm(replica: Replica, role: Leader) -> None:

@@ -176,39 +176,39 @@ def send_empty(replica: Replica, role: Leader, first: Index, peers: list[NodeId]
             log_compaction.offer(replica, peer)  # The entries that this follower needs are gone.
 
 
-def on_appended(replica: Replica, sender: NodeId, answer: Appended) -> None:
+def on_appended(replica: Replica, sender: NodeId, response: Appended) -> None:
     """Update matchIndex and nextIndex of the follower. If the logs differ, lower nextIndex. (§5.3)"""
     role = replica.role
-    if answer.term != replica.term or not isinstance(role, Leader):
+    if response.term != replica.term or not isinstance(role, Leader):
         replica.discard(sender, "an answer to another term's leader")
         return
     progress = role.progress.get(sender)
-    if progress is None or answer.match > replica.log.last.index or answer.round > role.round:
+    if progress is None or response.match > replica.log.last.index or response.round > role.round:
         replica.discard(sender, "an answer to a message that was never sent")
         return
     progress.last_contact = replica.now
-    if answer.round > progress.round:
-        progress.round = answer.round
-    if answer.life:
-        replica.send_now((sender,), End(replica.term, answer.life, replica.log.last.index))
-    if not answer.ok and answer.match <= progress.match and (answer.life or progress.reconnected):
+    if response.round > progress.round:
+        progress.round = response.round
+    if response.life:
+        replica.send_now((sender,), End(replica.term, response.life, replica.log.last.index))
+    if not response.ok and response.match <= progress.match and (response.life or progress.reconnected):
         # The follower has lost acknowledged entries, also if it does not know that. The commit index stays. If the
         # refusal is only late, some entries are sent again.
         progress.match = 0
-    if answer.ok:
-        if answer.match > progress.match:
+    if response.ok:
+        if response.match > progress.match:
             role.commit_check_due, progress.matched_at = True, replica.now
-        progress.matches(answer.match, replica.now)
+        progress.matches(response.match, replica.now)
         progress.probing = progress.awaiting = progress.reconnected = False
-    elif is_stale(progress, answer.match):
+    elif is_stale(progress, response.match):
         replica.discard(sender, "a rejection of what was since resolved")
     else:
-        progress.probe(next_after_conflict(replica.log, answer.match, answer.conflict))
-        if answer.conflict.epoch and progress.next <= replica.retained.first < min(answer.match, replica.log.first):
+        progress.probe(next_after_conflict(replica.log, response.match, response.conflict))
+        if response.conflict.epoch and progress.next <= replica.retained.first < min(response.match, replica.log.first):
             # Skipping a whole term would lead to a snapshot, but the logs may still match at the oldest retained entry.
             progress.probe(replica.retained.first + 1)
         # A follower that lost acknowledged entries without reporting it is probed again only with the heartbeats.
-        progress.awaiting = progress.next > answer.match
+        progress.awaiting = progress.next > response.match
 
 
 def is_stale(progress: Progress, rejected: Index) -> bool:

@@ -68,21 +68,21 @@ class Relay:
     ) -> Waits[Results | None]:
         """The results of a request that this member has applied, or of reads. None: lost. Raises TimedOut."""
         clock, timeout = self._host.clock, FIRST_TIMEOUT
-        question = AskObjects(self._host.dice.getrandbits(62), client, number, reads.packed() if reads else b"")
+        question = AskObjects(self._host.rng.getrandbits(62), client, number, reads.packed() if reads else b"")
         key = hash_of(encode(question))
-        answers: dict[int, bytes] = {}
+        replies: dict[int, bytes] = {}
 
         def ask(answered: Callable[[bytes], None]) -> None:
-            self._waiting[key] = _Question(answered, answers)
+            self._waiting[key] = _Question(answered, replies)
             self._propose(question)
 
         try:
             while not self._deploys.objects.executes:
                 if clock.now() >= deadline:
-                    raise TimedOut(self._deploys.obstacle())
+                    raise TimedOut(self._deploys.blocker())
                 with suppress(TimedOut):
-                    answer: bytes | None = yield within(clock, min(timeout, deadline - clock.now()), Wait(ask))
-                    return decode_results(answer) if answer else None
+                    reply: bytes | None = yield within(clock, min(timeout, deadline - clock.now()), Wait(ask))
+                    return decode_results(reply) if reply else None
                 timeout *= 2
         finally:
             self._waiting.pop(key, None)
@@ -105,15 +105,15 @@ class Relay:
                 with suppress(*MALFORMED):  # A faulty member may have sent it.
                     self._answer(notice)
 
-    def _count(self, answer: AnswerObjects) -> None:
-        if self._group.byzantine and answer.member not in self._group.meta.members.voters:
+    def _count(self, reply: AnswerObjects) -> None:
+        if self._group.byzantine and reply.member not in self._group.meta.members.voters:
             return
-        question = self._waiting[answer.question]
-        question.answers[answer.member] = answer.results
-        if list(question.answers.values()).count(answer.results) > self._deploys.liars:
-            del self._waiting[answer.question]
+        question = self._waiting[reply.question]
+        question.answers[reply.member] = reply.results
+        if list(question.answers.values()).count(reply.results) > self._deploys.liars:
+            del self._waiting[reply.question]
             self._trusted_until = self._host.clock.now() + MAX_SILENCE
-            question.answered(answer.results)
+            question.answered(reply.results)
 
     def _answer(self, question: AskObjects) -> None:
         results = self._own_results(question)

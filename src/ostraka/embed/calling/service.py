@@ -41,31 +41,31 @@ class ObjectService:
         self._queue: Final = queue
         self._secret: Final = secret
 
-    def call(self, rpc: Rpc, ask: etcd.ObjectCallRequest) -> Steps[Result]:
+    def call(self, rpc: Rpc, request: etcd.ObjectCallRequest) -> Steps[Result]:
         member, access = self._member, self._member.access
-        is_worker = bool(self._secret) and compare_digest(ask.secret, self._secret)
+        is_worker = bool(self._secret) and compare_digest(request.secret, self._secret)
         if not is_worker and access.enabled:
             _require(access.identity_refusal(rpc.call))
         if not self._queue.deploys.is_on:
             raise _not_executed(Feature.OBJECT_DEPLOYS.too_early().message.removeprefix("ostraka: "))
         rpc.check_size()
         reply = etcd.ObjectCallResponse(cluster_id=member.cluster_id)
-        if ask.call:
-            envelope, name, level = self._parse(ask)
+        if request.call:
+            envelope, name, level = self._parse(request)
             key = b"" if is_worker else (PERMISSION_PREFIX + name).encode()
             rpc.ask = Range(key)  # A denial names this key.
             results = (
-                yield from self._write(rpc, envelope, key) if ask.client else self._read(rpc, envelope, key, level)
+                yield from self._write(rpc, envelope, key) if request.client else self._read(rpc, envelope, key, level)
             )
             if self._queue.refusal is not None:  # The member has saved its last state, perhaps without this call.
                 raise CallRefused(TIMED_OUT, str(self._queue.refusal))
             reply.results = b"" if results is None else encode(results)
-        elif ask.checks_rollout and is_worker:
+        elif request.checks_rollout and is_worker:
             reply.load_failure = self._load_failure()
         elif not self._queue.deploys.is_ready():
-            raise _not_executed(self._queue.deploys.obstacle() or "this member is starting")
+            raise _not_executed(self._queue.deploys.blocker() or "this member is starting")
         else:
-            begun: SessionBegun | Failure = yield Propose(RegisterSession(member.host.dice.getrandbits(62)))
+            begun: SessionBegun | Failure = yield Propose(RegisterSession(member.host.rng.getrandbits(62)))
             if isinstance(begun, Failure):
                 return begun
             reply.client = begun.client
@@ -79,26 +79,26 @@ class ObjectService:
         except (ConfigurationError, NewerFormat) as error:
             return str(error).encode(errors="backslashreplace").decode()
         if not is_ready:
-            raise _not_executed(deploys.obstacle() or "this member is starting")
+            raise _not_executed(deploys.blocker() or "this member is starting")
         return ""
 
-    def _parse(self, ask: etcd.ObjectCallRequest) -> tuple[Envelope, str, ReadLevel]:
+    def _parse(self, request: etcd.ObjectCallRequest) -> tuple[Envelope, str, ReadLevel]:
         """The call, the name of its object, and its level. Every member must be able to open the envelope."""
         has_types = Feature.TYPED_CALLS.works_with(self._member.group.byzantine)
         is_plain = self._queue.application.executor.has_plain_calls or not has_types
-        encoded = ask.plain_call if ask.plain_call and is_plain else ask.call
+        encoded = request.plain_call if request.plain_call and is_plain else request.call
         try:
             call = msgspec.msgpack.decode(encoded, type=RawCall)
             for part in (encoded, call.corrections or encode(None)):
                 Shape(msgspec.msgpack.decode(part))  # It limits the depth, so that no member's stack does.
-            parameters = msgspec.msgpack.decode(ask.parameters, type=Parameters)
-            level = msgspec.msgpack.decode(ask.level, type=ReadLevel) if ask.level else None
+            parameters = msgspec.msgpack.decode(request.parameters, type=Parameters)
+            level = msgspec.msgpack.decode(request.level, type=ReadLevel) if request.level else None
         except (ValueError, TypeError, RecursionError) as error:
             raise CallRefused((Status.INVALID_ARGUMENT, "ostraka: the call can't be decoded"), str(error)) from None
-        if ask.client and not has_types:
+        if request.client and not has_types:
             encoded = encode((call.key, call.arguments))  # The form in which the member's own program writes.
         calls = EXACT + encode([msgspec.Raw(encoded)])
-        envelope = Envelope(calls, {call.key: parameters}, "", True, ask.client, ask.number, ask.acked)
+        envelope = Envelope(calls, {call.key: parameters}, "", True, request.client, request.number, request.acked)
         return envelope, call.key.rpartition(".")[0], level or ReadLevel(Consistency.LINEARIZABLE)
 
     def _read(self, rpc: Rpc, envelope: Envelope, key: bytes, level: ReadLevel) -> Steps[Results | None]:
@@ -116,7 +116,7 @@ class ObjectService:
     def _write(self, rpc: Rpc, envelope: Envelope, key: bytes) -> Steps[Results | None]:
         member, queue = self._member, self._queue
         if not queue.relay.may_propose():
-            raise _not_executed(queue.deploys.obstacle() or "this member is starting")
+            raise _not_executed(queue.deploys.blocker() or "this member is starting")
         objects = queue.application
         if objects.storing.refusal:
             raise CallRefused((Status.FAILED_PRECONDITION, f"ostraka: {objects.storing.refusal}"))

@@ -41,25 +41,25 @@ class CatalogPublisher:
         self._proposed: Final[dict[tuple[NodeId, int], Token]] = {}  # The last proposal of each life of a data node.
         host.links.handlers[AskCatalog] = self._asked
 
-    def _asked(self, node: NodeId, ask: AskCatalog) -> None:
+    def _asked(self, node: NodeId, request: AskCatalog) -> None:
         if node not in self._host.links.directory.data_nodes:
             return
         if not self._life:
-            self._life = self._host.dice.getrandbits(62) + 1
+            self._life = self._host.rng.getrandbits(62) + 1
             self._group.observers.append(self._applied)
-        if not ask.token:
-            self._followers[node] = ask
-            self._send(node, ask)
-        elif ask.request is None:
-            self._group.read_index(partial(self._answer, node, ask, b""))
-        elif ask.member_life == self._life and ask.token > self._proposed.get((node, ask.life), 0):
+        if not request.token:
+            self._followers[node] = request
+            self._send(node, request)
+        elif request.request is None:
+            self._group.read_index(partial(self._answer, node, request, b""))
+        elif request.member_life == self._life and request.token > self._proposed.get((node, request.life), 0):
             # The network may repeat a frame, even to a later process. A proposal must not be executed twice.
-            self._proposed[node, ask.life] = ask.token
-            self._group.propose(ask.request, partial(self._answer, node, ask))
+            self._proposed[node, request.life] = request.token
+            self._group.propose(request.request, partial(self._answer, node, request))
 
-    def _answer(self, node: NodeId, ask: AskCatalog, reply: bytes | None, error: OstrakaError | None) -> None:
-        ended = RequestEnded(ask.token, reply if error is None else None, isinstance(error, NotExecuted))
-        self._host.attempt(partial(self._send, node, ask, ended))
+    def _answer(self, node: NodeId, request: AskCatalog, reply: bytes | None, error: OstrakaError | None) -> None:
+        ended = RequestEnded(request.token, reply if error is None else None, isinstance(error, NotExecuted))
+        self._host.attempt(partial(self._send, node, request, ended))
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         """Send changes at once. Each follower then asks again, so a slow one gets several changes together."""
@@ -89,11 +89,13 @@ class CatalogPublisher:
             self._oldest = self._changes.popleft()[0]
         return has_changed
 
-    def _send(self, node: NodeId, ask: AskCatalog, ended: RequestEnded | None = None) -> None:
+    def _send(self, node: NodeId, request: AskCatalog, ended: RequestEnded | None = None) -> None:
         self._note_changes()
-        group, is_whole = self._group, ask.version < self._oldest or ask.checked_life not in (None, self._life)
-        recent = takewhile(lambda change: change[0] > ask.version, reversed(self._changes))
+        group, is_whole = self._group, request.version < self._oldest or request.checked_life not in (None, self._life)
+        recent = takewhile(lambda change: change[0] > request.version, reversed(self._changes))
         rows = {key: self._rows.get(key) for key in (self._rows if is_whole else [key for _, key in recent])}
         leader = 0 if group.log_damage else group.leader
-        frame = CatalogRows(DEFAULT_GROUP, ask.life, self._life, group.epoch, leader, group.meta, rows, is_whole, ended)
+        frame = CatalogRows(
+            DEFAULT_GROUP, request.life, self._life, group.epoch, leader, group.meta, rows, is_whole, ended
+        )
         self._host.network.send(node, encode(frame))

@@ -59,7 +59,7 @@ class Clones:
         if peer not in self._linked or self._linked[peer].life != greeting.life:
             self._linked[peer] = _Linked(greeting.life, self._host.clock.now() - greeting.age)
 
-    def objection(self, peer: NodeId, greeting: Greeting) -> Rejection:
+    def rejection(self, peer: NodeId, greeting: Greeting) -> Rejection:
         host, linked, now = self._host, self._linked.get(peer), self._host.clock.now()
         if linked is None or peer not in host.connected or linked.life == greeting.life:
             return Rejection.NONE
@@ -99,8 +99,8 @@ class Clones:
         linked = self._linked.get(peer)
         if not probe.is_answer and probe.life == self.life:
             self.call_itself()
-            answer = msgspec.structs.replace(probe, is_answer=True, is_at_url=self.is_at_url)
-            self._host.network.send(peer, encode(answer))
+            response = msgspec.structs.replace(probe, is_answer=True, is_at_url=self.is_at_url)
+            self._host.network.send(peer, encode(response))
         elif probe.is_answer and linked is not None and linked.life == probe.life:
             linked.rival, linked.is_at_url = probe.caller, probe.is_at_url
             linked.probed_at.clear()

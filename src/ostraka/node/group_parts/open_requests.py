@@ -118,9 +118,9 @@ class OpenRequests:
         unknown = OutcomeUnknown(f"this node ended before the outcome was known: {failure}")
         self._proposals.clear()  # Their answers are also in `_answers`.
         self.requesters.clear()
-        answers, self._answers = self._answers, {}
-        for token in sorted(answers):
-            answers[token](None, unknown)
+        replies, self._answers = self._answers, {}
+        for token in sorted(replies):
+            replies[token](None, unknown)
         operations, self._operations = self._operations, {}
         for token in sorted(operations):
             operations[token](unknown)

@@ -118,7 +118,7 @@ class Callee:
         self._host: Final = host
         self._node: Final = node
         self._need_link: Final = need_link
-        self._session = host.dice.getrandbits(62)  # Answers for an earlier process have another one.
+        self._session = host.rng.getrandbits(62)  # Answers for an earlier process have another one.
         self._nonce = 0
         self._frames = self._calls = 0  # The last numbers that were used.
         self._queued = deque[PeerCall]()
@@ -167,8 +167,8 @@ class Callee:
             return
         self._nonce, self._heard_at = frame.nonce, self._host.clock.now()
         self._received = max(self._received, frame.sent)
-        for number, answer in frame.answers:
-            self._end(number, answer)
+        for number, result in frame.answers:
+            self._end(number, result)
         if self._queued or self._must_confirm():
             self._flush_soon()
 
@@ -180,11 +180,11 @@ class Callee:
         for number in list(self._sent):
             self._end(number, None)
 
-    def _end(self, number: int, answer: bytes | None) -> None:
+    def _end(self, number: int, result: bytes | None) -> None:
         call = self._sent.pop(number, None)
         if call is not None:
             self._sent_bytes -= len(call.request)
-            call.answered(answer)
+            call.answered(result)
 
     def _end_queued(self, is_over: Callable[[PeerCall], bool]) -> None:
         ended = [call for call in self._queued if is_over(call)]
@@ -248,7 +248,7 @@ class _Caller:
 
     def __init__(self, host: HostCore, node: NodeId, session: int) -> None:
         self.session: Final = session
-        self.nonce: Final = 1 + host.dice.getrandbits(62)
+        self.nonce: Final = 1 + host.rng.getrandbits(62)
         self._host: Final = host
         self._node: Final = node
         self._numbers: Final = [0] * REMEMBERED_FRAMES  # The highest accepted number with each remainder.
@@ -277,14 +277,14 @@ class _Caller:
 
     def _flush(self) -> None:
         self._flush_is_due = False
-        answers = []
+        results = []
         while self._waiting and self._sent - self._confirmed < WINDOW_BYTES:
             number, build = self._waiting.popleft()
-            answer = build()
-            self._sent += len(answer)
-            answers.append((number, answer))
-        if answers:
-            self.send(answers)
+            result = build()
+            self._sent += len(result)
+            results.append((number, result))
+        if results:
+            self.send(results)
 
     def send(self, answers: list[tuple[int, bytes]]) -> None:
         self._host.network.send(self._node, wire.encode(wire.Answers(self.session, self.nonce, self._sent, answers)))

@@ -325,7 +325,7 @@ class _Run(Resumable):
         if route.ask_now(query) is False:
             return True
         number = self.number
-        route.ask(query, duration, lambda answer, error: self.resume(number, not answer, error))
+        route.ask(query, duration, lambda result, error: self.resume(number, not result, error))
         return MUST_WAIT
 
     def _run_together(self, number: int, works: tuple[Work[Any], ...]) -> None:

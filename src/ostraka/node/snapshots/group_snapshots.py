@@ -102,13 +102,13 @@ class GroupSnapshots:
 
     # Snapshots for other members.
 
-    def _answer(self, sender: NodeId, ask: wire.AskChunk) -> Waits[None]:
+    def _answer(self, sender: NodeId, request: wire.AskChunk) -> Waits[None]:
         """Send the requested pieces as background work, until their receiver makes another request."""
-        host, rest = self._host, ask
-        while self._asked[sender] is ask and host.runs(self._group):
-            held = self.held_at(ask.index)
-            if held is None or held.meta.epoch != ask.epoch:
-                host.network.send(sender, wire.encode(wire.NoChunk(ask.group, ask.pull)), Channel.BULK)
+        host, rest = self._host, request
+        while self._asked[sender] is request and host.runs(self._group):
+            held = self.held_at(request.index)
+            if held is None or held.meta.epoch != request.epoch:
+                host.network.send(sender, wire.encode(wire.NoChunk(request.group, request.pull)), Channel.BULK)
                 return
             yield Wait(partial(host.scheduler.run_later, host.scheduler.background))
             if held not in self._held or not host.runs(self._group):
@@ -131,7 +131,7 @@ class GroupSnapshots:
         now = self._host.clock.now()
         self._let_go(list(self._held) if pieces is None else [each for each in self._held[:-1] if not each.in_use(now)])
         asked = now if pieces is None else now - PULL_TIMEOUT  # A checkpoint's snapshot has had no request yet.
-        self._held.append(HeldSnapshot(meta, stored, self._host.upkeep.chunk_bytes, asked, pieces))
+        self._held.append(HeldSnapshot(meta, stored, self._host.flush_policy.chunk_bytes, asked, pieces))
         self._host.metrics.snapshots_taken += 1
         self._group.add_event(events.SnapshotTaken(meta))
 
@@ -152,7 +152,7 @@ class GroupSnapshots:
     def in_use(self) -> list[Index]:
         """The indexes of the snapshots that members are pulling."""
         now = self._host.clock.now()
-        asked = [ask.index for ask in self._asked.values()]
+        asked = [request.index for request in self._asked.values()]
         return [each.meta.index for each in self._held if each.in_use(now) and each.meta.index in asked]
 
     def asked_by(self, member: NodeId) -> Index:
@@ -190,7 +190,7 @@ class GroupSnapshots:
         group, meta = self._group, pull.meta
         # Only the first pull is slow. If the log has outrun it, the next one must be faster.
         is_move = group.ids.since > 0 and not group.applied
-        yield from pull.run(self._host.upkeep.chunk_bytes * SECOND // MOVE_BYTES_PER_SECOND if is_move else 0)
+        yield from pull.run(self._host.flush_policy.chunk_bytes * SECOND // MOVE_BYTES_PER_SECOND if is_move else 0)
         applied = pull.table.get(APPLIED)
         ok = pull.complete and applied is not None and decode_meta(applied).position == meta.position
         # A leader may offer its snapshot before it has heard this replica, whose state may be the last of its lineage.

@@ -69,23 +69,25 @@ class HeldSnapshot:
         self.used = now  # Time of the last request.
         self._pinned: Final = pinned
 
-    def chunk(self, ask: wire.AskChunk, now: Instant) -> wire.Chunk:
+    def chunk(self, request: wire.AskChunk, now: Instant) -> wire.Chunk:
         """The piece after the key `ask.after`, with at least one row if there is any."""
-        return self.chunk_and_rest(ask, now)[0]
+        return self.chunk_and_rest(request, now)[0]
 
-    def chunk_and_rest(self, ask: wire.AskChunk, now: Instant) -> tuple[wire.Chunk, wire.AskChunk | None]:
+    def chunk_and_rest(self, request: wire.AskChunk, now: Instant) -> tuple[wire.Chunk, wire.AskChunk | None]:
         """The first piece of a request, and the request for its other pieces."""
         self.used = now
-        if ask.after is None and self._pieces is not None:
+        if request.after is None and self._pieces is not None:
             data = _encode([(b"", self._pieces)])
-            return wire.Chunk(ask.group, ask.pull, None, data, google_crc32c.value(data), False), None
-        start = b"" if ask.after is None else ask.after + b"\x00"
+            return wire.Chunk(request.group, request.pull, None, data, google_crc32c.value(data), False), None
+        start = b"" if request.after is None else request.after + b"\x00"
         pairs, size, last = self._pinned.page(start, MAX_CHUNK_ROWS, self._chunk_bytes)
         data = _encode(pairs)
         # A piece with a huge row counts as several.
-        left = 0 if last else min(ask.pieces, MAX_CHUNKS_PER_REQUEST) - max(1, size // MIN_WINDOW_BYTES)
-        rest = msgspec.structs.replace(ask, after=pairs[-1][0], pieces=left) if left > 0 else None
-        return wire.Chunk(ask.group, ask.pull, ask.after, data, google_crc32c.value(data), last, left > 0), rest
+        left = 0 if last else min(request.pieces, MAX_CHUNKS_PER_REQUEST) - max(1, size // MIN_WINDOW_BYTES)
+        rest = msgspec.structs.replace(request, after=pairs[-1][0], pieces=left) if left > 0 else None
+        return wire.Chunk(
+            request.group, request.pull, request.after, data, google_crc32c.value(data), last, left > 0
+        ), rest
 
     def in_use(self, now: Instant) -> bool:
         """True if a member is pulling this snapshot, or has just pulled it and still needs the log after it."""
@@ -107,7 +109,7 @@ class SnapshotPull:
         self._host: Final = host
         self._group: Final = group
         self._sources: Final = list(wanted.sources)  # The first one is the present source.
-        self._number: Final = host.dice.getrandbits(63)
+        self._number: Final = host.rng.getrandbits(63)
         self._window: Final = Window(REQUEST_TIME)
         self._began: Final = host.clock.now()
         self._patient_until: Instant = self._began
@@ -156,12 +158,12 @@ class SnapshotPull:
         while True:
             self._ask(everybody=not self._answers and (attempts > 0 or self._refused))
             attempts, asked_at, taken, more = attempts + 1, host.clock.now(), 0, True
-            while more and (answer := (yield from self._next_answer())) is not None:
-                if isinstance(answer, wire.NoChunk):
+            while more and (response := (yield from self._next_answer())) is not None:
+                if isinstance(response, wire.NoChunk):
                     return
                 attempts, taken = 0, taken + 1
                 self._note_progress()
-                more = self._take(answer) and taken < MAX_CHUNKS_PER_REQUEST
+                more = self._take(response) and taken < MAX_CHUNKS_PER_REQUEST
                 if self.complete:
                     return
             if not more:
@@ -192,9 +194,9 @@ class SnapshotPull:
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
         room = self.room if self._after is None else None
-        ask = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, room)
+        request = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, room)
         for source in self._sources if everybody else self._sources[:1]:
-            self._host.network.send(source, wire.encode(ask), Channel.BULK)
+            self._host.network.send(source, wire.encode(request), Channel.BULK)
 
     def _next_answer(self) -> Waits[wire.Chunk | wire.NoChunk | None]:
         """The answer that continues the table. None: it is missing or damaged.
@@ -207,9 +209,9 @@ class SnapshotPull:
             before = self._received_bytes()
             yield Wait(self._await_answer)
             has_progress = self._received_bytes() > before + SMALL_MESSAGE_BYTES
-        answer = self._arrived.pop(self._after, None)
-        is_damaged = isinstance(answer, wire.Chunk) and google_crc32c.value(answer.pairs) != answer.checksum
-        return None if is_damaged else answer
+        response = self._arrived.pop(self._after, None)
+        is_damaged = isinstance(response, wire.Chunk) and google_crc32c.value(response.pairs) != response.checksum
+        return None if is_damaged else response
 
     def _await_answer(self, wake: Callable[[], None]) -> None:
         host, self._wake = self._host, wake
@@ -294,7 +296,7 @@ class CertifiedPull(SnapshotPull):
     def _verify(self, pieces: deque[Piece], pairs: Sequence[tuple[bytes, bytes]], last: bool) -> None:
         """Verify these rows and add them to the table, as far as they belong to listed pieces. Raises WrongPiece."""
         size = sum([len(key) + len(value) for key, value in pairs])
-        if not last and size < self._host.upkeep.chunk_bytes and len(pairs) < MAX_CHUNK_ROWS:
+        if not last and size < self._host.flush_policy.chunk_bytes and len(pairs) < MAX_CHUNK_ROWS:
             raise WrongPiece  # With tiny answers, a faulty member could delay the transfer for ever.
         before = self._after or b""
         for key, value in pairs:

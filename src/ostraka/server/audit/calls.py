@@ -92,12 +92,12 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
         return _describe_signed(line, rpc, rpc.ask[0], reply)
     if path == SIGNED_CHECKPOINT and reply == b"":  # The caller has got nothing, and must ask again.
         return []
-    ask = _request_of(path, rpc.ask)
-    if isinstance(ask, etcd.LockRequest | etcd.CampaignRequest) and result is not None and result.token:
+    request = _request_of(path, rpc.ask)
+    if isinstance(request, etcd.LockRequest | etcd.CampaignRequest) and result is not None and result.token:
         return [_describe_waiter(line, result, is_held=reply is not None)]
 
     response = None if reply is None else _response_of(path, reply)
-    command = command_of(ask)
+    command = command_of(request)
     if _only_reads(command) and line.error not in _DENIALS:
         return []
     if isinstance(result, Deleting):  # Only its keys were not counted when the call ended.
@@ -109,16 +109,16 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     list_writes(line, command, result if line.outcome == EXECUTED else None)
     if line.error in _DENIALS and not isinstance(command, Put):
         list_reads(line, path, command)
-    if ask is not None:
-        line.subject = subject_of(SUBJECTS.get(line.method, {}), ask, response) or None
-        _add_particulars(line, rpc, ask)
+    if request is not None:
+        line.subject = subject_of(SUBJECTS.get(line.method, {}), request, response) or None
+        _add_particulars(line, rpc, request)
     return [line]
 
 
-def describe_denial(line: Line, path: str, ask: Any) -> list[Line]:
+def describe_denial(line: Line, path: str, message: Any) -> list[Line]:
     """Complete the line of a denied read."""
-    list_reads(line, path, ask)
-    request = _request_of(path, ask)
+    list_reads(line, path, message)
+    request = _request_of(path, message)
     line.bucket = bounded(getattr(request, "bucket", ""))
     if isinstance(request, etcd.LeaseKeepAliveRequest | etcd.LeaseTimeToLiveRequest):
         line.subject = {"lease": id_text(request.ID)}
@@ -133,13 +133,13 @@ def _describe_waiter(line: Line, waiter: Any, is_held: bool) -> Line:
     return line
 
 
-def _request_of(path: str, ask: Any) -> Any:
+def _request_of(path: str, request: Any) -> Any:
     """The message or command in an `Rpc.ask`; None if the call has ended before it was parsed, or is malformed."""
-    if isinstance(ask, bytes):
+    if isinstance(request, bytes):
         with suppress(DecodeError):
-            return METHODS[path].request.FromString(ask)
+            return METHODS[path].request.FromString(request)
         return None
-    return ask[0] if isinstance(ask, tuple) else ask
+    return request[0] if isinstance(request, tuple) else request
 
 
 def _response_of(path: str, reply: bytes) -> Any:
@@ -172,18 +172,18 @@ def _only_reads(command: Any) -> bool:
     return is_read(command) and next(writes_of(command), None) is None
 
 
-def _add_particulars(line: Line, rpc: Rpc, ask: Any) -> None:
+def _add_particulars(line: Line, rpc: Rpc, request: Any) -> None:
     """Add the fields that only one method has."""
-    if isinstance(ask, etcd.CommitRequest):
-        line.request = bounded(ask.request.hex())
-    elif isinstance(ask, etcd.BucketChangeRequest):
-        line.bucket, line.request = bounded(ask.bucket), bounded(ask.request.hex())
-    elif isinstance(ask, etcd.ObjectCallRequest) and ask.call:
-        line.request = session_request(ask.client, ask.number) if ask.client else ""
+    if isinstance(request, etcd.CommitRequest):
+        line.request = bounded(request.request.hex())
+    elif isinstance(request, etcd.BucketChangeRequest):
+        line.bucket, line.request = bounded(request.bucket), bounded(request.request.hex())
+    elif isinstance(request, etcd.ObjectCallRequest) and request.call:
+        line.request = session_request(request.client, request.number) if request.client else ""
         with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            line.subject = {"call": bounded(msgspec.msgpack.decode(ask.call, type=_ObjectCall).method)}
-    elif isinstance(ask, etcd.AuthenticateRequest):
-        name = ask.name or rpc.call.client_name
+            line.subject = {"call": bounded(msgspec.msgpack.decode(request.call, type=_ObjectCall).method)}
+    elif isinstance(request, etcd.AuthenticateRequest):
+        name = request.name or rpc.call.client_name
         line.user = bounded(name) if line.outcome == EXECUTED else ""
         if user := login_name(rpc.member.access.state, name):
             line.subject = {"user": bounded(user)}

@@ -30,25 +30,25 @@ from ostraka.translation.transactions import commit_of
 Write = Put | DeleteRange | Add
 
 
-def command_of(ask: Any) -> Any:
+def command_of(request: Any) -> Any:
     """A command with the writes of a request."""
-    if isinstance(ask, etcd.PutRequest):
-        return put_of(ask)
-    if isinstance(ask, etcd.DeleteRangeRequest):
-        return delete_of(ask)
-    if isinstance(ask, etcd.TxnRequest):
-        return txn_of(ask)
-    if isinstance(ask, etcd.CommitRequest):
-        return commit_of(ask)
-    if isinstance(ask, etcd.BucketChangeRequest):
-        return DeleteRange(ask.key) if ask.operation.delete else Put(ask.key)
-    if isinstance(ask, etcd.LockRequest | etcd.CampaignRequest):
-        return Put(queue_key(ask.name, ask.lease), lease=ask.lease)
-    if isinstance(ask, etcd.ProclaimRequest):
-        return Put(ask.leader.key, lease=ask.leader.lease)
-    if isinstance(ask, etcd.ResignRequest):
-        return Txn(success=(DeleteRange(ask.leader.key),))
-    return DeleteRange(ask.key) if isinstance(ask, etcd.UnlockRequest) else ask
+    if isinstance(request, etcd.PutRequest):
+        return put_of(request)
+    if isinstance(request, etcd.DeleteRangeRequest):
+        return delete_of(request)
+    if isinstance(request, etcd.TxnRequest):
+        return txn_of(request)
+    if isinstance(request, etcd.CommitRequest):
+        return commit_of(request)
+    if isinstance(request, etcd.BucketChangeRequest):
+        return DeleteRange(request.key) if request.operation.delete else Put(request.key)
+    if isinstance(request, etcd.LockRequest | etcd.CampaignRequest):
+        return Put(queue_key(request.name, request.lease), lease=request.lease)
+    if isinstance(request, etcd.ProclaimRequest):
+        return Put(request.leader.key, lease=request.leader.lease)
+    if isinstance(request, etcd.ResignRequest):
+        return Txn(success=(DeleteRange(request.leader.key),))
+    return DeleteRange(request.key) if isinstance(request, etcd.UnlockRequest) else request
 
 
 def result_of(response: Any) -> Any:
@@ -89,9 +89,9 @@ def list_writes(line: Line, command: Any, result: Any) -> None:
     line.omitted_keys = len(writes) - len(line.keys)
 
 
-def list_reads(line: Line, path: str, ask: Any) -> None:
+def list_reads(line: Line, path: str, request: Any) -> None:
     """Add the keys that a denied request would have read."""
-    reads = [each for each in named_ranges(path, ask) if not each.is_written]
+    reads = [each for each in named_ranges(path, request) if not each.is_written]
     listed = reads[: max(MAX_LISTED_KEYS - len(line.keys), 0)]
     line.keys += [_fields("read", each.key, each.end) for each in listed]
     line.omitted_keys += len(reads) - len(listed)

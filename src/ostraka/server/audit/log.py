@@ -120,7 +120,7 @@ class AuditLog:
         else:
             self._end(call, reply, None)
 
-    def refused(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, error_name: str = "") -> None:
+    def refused(self, call: ServerCall, path: str, refusal: Refusal, request: Any, error_name: str = "") -> None:
         """A call, or a request on a stream, has failed. `ask`: see `named_ranges`."""
         error = error_for(refusal, error_name)
         if call in self._open:
@@ -128,7 +128,7 @@ class AuditLog:
         elif path not in LISTED and is_denial(error):
             line = self._line_of(call.head, path, method_of(path), self._proven_user(call, error), call.client_address)
             set_failure(line, error, may_have_written=False)
-            self._add_described(line, lambda: describe_denial(line, path, ask))
+            self._add_described(line, lambda: describe_denial(line, path, request))
 
     # Lines.
 

@@ -108,15 +108,15 @@ def id_text(number: int) -> str:
     return f"{number:x}"
 
 
-def subject_of(names: Subject, ask: Any, response: Any = None) -> Fields:
+def subject_of(names: Subject, request: Any, response: Any = None) -> Fields:
     """The subject of a request, with the ids that the cluster has chosen for it."""
     fields: Fields = {}
     for name, source in names.items():
-        value = attrgetter(source)(ask)
+        value = attrgetter(source)(request)
         if isinstance(value, bytes):
             add_key(fields, name, value)
         elif isinstance(value, int | float):
-            fields[name] = id_text(int(value)) if name in _IDS else _enum_name(ask, source) or value
+            fields[name] = id_text(int(value)) if name in _IDS else _enum_name(request, source) or value
         elif isinstance(value, str):
             fields[name] = bounded(value)
         else:
@@ -128,10 +128,10 @@ def subject_of(names: Subject, ask: Any, response: Any = None) -> Fields:
     return fields
 
 
-def _enum_name(ask: Any, source: str) -> str:
+def _enum_name(request: Any, source: str) -> str:
     """The name of a value of one of protobuf's enums; "" for other numbers."""
     parent, _, name = source.rpartition(".")
-    message = attrgetter(parent)(ask) if parent else ask
+    message = attrgetter(parent)(request) if parent else request
     enum = message.DESCRIPTOR.fields_by_name[name].enum_type if hasattr(message, "DESCRIPTOR") else None
     value = None if enum is None else enum.values_by_number.get(getattr(message, name))
     return "" if value is None else str(value.name)

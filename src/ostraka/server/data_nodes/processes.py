@@ -210,11 +210,11 @@ class Processes:
     async def _execute(self, command: Command) -> None:
         """Execute a command in the cluster. Raises Refused, and other OstrakaErrors."""
         group = self._member.group
-        answers: asyncio.Queue[bytes | OstrakaError] = asyncio.Queue()
-        group.propose(Request(encode(command)), lambda reply, error: answers.put_nowait(error or reply or b""))
-        if isinstance(answer := await answers.get(), OstrakaError):
-            raise answer
-        if isinstance(done := decode_reply(answer), Failure):
+        replies: asyncio.Queue[bytes | OstrakaError] = asyncio.Queue()
+        group.propose(Request(encode(command)), lambda reply, error: replies.put_nowait(error or reply or b""))
+        if isinstance(reply := await replies.get(), OstrakaError):
+            raise reply
+        if isinstance(done := decode_reply(reply), Failure):
             raise Refused(done.message)
 
     async def _run(self, config: ServerConfig, joined: JoinInfo | None, max_silence: float) -> int:

@@ -106,9 +106,9 @@ class DefaultKeyspace(ServedKeyspace):
         return (yield from execute(rpc, command))
 
     def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
-        ask = etcd.CommitRequest.FromString(message)
-        check_commit(ask)
-        command, number, is_streamed = commit_of(ask), ask.number, rpc.call.head.path == RUN
+        parsed = etcd.CommitRequest.FromString(message)
+        check_commit(parsed)
+        command, number, is_streamed = commit_of(parsed), parsed.number, rpc.call.head.path == RUN
         request = request_of(rpc, command)
         if not request.client or (is_streamed and number < 1):
             raise CallRefused(NO_SESSION)
@@ -120,7 +120,7 @@ class DefaultKeyspace(ServedKeyspace):
         propose_write(rpc, self._reservations, command, request, CommitDone)
         return None
 
-    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Steps[Result]:
+    def reserve(self, rpc: Rpc, request: etcd.ReserveRequest, command: ReserveKeys) -> Steps[Result]:
         self._require_version()
         done = yield from execute(rpc, command)
         if isinstance(done, Failure):

@@ -110,7 +110,7 @@ class ServedKeyspace(ABC):
         """Commit an interactive transaction if the keys that it has read are unchanged."""
 
     @abstractmethod
-    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
+    def reserve(self, rpc: Rpc, request: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
         """Reserve the keys of a transaction, and answer when it may read them."""
 
     @abstractmethod

@@ -82,9 +82,9 @@ def parse_read(message: bytes) -> Read:
     read = parse_point_read(message)
     if read is not None:
         return read
-    ask = etcd.RangeRequest.FromString(message)
-    query = range_of(ask)
-    return Read(query.key, query.revision, ask.serializable, query)
+    request = etcd.RangeRequest.FromString(message)
+    query = range_of(request)
+    return Read(query.key, query.revision, request.serializable, query)
 
 
 def parse_point_read(message: bytes) -> Read | None:

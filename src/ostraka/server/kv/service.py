@@ -103,12 +103,12 @@ class KV:
             return _NO_ORDERS
         return _NO_FILTERS if is_filtered(query) else rpc.keyspace.kv.stream(rpc, read)
 
-    def delete_range(self, rpc: Rpc, ask: etcd.DeleteRangeRequest) -> Result | Steps[Result]:
+    def delete_range(self, rpc: Rpc, request: etcd.DeleteRangeRequest) -> Result | Steps[Result]:
         """Delete one key or many."""
-        if not ask.key:
+        if not request.key:
             return EMPTY_KEY
         rpc.check_size()
-        return rpc.keyspace.kv.write(rpc, delete_of(ask))
+        return rpc.keyspace.kv.write(rpc, delete_of(request))
 
     def txn(self, rpc: Rpc, parsed: tuple[Txn, bool, bool]) -> Result | Steps[Result]:
         """Execute a transaction: comparisons, then one of two lists of operations."""
@@ -126,21 +126,21 @@ class KV:
         rpc.check_size()
         return rpc.keyspace.kv.write(rpc, command)
 
-    def compact(self, rpc: Rpc, ask: etcd.CompactionRequest) -> Steps[Result]:
+    def compact(self, rpc: Rpc, request: etcd.CompactionRequest) -> Steps[Result]:
         """Remove the history before a revision."""
-        return rpc.keyspace.kv.compact(rpc, ask.revision, ask.physical)
+        return rpc.keyspace.kv.compact(rpc, request.revision, request.physical)
 
     def _parse_txn(self, message: bytes) -> tuple[Txn, bool, bool]:
         """The command of a `TxnRequest`; whether it only reads; and whether all its reads are serializable."""
         is_small = len(message) <= COUNTED_TXN_BYTES
         if is_small and (writing := parse_txn(message)) is not None:
             return writing, False, False
-        ask, most = etcd.TxnRequest.FromString(message), max(MAX_TXN_OPERATIONS, 3 * self.member.max_txn_ops)
-        if not is_small and count_operations(ask, most) > most:
+        request, most = etcd.TxnRequest.FromString(message), max(MAX_TXN_OPERATIONS, 3 * self.member.max_txn_ops)
+        if not is_small and count_operations(request, most) > most:
             raise CallRefused(TOO_MANY_OPERATIONS, f"more than {most} in all, with those of transactions within it")
-        command = txn_of(ask)
+        command = txn_of(request)
         only_reads = is_read_only(command)
-        return command, only_reads, only_reads and is_serializable(ask)
+        return command, only_reads, only_reads and is_serializable(request)
 
 
 def _parse_put(message: bytes) -> Put:

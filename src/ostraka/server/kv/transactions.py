@@ -110,64 +110,64 @@ class Transactions:
         rpc.check_size()
         return rpc.keyspace.commit(rpc, message)
 
-    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest) -> Result | Steps[Result]:
+    def reserve(self, rpc: Rpc, request: etcd.ReserveRequest) -> Result | Steps[Result]:
         """Reserve the keys of a transaction that has had conflicts, before it reads them."""
         rpc.check_size()
-        _check_attempt(ask)
-        _check_keys(*_reserved(ask))
-        return rpc.keyspace.reserve(rpc, ask, reserve_of(ask))
+        _check_attempt(request)
+        _check_keys(*_reserved(request))
+        return rpc.keyspace.reserve(rpc, request, reserve_of(request))
 
 
 def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
-    ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
-    check_commit(ask)
-    _check_keys(ask.reads, ask.writes)
-    if ask.reservation == WITHOUT_LOCKS and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
+    request = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
+    check_commit(request)
+    _check_keys(request.reads, request.writes)
+    if request.reservation == WITHOUT_LOCKS and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
         return NO_TRANSACTIONS_YET
-    if 0 < ask.revision < rpc.sharded.first_revision:
+    if 0 < request.revision < rpc.sharded.first_revision:
         return EARLIER_KEYSPACE
     if rpc.member.may_lack_space():
-        puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
+        puts = [each for each in request.writes if isinstance(each, Write) and each.value is not None]
         size = sum([len(each.key) + len(bytes_of(each.value)) for each in puts])
         if puts and rpc.keyspace.lacks_space(rpc, size):
             return NO_SPACE
-    if ask.writes:
+    if request.writes:
         rpc.begin_write()
         rpc.is_held = True
-    return _coordinate_commit(rpc, ask)
+    return _coordinate_commit(rpc, request)
 
 
-def reserve_sharded(rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
-    reads, writes = _reserved(ask)
-    if ask.without_locks and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
+def reserve_sharded(rpc: Rpc, request: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
+    reads, writes = _reserved(request)
+    if request.without_locks and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
         return reserve_response(rpc.keyspace.packer, reservation=0)
     rpc.begin_write()
     coordinator = rpc.sharded.coordinator
 
     def begin(version: int) -> Work[Reservation]:
-        if ask.without_locks:
+        if request.without_locks:
             return wait_in_order(coordinator, command, granted_keys(command), version)
-        reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
+        reserving = reserve(coordinator, reads, request.writes, request.request, request.first_revision)
         return permitted_before(coordinator.ledger, version, reserving)
 
     return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
 
 
-def _reserved(ask: etcd.ReserveRequest) -> tuple[list[KeyRange], list[Write]]:
-    return [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
+def _reserved(request: etcd.ReserveRequest) -> tuple[list[KeyRange], list[Write]]:
+    return [*map(_key_range, request.reads)], [Write(key, b"", 0) for key in request.writes]
 
 
-def check_commit(ask: CommitFields | etcd.CommitRequest) -> None:
-    _check_attempt(ask)
-    if ask.revision < 0 or ask.reservation < 0 or (not ask.revision and ask.reads):
+def check_commit(request: CommitFields | etcd.CommitRequest) -> None:
+    _check_attempt(request)
+    if request.revision < 0 or request.reservation < 0 or (not request.revision and request.reads):
         raise CallRefused(INVALID_REVISION)
 
 
-def _check_attempt(ask: CommitFields | etcd.CommitRequest | etcd.ReserveRequest) -> None:
+def _check_attempt(request: CommitFields | etcd.CommitRequest | etcd.ReserveRequest) -> None:
     """Raise CallRefused if a request to commit or to reserve has an invalid id or age."""
-    if len(ask.request) != REQUEST_ID_BYTES:
+    if len(request.request) != REQUEST_ID_BYTES:
         raise CallRefused(INVALID_REQUEST_ID)
-    if ask.first_revision < 0:
+    if request.first_revision < 0:
         raise CallRefused(INVALID_REVISION)
 
 
@@ -185,11 +185,11 @@ def _needs(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> 
     return Txn((), operations)
 
 
-def _coordinate_commit(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
+def _coordinate_commit(rpc: Rpc, request: CommitFields) -> Steps[Result]:
     coordinator = rpc.sharded.coordinator
-    begin = partial(_commit_work, rpc, ask)
+    begin = partial(_commit_work, rpc, request)
     try:
-        result: Result = yield from coordinate(rpc, partial(_needs, ask.reads, ask.writes), begin, _response)
+        result: Result = yield from coordinate(rpc, partial(_needs, request.reads, request.writes), begin, _response)
     except LeaseNotFound:
         return LEASE_NOT_FOUND
     result = (result.code, result.message) if isinstance(result, Failure) else result
@@ -197,7 +197,7 @@ def _coordinate_commit(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
     if not isinstance(result, tuple) or result[0] != Status.PERMISSION_DENIED or not version:
         return result
     # An earlier call may have executed the commit before its user lost the permission.
-    earlier: Committed | None = yield Coordinate(_earlier_commit(coordinator, ask, version))
+    earlier: Committed | None = yield Coordinate(_earlier_commit(coordinator, request, version))
     return result if earlier is None else _response(rpc.keyspace.packer, earlier)
 
 
@@ -213,22 +213,29 @@ def _recall_commit(rpc: Rpc, message: bytes) -> Steps[Result]:
     return rpc.keyspace.packer.header(found.timestamp) if isinstance(found, ExecutedBefore) else None
 
 
-def _commit_work(rpc: Rpc, ask: CommitFields, version: int) -> Work[Committed | Failure]:
+def _commit_work(rpc: Rpc, request: CommitFields, version: int) -> Work[Committed | Failure]:
     coordinator = rpc.sharded.coordinator
     work = coordinator.commit(
-        ask.revision, ask.reads, ask.writes, ask.request, ask.first_revision, bool(ask.reservation)
+        request.revision,
+        request.reads,
+        request.writes,
+        request.request,
+        request.first_revision,
+        bool(request.reservation),
     )
-    if ask.reservation == WITHOUT_LOCKS:
-        work = commit_and_end(coordinator.ledger, ask.request, work)
-    elif ask.reservation:
-        work = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, work)
+    if request.reservation == WITHOUT_LOCKS:
+        work = commit_and_end(coordinator.ledger, request.request, work)
+    elif request.reservation:
+        work = end_and_commit(coordinator, request.reservation, request.request, request.revision, work)
     work = recording_deletions(rpc, caller_of(rpc), permitted(coordinator.ledger, version, work))
-    leases = {each.value.lease for each in ask.writes if isinstance(each, Write) and isinstance(each.value, Leased)}
+    leases = {each.value.lease for each in request.writes if isinstance(each, Write) and isinstance(each.value, Leased)}
     return using_leases(rpc, caller_of(rpc), tuple(sorted(leases)), work) if leases else work
 
 
-def _earlier_commit(coordinator: Coordinator, ask: CommitFields, version: int) -> Work[Committed | None]:
-    found = yield from refuse_request(coordinator.ledger, version, ask.request, ask.first_revision or ask.revision)
+def _earlier_commit(coordinator: Coordinator, request: CommitFields, version: int) -> Work[Committed | None]:
+    found = yield from refuse_request(
+        coordinator.ledger, version, request.request, request.first_revision or request.revision
+    )
     if isinstance(found, ExecutedBefore):
         return Committed(found.timestamp)
     if found is not None:
@@ -258,14 +265,14 @@ class _Run:
             return
         found = parse_run_request(message)
         if found is None:
-            ask = parse_message(etcd.RunRequest.FromString, message, self.end)
-            if ask is None:
+            parsed = parse_message(etcd.RunRequest.FromString, message, self.end)
+            if parsed is None:
                 return
-            name = ask.WhichOneof("request")
+            name = parsed.WhichOneof("request")
             if name is None:
                 self.end(NO_REQUEST)
                 return
-            found = _RUN_FIELDS[name], getattr(ask, name).SerializeToString()
+            found = _RUN_FIELDS[name], getattr(parsed, name).SerializeToString()
         field, request = found
         self.call.pause()  # Until this request has its response.
         self.call.connection.now = self._service.member.host.clock.now()  # The request may have waited for long.
@@ -350,25 +357,25 @@ class _RunRequest(ServerCall):
             self._run.respond(bytes((field << 3 | 2,)) + varint(len(message)) + message)
 
 
-def _fields(ask: etcd.CommitRequest) -> CommitFields:
+def _fields(request: etcd.CommitRequest) -> CommitFields:
     """The fields of an `ostraka.v1.CommitRequest` that protobuf has parsed."""
-    reads, writes = [*map(_key_range, ask.reads)], [*map(_write, ask.writes)]
-    return CommitFields(ask.revision, ask.first_revision, ask.request, reads, writes, ask.reservation)
+    reads, writes = [*map(_key_range, request.reads)], [*map(_write, request.writes)]
+    return CommitFields(request.revision, request.first_revision, request.request, reads, writes, request.reservation)
 
 
-def _key_range(ask: etcd.KeyRange) -> KeyRange:
+def _key_range(request: etcd.KeyRange) -> KeyRange:
     """The range of an `ostraka.v1.KeyRange`, which has the form of etcd's ranges."""
-    if not ask.range_end:
-        return KeyRange(ask.key, ask.key + b"\0")
-    return KeyRange(ask.key, b"" if ask.range_end == b"\0" else ask.range_end)
+    if not request.range_end:
+        return KeyRange(request.key, request.key + b"\0")
+    return KeyRange(request.key, b"" if request.range_end == b"\0" else request.range_end)
 
 
-def _write(ask: etcd.Write) -> Write | DeleteRange:
-    if ask.add:
+def _write(request: etcd.Write) -> Write | DeleteRange:
+    if request.add:
         raise CallRefused(ONLY_IN_DEFAULT)
-    if ask.range_end and ask.delete:
-        return DeleteRange(ask.key, ask.range_end)
-    return Write(ask.key, None if ask.delete else value_with(ask.value, ask.lease), 0)
+    if request.range_end and request.delete:
+        return DeleteRange(request.key, request.range_end)
+    return Write(request.key, None if request.delete else value_with(request.value, request.lease), 0)
 
 
 def _response(packer: Packer, done: Committed) -> bytes:

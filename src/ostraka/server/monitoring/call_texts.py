@@ -67,49 +67,49 @@ def shown_keys(ranges: Sequence[NamedRange], location: str) -> str:
     return " ".join(parts)[:MAX_TEXT_LENGTH]
 
 
-def named_ranges(path: str, ask: Any) -> list[NamedRange]:
+def named_ranges(path: str, request: Any) -> list[NamedRange]:
     """The keys in a request of this method. `ask`: its bytes, a parser's result, or a command."""
-    if isinstance(ask, bytes):
+    if isinstance(request, bytes):
         try:
-            ask = METHODS[path].request.FromString(ask)
+            request = METHODS[path].request.FromString(request)
         except DecodeError:
             return []
-    return [each for each in islice(_ranges_of(ask), MAX_SEARCHED_RANGES) if each.key or each.end]
+    return [each for each in islice(_ranges_of(request), MAX_SEARCHED_RANGES) if each.key or each.end]
 
 
-def _ranges_of(ask: Any) -> Iterator[NamedRange]:
+def _ranges_of(request: Any) -> Iterator[NamedRange]:
     """Only the fields with keys are read, so no value or password can leak."""
-    if isinstance(ask, CommitTransaction | ReserveKeys):
-        yield from (NamedRange(key, end) for key, end in ask.reads)
-    elif isinstance(ask, bytes):  # One of a reservation's writes.
-        yield NamedRange(ask, is_written=True)
-    elif isinstance(key := getattr(ask, "key", None), bytes) and not hasattr(ask, "as_range"):
-        is_written = isinstance(ask, Put | Add | DeleteRange | etcd.Write)
-        yield NamedRange(key, getattr(ask, "range_end", b""), is_written)
-    elif isinstance(ask, etcd.LockRequest | etcd.CampaignRequest | etcd.LeaderRequest):
-        yield NamedRange(ask.name)
-    for part in _parts_of(ask):
+    if isinstance(request, CommitTransaction | ReserveKeys):
+        yield from (NamedRange(key, end) for key, end in request.reads)
+    elif isinstance(request, bytes):  # One of a reservation's writes.
+        yield NamedRange(request, is_written=True)
+    elif isinstance(key := getattr(request, "key", None), bytes) and not hasattr(request, "as_range"):
+        is_written = isinstance(request, Put | Add | DeleteRange | etcd.Write)
+        yield NamedRange(key, getattr(request, "range_end", b""), is_written)
+    elif isinstance(request, etcd.LockRequest | etcd.CampaignRequest | etcd.LeaderRequest):
+        yield NamedRange(request.name)
+    for part in _parts_of(request):
         yield from _ranges_of(part)
 
 
-def _parts_of(ask: Any) -> Iterator[Any]:
+def _parts_of(request: Any) -> Iterator[Any]:
     """The operations and messages within a request that can have keys."""
-    if hasattr(ask, "as_range"):  # The KV service's `Read`.
-        yield ask.as_range()
-    elif isinstance(ask, tuple):  # A parser's result, with the command first.
-        yield ask[0]
-    elif isinstance(ask, Txn):
-        yield from chain(ask.compares, ask.success, ask.failure)
-    elif isinstance(ask, etcd.TxnRequest):
-        yield from chain(ask.compare, ask.success, ask.failure)
-    elif isinstance(ask, etcd.RequestOp):
-        yield from (ask.request_range, ask.request_put, ask.request_delete_range, ask.request_txn)
-    elif isinstance(ask, etcd.CommitRequest | etcd.ReserveRequest):
-        yield from chain(ask.reads, ask.writes)
-    elif isinstance(ask, CommitTransaction | ReserveKeys):
-        yield from ask.writes
-    elif isinstance(ask, etcd.ProclaimRequest | etcd.ResignRequest):
-        yield ask.leader
+    if hasattr(request, "as_range"):  # The KV service's `Read`.
+        yield request.as_range()
+    elif isinstance(request, tuple):  # A parser's result, with the command first.
+        yield request[0]
+    elif isinstance(request, Txn):
+        yield from chain(request.compares, request.success, request.failure)
+    elif isinstance(request, etcd.TxnRequest):
+        yield from chain(request.compare, request.success, request.failure)
+    elif isinstance(request, etcd.RequestOp):
+        yield from (request.request_range, request.request_put, request.request_delete_range, request.request_txn)
+    elif isinstance(request, etcd.CommitRequest | etcd.ReserveRequest):
+        yield from chain(request.reads, request.writes)
+    elif isinstance(request, CommitTransaction | ReserveKeys):
+        yield from request.writes
+    elif isinstance(request, etcd.ProclaimRequest | etcd.ResignRequest):
+        yield request.leader
 
 
 def _quoted(key: bytes) -> str:

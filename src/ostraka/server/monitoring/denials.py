@@ -72,7 +72,7 @@ class DenialLog:
         self._omitted = 0
         member.denials = self
 
-    def add(self, call: ServerCall, path: str, refusal: Refusal, ask: Any, caller: Caller | None = None) -> None:
+    def add(self, call: ServerCall, path: str, refusal: Refusal, request: Any, caller: Caller | None = None) -> None:
         """Count a refused request, if it lacks a permission or a user.
 
         `ask`: see `named_ranges`. `caller`: its user, if that is not the user of the call.
@@ -102,9 +102,9 @@ class DenialLog:
             count.is_lasting = True
             count.next_example_at = now + LASTING_TIME
             count.address = shown_address(call.server.client_address)
-            ranges = named_ranges(path, ask)
+            ranges = named_ranges(path, request)
             forbidden = [each for each in ranges if self._is_forbidden(caller, each, keyspace)]
-            count.keys = shown_keys(forbidden or ranges, keyspace or getattr(ask, "bucket", ""))
+            count.keys = shown_keys(forbidden or ranges, keyspace or getattr(request, "bucket", ""))
 
     def take(self) -> list[Denial]:
         """The lasting denials. Also logs those that are due."""

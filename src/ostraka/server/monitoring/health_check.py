@@ -136,7 +136,7 @@ class HealthCheck:
             self._tell_groups()  # At once: its leaderships follow this report, and must not be given back.
 
     def _faster(self) -> list[NodeId]:
-        return sorted([peer for peer, answer in self._answers.items() if answer.is_faster])
+        return sorted([peer for peer, response in self._answers.items() if response.is_faster])
 
     def is_dispensable(self, peers: Collection[NodeId]) -> bool:
         """True if most groups of this node have quorums among these peers."""
@@ -215,9 +215,9 @@ class HealthCheck:
         is_working = self._host.log.delay(self._host.clock.now()) < NEEDED_DISK_TIME * self.unit
         for group in self._host.groups.values():
             if group.role == "leader" and not group.byzantine:
-                answers = [self._answers[each] for each in group.status().members.voters if each in self._answers]
+                responses = [self._answers[each] for each in group.status().members.voters if each in self._answers]
                 is_needed = is_working and not _quorum_among(group, self._host.connected)
-                if is_needed or (answers and not any(each.is_faster for each in answers)):
+                if is_needed or (responses and not any(each.is_faster for each in responses)):
                     group.add_event(events.Saved(group.saved))
 
     def _tell_groups(self) -> None:

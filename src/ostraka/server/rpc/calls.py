@@ -210,9 +210,9 @@ class Rpc:
         self.report_refusal(refusal, self.ask, error)
         refuse(self.call, self.tally, refusal, detail, error)
 
-    def report_refusal(self, refusal: Refusal, ask: Any, error: str = "") -> None:
+    def report_refusal(self, refusal: Refusal, request: Any, error: str = "") -> None:
         """See `Member.report_refusal`."""
-        self.member.report_refusal(self.call, self.tally.path, refusal, ask, error)
+        self.member.report_refusal(self.call, self.tally.path, refusal, request, error)
 
     def note_result(self, result: object) -> None:
         """See `AuditLog.note_result`."""

@@ -35,8 +35,8 @@ def command_handler(
     `refused_as`: the status for all errors of the database, in place of their own status.
     """
 
-    def handle(rpc: Rpc, ask: Any) -> Steps[Result]:
-        command = checked(rpc, command_of(ask))
+    def handle(rpc: Rpc, request: Any) -> Steps[Result]:
+        command = checked(rpc, command_of(request))
         done = yield from rpc.keyspace.execute(rpc, command)
         if isinstance(done, Failure):
             return refused_as or done.code, done.message

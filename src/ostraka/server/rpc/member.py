@@ -289,7 +289,7 @@ class Member:
         """True if these bytes would leave less room than other writes may take meanwhile."""
         if not self.quota:
             return self.disk_headroom < min(_SLOWED_WRITES * size, self.capacity() // 8)
-        return self._quota_room - size < min(self.quota // 8, self.host.upkeep.flush_bytes)
+        return self._quota_room - size < min(self.quota // 8, self.host.flush_policy.flush_bytes)
 
     def may_lack_space(self) -> bool:
         """False if `lacks_space` would do nothing."""
@@ -345,15 +345,15 @@ class Member:
         """The refusal that etcd gives for this error."""
         return refusal_for_error(error, self.failed)
 
-    def report_refusal(self, call: Any, path: str, refusal: Refusal, ask: Any, error: str = "") -> None:
+    def report_refusal(self, call: Any, path: str, refusal: Refusal, request: Any, error: str = "") -> None:
         """Report a refused call, or a refused request on a stream, to the `DenialLog` and the `AuditLog`.
 
         `call`: a `ServerCall`, or the simulator's replacement for one.
         """
         if self.denials is not None:
-            self.denials.add(call, path, refusal, ask)
+            self.denials.add(call, path, refusal, request)
         if self.audit is not None:
-            self.audit.refused(call, path, refusal, ask, error)
+            self.audit.refused(call, path, refusal, request, error)
 
     def watch_held_writes(self, until: Instant) -> None:
         """Set a timer for each held write whose caller gives up before this time, so that it learns the outcome."""

@@ -245,10 +245,10 @@ class Pipeline:
             window = self._member.gates.window
             if may_be_costly and window.expects(rpc) and self._must_wait(window, rpc, message):
                 return
-            rpc.ask = ask = self._parse(message) if rpc.ask is None else rpc.ask
-            self._admit(rpc, ask)
-            if may_be_costly is None or not self._waits_for_window(rpc, message, may_be_costly(ask)):
-                answer(rpc, self._handler(rpc, ask))
+            rpc.ask = request = self._parse(message) if rpc.ask is None else rpc.ask
+            self._admit(rpc, request)
+            if may_be_costly is None or not self._waits_for_window(rpc, message, may_be_costly(request)):
+                answer(rpc, self._handler(rpc, request))
         except DecodeError as error:
             rpc.refuse(malformed(error))
         except CallRefused as refused:
@@ -274,11 +274,11 @@ class Pipeline:
         stream.receiver = self._handler(rpc)
         rpc.call.resume()
 
-    def _admit(self, rpc: Rpc, ask: Any) -> None:
+    def _admit(self, rpc: Rpc, request: Any) -> None:
         """Raise CallRefused if this member does not serve the call now."""
         if not self._member.admits_all or (rpc.keyspace.name and requires_leader(rpc.call.head)):
             rule = self._served_by
-            refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
+            refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, request) if callable(rule) else rule)
             if refusal is not None:
                 raise CallRefused(refusal)
 

@@ -94,7 +94,7 @@ class Auth:
         for name, respond in reads.items():
             methods.unary(PATH + name, partial(self._read, respond))
 
-    def status(self, rpc: Rpc, ask: etcd.AuthStatusRequest) -> Steps[Result]:
+    def status(self, rpc: Rpc, request: etcd.AuthStatusRequest) -> Steps[Result]:
         """Return the status of authentication and the auth revision. `--require-users` gets time to enable it."""
         yield from wait_for_version(rpc, lambda: self.member.access.is_required and not self.member.access.enabled)
         state = self.member.access.state
@@ -108,23 +108,23 @@ class Auth:
 
     # Users and roles.
 
-    def _change(self, command_of: Callable[[Any], Command | Refusal], rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _change(self, command_of: Callable[[Any], Command | Refusal], rpc: Rpc, request: Any) -> Steps[Result]:
         """Change users or roles. The client gets the answer when no sharded keyspace accepts older permissions."""
         if self.member.group.byzantine:
             return error_messages.NEEDS_MEMBER_KEY
         yield from wait_for_version(rpc, self._is_too_early)
-        if self.member.access.is_required and isinstance(ask, etcd.AuthDisableRequest):
+        if self.member.access.is_required and isinstance(request, etcd.AuthDisableRequest):
             return USERS_REQUIRED
-        if isinstance(ask, etcd.AuthUserAddRequest | etcd.AuthUserChangePasswordRequest) and ask.password:
-            if len(ask.password.encode()) > MAX_PASSWORD_BYTES:
+        if isinstance(request, etcd.AuthUserAddRequest | etcd.AuthUserChangePasswordRequest) and request.password:
+            if len(request.password.encode()) > MAX_PASSWORD_BYTES:
                 return PASSWORD_TOO_LONG
-            hash_password = partial(self.member.access.passwords.hash, ask.password)
+            hash_password = partial(self.member.access.passwords.hash, request.password)
             digest: bytes | None = yield Wait(lambda done: hash_password(done) or done(None), has_timeout=False)
             if digest is None:
                 return TOO_MANY_REQUESTS
-            ask.hashedPassword = b64encode(digest).decode()
+            request.hashedPassword = b64encode(digest).decode()
         actor = Actor(rpc)
-        command = self._command(command_of, keyspace_named_by(rpc.call) or "", ask)
+        command = self._command(command_of, keyspace_named_by(rpc.call) or "", request)
         done: commands.AuthDone | Failure = yield from execute(rpc, command)
         if isinstance(command, Command) and not isinstance(done, Failure):
             actor.record("user", user_change(command))
@@ -132,11 +132,13 @@ class Auth:
             yield Wait(self.member.keyspaces.end_old_permissions)
         return done if isinstance(done, Failure) else self.member.packer.header(done.revision)
 
-    def _command(self, command_of: Callable[[Any], Command | Refusal], keyspace: str, ask: Any) -> Command | Refusal:
+    def _command(
+        self, command_of: Callable[[Any], Command | Refusal], keyspace: str, request: Any
+    ) -> Command | Refusal:
         state = self.member.access.state
         if state.unavailable is not None:
             return refusal_of(state.unavailable)
-        command = command_of(ask)
+        command = command_of(request)
         if isinstance(command, commands.UserAdd | commands.UserChangePassword):
             if is_stored_key(command.password) and not self.member.group.byzantine:
                 return KEYS_NEED_PBFT
@@ -153,7 +155,7 @@ class Auth:
             return command
         return commands.InKeyspace(keyspace, command)
 
-    def _read(self, respond: Callable[[AuthState, Caller, Any, str], Any], rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _read(self, respond: Callable[[AuthState, Caller, Any, str], Any], rpc: Rpc, request: Any) -> Steps[Result]:
         yield from wait_for_version(rpc, self._is_too_early)
         yield ReadIndex()
         access = self.member.access
@@ -162,12 +164,12 @@ class Auth:
         caller = access.identify(rpc.call) if access.enabled else Caller()
         if not isinstance(caller, Caller):
             return caller
-        found = respond(access.state, caller, ask, keyspace_named_by(rpc.call) or "")
+        found = respond(access.state, caller, request, keyspace_named_by(rpc.call) or "")
         return found if isinstance(found, Failure) else self._pack(found)
 
     # Logins.
 
-    def authenticate(self, rpc: Rpc, ask: etcd.AuthenticateRequest) -> Steps[Result]:
+    def authenticate(self, rpc: Rpc, request: etcd.AuthenticateRequest) -> Steps[Result]:
         """Check a user's password or an administrator's certificate, and answer with a new token."""
         if self.member.group.byzantine and self.member.access.enabled:
             return error_messages.NO_PASSWORDS_WITH_PBFT
@@ -177,9 +179,9 @@ class Auth:
             state, name = self.member.access.state, rpc.call.client_name
             revision = state.revision
             # A token outlasts an expired key. Only an administrator gets one, since it could set a password anyway.
-            if ask.name or ask.password or not state.enabled or state.root_error(Caller(name, revision)):
-                name = ask.name
-                yield from self._check_password(name, ask.password, rpc.call.client_address)
+            if request.name or request.password or not state.enabled or state.root_error(Caller(name, revision)):
+                name = request.name
+                yield from self._check_password(name, request.password, rpc.call.client_address)
             if revision == self.member.access.state.revision:
                 token = yield from self._new_token(name, revision)
         return self._pack(etcd.AuthenticateResponse(token=token))
@@ -236,11 +238,11 @@ def _role_size_after(state: AuthState, grant: commands.RoleGrantPermission) -> i
     return sum([len(each.key) + len(each.range_end) for each in (grant.permission, *role.permissions, *others)])
 
 
-def _get_user(state: AuthState, caller: Caller, ask: etcd.AuthUserGetRequest, _keyspace: str) -> Any:
+def _get_user(state: AuthState, caller: Caller, request: etcd.AuthUserGetRequest, _keyspace: str) -> Any:
     """The roles of a user. Every user may read its own roles."""
-    if (error := state.root_error(caller)) and (not caller.revision or caller.user != ask.name):
+    if (error := state.root_error(caller)) and (not caller.revision or caller.user != request.name):
         return error
-    user = state.user(ask.name)
+    user = state.user(request.name)
     return error_messages.USER_NOT_FOUND if user is None else etcd.AuthUserGetResponse(roles=user.roles)
 
 
@@ -248,12 +250,12 @@ def _list_users(state: AuthState, caller: Caller, _ask: Any, _keyspace: str) -> 
     return state.root_error(caller) or etcd.AuthUserListResponse(users=[user.name for user in state.users()])
 
 
-def _get_role(state: AuthState, caller: Caller, ask: etcd.AuthRoleGetRequest, keyspace: str) -> Any:
+def _get_role(state: AuthState, caller: Caller, request: etcd.AuthRoleGetRequest, keyspace: str) -> Any:
     """The permissions of a role for a keyspace. Every user may read those of its own roles."""
     user = state.user(caller.user)
-    if (error := state.root_error(caller)) and (user is None or ask.role not in user.roles):
+    if (error := state.root_error(caller)) and (user is None or request.role not in user.roles):
         return error
-    role = state.role(ask.role)
+    role = state.role(request.role)
     if role is None:
         return error_messages.ROLE_NOT_FOUND
     permissions = [ROOT_PERMISSION] if role.name == ROOT else role.permissions_in(keyspace)

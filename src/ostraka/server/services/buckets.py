@@ -132,16 +132,16 @@ class Buckets:
 
     # The buckets and their ring.
 
-    def _execute(self, command_of: Callable[[Any], Command], rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _execute(self, command_of: Callable[[Any], Command], rpc: Rpc, request: Any) -> Steps[Result]:
         """Change the buckets or the ring. `command_of` sees the newest state, and may raise Refused."""
         member, buckets = self.member, self.member.buckets
         if refused := (yield from wait_for_feature(rpc, Feature.BUCKETS)):
             return refused
-        if _needs_settings(ask) and (refused := (yield from wait_for_feature(rpc, Feature.BUCKET_SETTINGS))):
+        if _needs_settings(request) and (refused := (yield from wait_for_feature(rpc, Feature.BUCKET_SETTINGS))):
             return refused
         yield from read_index_for_root(rpc)
         try:
-            command = command_of(ask)
+            command = command_of(request)
         except Refused as error:
             return Status.INVALID_ARGUMENT, f"ostraka: {error}"
         actor = Actor(rpc)
@@ -162,56 +162,62 @@ class Buckets:
             response = etcd.BucketCreateResponse(bucket=bucket_message(bucket)).SerializeToString()
         return member.packer.header(0) + response
 
-    def create(self, ask: etcd.BucketCreateRequest) -> Command:
+    def create(self, request: etcd.BucketCreateRequest) -> Command:
         """The command that creates a bucket. Quorums that are missing in the request are majorities."""
         voters = self.member.group.meta.members.voters
-        kind = type_named(ask.type) if ask.type else ValueType.MULTI_VALUE_REGISTER
+        kind = type_named(request.type) if request.type else ValueType.MULTI_VALUE_REGISTER
         if self.member.group.supports(Feature.BUCKET_SETTINGS):
             settings = BucketSettings(
-                ask.replicas, ask.read, ask.write, ask.durable_write, not ask.strict, ask.available, _ttl(ask.ttl_ms)
+                request.replicas,
+                request.read,
+                request.write,
+                request.durable_write,
+                not request.strict,
+                request.available,
+                _ttl(request.ttl_ms),
             )
-            return CreateGrowingBucket(_short(ask.name), kind, settings, voters)
-        replicas = ask.replicas or min(DEFAULT_REPLICAS, len(candidates(self.member.read(ListNodes()), voters)))
-        write = ask.write or replicas // 2 + 1
-        quorums = replicas, ask.read or replicas // 2 + 1, write, ask.durable_write or write
-        return CreateBucket(_short(ask.name), kind, *quorums, not ask.strict, voters)
+            return CreateGrowingBucket(_short(request.name), kind, settings, voters)
+        replicas = request.replicas or min(DEFAULT_REPLICAS, len(candidates(self.member.read(ListNodes()), voters)))
+        write = request.write or replicas // 2 + 1
+        quorums = replicas, request.read or replicas // 2 + 1, write, request.durable_write or write
+        return CreateBucket(_short(request.name), kind, *quorums, not request.strict, voters)
 
-    def update(self, ask: etcd.BucketUpdateRequest) -> Command:
+    def update(self, request: etcd.BucketUpdateRequest) -> Command:
         settings = BucketSettings(
-            ask.replicas,
-            ask.read,
-            ask.write,
-            ask.durable_write,
-            not ask.strict if ask.HasField("strict") else None,
-            ask.available if ask.HasField("available") else None,
-            _ttl(ask.ttl_ms) if ask.HasField("ttl_ms") else None,
+            request.replicas,
+            request.read,
+            request.write,
+            request.durable_write,
+            not request.strict if request.HasField("strict") else None,
+            request.available if request.HasField("available") else None,
+            _ttl(request.ttl_ms) if request.HasField("ttl_ms") else None,
         )
-        return UpdateBucket(_short(ask.name), settings, self.member.buckets.agreed_time())
+        return UpdateBucket(_short(request.name), settings, self.member.buckets.agreed_time())
 
-    def delete(self, ask: etcd.BucketDeleteRequest) -> Command:
-        return DeleteBucket(_short(ask.name))
+    def delete(self, request: etcd.BucketDeleteRequest) -> Command:
+        return DeleteBucket(_short(request.name))
 
-    def change_ring(self, ask: etcd.BucketChangeRingRequest) -> Command:
+    def change_ring(self, request: etcd.BucketChangeRingRequest) -> Command:
         """The command that adds a member to the ring, or removes it."""
         ring = _known(self.member).ring
         if ring is None:
             raise Refused("there are no buckets, so there is no ring: create a bucket first; nothing was done")
-        node = self.member.query(FindNode(ask.member))
+        node = self.member.query(FindNode(request.member))
         in_cluster = node is not None and node.state is not NodeState.REMOVED
-        present = ask.member in [each.member for each in (*ring.members, *ring.before)]
-        if ask.action == etcd.BucketChangeRingRequest.JOIN and node is not None and in_cluster:
-            if node.zone and ask.domain not in ("", node.zone):
+        present = request.member in [each.member for each in (*ring.members, *ring.before)]
+        if request.action == etcd.BucketChangeRingRequest.JOIN and node is not None and in_cluster:
+            if node.zone and request.domain not in ("", node.zone):
                 raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
-            return ChangeRing(join(ring, RingMember(ask.member, node.zone or _short(ask.domain))))
-        if ask.action == etcd.BucketChangeRingRequest.LEAVE and present:
-            return ChangeRing(leave(ring, ask.member))
-        if ask.action == etcd.BucketChangeRingRequest.DROP and present:
+            return ChangeRing(join(ring, RingMember(request.member, node.zone or _short(request.domain))))
+        if request.action == etcd.BucketChangeRingRequest.LEAVE and present:
+            return ChangeRing(leave(ring, request.member))
+        if request.action == etcd.BucketChangeRingRequest.DROP and present:
             others = candidates(self.member.read(ListNodes()), self.member.group.meta.members.voters)
-            return ChangeRing(drop(ring, ask.member, others))
-        what = "member of the cluster" if ask.action == etcd.BucketChangeRingRequest.JOIN else "member of the ring"
-        raise Refused(f"{ask.member:x} is no {what}: see `ostraka bucket ring`; nothing was done")
+            return ChangeRing(drop(ring, request.member, others))
+        what = "member of the cluster" if request.action == etcd.BucketChangeRingRequest.JOIN else "member of the ring"
+        raise Refused(f"{request.member:x} is no {what}: see `ostraka bucket ring`; nothing was done")
 
-    def list(self, rpc: Rpc, ask: etcd.BucketListRequest) -> Steps[Result]:
+    def list(self, rpc: Rpc, request: etcd.BucketListRequest) -> Steps[Result]:
         """List the buckets and the ring: the newest state, or without a leader the last one that this member knew."""
         member = self.member
         if member.group.leader:
@@ -248,37 +254,37 @@ class Buckets:
 
     # Values.
 
-    def _serve_values(self, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: ValuesRequest) -> Steps[Result]:
+    def _serve_values(self, make: MakeRequest, pack: PackReply, rpc: Rpc, message: ValuesRequest) -> Steps[Result]:
         """Pass a request about the values of one bucket to the replica."""
         member, most = self.member, self.member.max_request_bytes
         if member.group.byzantine and (refused := Feature.BUCKETS.engine_refusal(byzantine=True)):
             return refused
-        if ask.min_owners and (too_early := (yield from wait_for_feature(rpc, Feature.BUCKET_OWNERS))):
+        if message.min_owners and (too_early := (yield from wait_for_feature(rpc, Feature.BUCKET_OWNERS))):
             return too_early
         if self._announced.is_outdated:
             yield from self._update_permissions()
-        if member.access.enabled and _permission_error(member, rpc.call, ask) is not None:
-            yield from self._check_permission_again(rpc, ask)
+        if member.access.enabled and _permission_error(member, rpc.call, message) is not None:
+            yield from self._check_permission_again(rpc, message)
         if member.served.default.refusal() is not None and not (
-            isinstance(ask, etcd.BucketChangeRequest) and ask.restores
+            isinstance(message, etcd.BucketChangeRequest) and message.restores
         ):
             yield ReadIndex()  # The restore may just have ended.
             if (restoring := member.served.default.refusal()) is not None:
                 return restoring
-        if rpc.size > most and _content_size(ask) > most:
+        if rpc.size > most and _content_size(message) > most:
             return TOO_LARGE
-        if isinstance(ask, etcd.BucketChangeRequest):
+        if isinstance(message, etcd.BucketChangeRequest):
             rpc.begin_write()
-            if _needs_space(ask.operation) and member.buckets_lack_space(rpc.call, rpc.size):
+            if _needs_space(message.operation) and member.buckets_lack_space(rpc.call, rpc.size):
                 raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
         try:
-            bucket = self._open_bucket(ask.bucket)
+            bucket = self._open_bucket(message.bucket)
             if bucket is None:
-                bucket = yield from self._find_bucket(ask.bucket)
-                self._check_caller(rpc, ask)
+                bucket = yield from self._find_bucket(message.bucket)
+                self._check_caller(rpc, message)
             try:
-                _check_quorum(bucket, "min_owners", ask.min_owners)
-                request = make(bucket, ask)
+                _check_quorum(bucket, "min_owners", message.min_owners)
+                request = make(bucket, message)
             except Refused as invalid:
                 return Status.INVALID_ARGUMENT, f"ostraka: {invalid}"
             reply: object = yield Wait(partial(member.buckets.ask, request, requester=rpc))
@@ -289,11 +295,11 @@ class Buckets:
             raise
         except OstrakaError as error:
             status = next((status for kind, status in _STATUS if isinstance(error, kind)), Status.UNAVAILABLE)
-            advice = _retry_advice(ask) if isinstance(error, OutcomeUnknown) else ""
+            advice = _retry_advice(message) if isinstance(error, OutcomeUnknown) else ""
             raise CallRefused((status, f"ostraka: {error}{advice}"), error=type(error).__name__) from None
         if self._announced.is_outdated and not rpc.writes:  # The values may have come over a new link.
             yield from self._update_permissions()
-            self._check_caller(rpc, ask)
+            self._check_caller(rpc, message)
         return member.packer.header(0) + pack(bucket, reply)
 
     def _update_permissions(self) -> Steps[None]:
@@ -305,20 +311,20 @@ class Buckets:
         if self._announced.heard == heard:  # If it is still higher, the members have gone back to an older state.
             self._announced.heard = self.member.access.state.version
 
-    def _check_permission_again(self, rpc: Rpc, ask: ValuesRequest) -> Steps[None]:
+    def _check_permission_again(self, rpc: Rpc, request: ValuesRequest) -> Steps[None]:
         """A member that is cut off decides by the permissions that it knew last. With a leader, it is only slow."""
         late: Refusal | None = None
         try:
             yield Wait(partial(self._try_read_index, lambda: not self.member.group.leader))
         except CallTimedOut as error:
             late = error.refusal
-        self._check_caller(rpc, ask)
+        self._check_caller(rpc, request)
         if late is not None:
             raise CallRefused(late)
 
-    def _check_caller(self, rpc: Rpc, ask: ValuesRequest) -> None:
+    def _check_caller(self, rpc: Rpc, request: ValuesRequest) -> None:
         """After a wait, raise CallRefused if the caller lacks the permission or is gone."""
-        refusal = _permission_error(self.member, rpc.call, ask) if self.member.access.enabled else None
+        refusal = _permission_error(self.member, rpc.call, request) if self.member.access.enabled else None
         if refusal is not None or rpc.call.over:
             raise CallRefused(refusal or CANCELLED)
 
@@ -340,35 +346,37 @@ class Buckets:
             yield Pause(OPENING_PAUSE)  # This member is still opening its replica for the first bucket.
         return bucket
 
-    def _get(self, bucket: Bucket, ask: etcd.BucketGetRequest) -> Get:
-        _check_quorum(bucket, "read", ask.read)
-        return Get(bucket.number, _key(ask), ask.read, self._session(ask), ask.min_owners)
+    def _get(self, bucket: Bucket, request: etcd.BucketGetRequest) -> Get:
+        _check_quorum(bucket, "read", request.read)
+        return Get(bucket.number, _key(request), request.read, self._session(request), request.min_owners)
 
-    def _change(self, bucket: Bucket, ask: etcd.BucketChangeRequest) -> Change:
-        _check_quorum(bucket, "write", ask.write)
-        write = ask.write or bucket.write
-        durable_write = ask.durable_write or min(bucket.durable_write, write)
+    def _change(self, bucket: Bucket, request: etcd.BucketChangeRequest) -> Change:
+        _check_quorum(bucket, "write", request.write)
+        write = request.write or bucket.write
+        durable_write = request.durable_write or min(bucket.durable_write, write)
         if reason := quorum_error(bucket.replicas, 1, write, durable_write):
             raise Refused(f"{reason}; nothing was done")
-        if len(ask.request) not in (0, REQUEST_ID_BYTES):
+        if len(request.request) not in (0, REQUEST_ID_BYTES):
             raise Refused(
                 f"the field request must be a random id of {REQUEST_ID_BYTES} bytes, or empty; nothing was done"
             )
         return Change(
             bucket.number,
-            _key(ask),
-            operation_of(ask.operation),
-            self._contexts.unpack(ask.context, bucket.number),
-            ask.write,
-            ask.durable_write,
-            self._session(ask),
-            ask.request,
-            min(ask.age_ms * MILLISECOND, MAX_AGE),
-            self._observed(bucket, ask.observed),
-            ask.restores,
-            ask.omit_value,
-            ask.min_owners,
-            bool(ask.request) and not ask.retries_have_age and self.member.group.supports(Feature.BUCKET_CLAIMS),
+            _key(request),
+            operation_of(request.operation),
+            self._contexts.unpack(request.context, bucket.number),
+            request.write,
+            request.durable_write,
+            self._session(request),
+            request.request,
+            min(request.age_ms * MILLISECOND, MAX_AGE),
+            self._observed(bucket, request.observed),
+            request.restores,
+            request.omit_value,
+            request.min_owners,
+            bool(request.request)
+            and not request.retries_have_age
+            and self.member.group.supports(Feature.BUCKET_CLAIMS),
         )
 
     def _observed(self, bucket: Bucket, token: bytes) -> Seen | None:
@@ -378,30 +386,37 @@ class Buckets:
             return None  # It is from a deleted bucket, or another cluster. So the client has observed nothing here.
         return observed
 
-    def _scan(self, bucket: Bucket, ask: etcd.BucketScanRequest) -> Scan:
-        _check_quorum(bucket, "read", ask.read)
-        if ask.part >= PARTITIONS:
-            raise Refused(f"a bucket has the parts 0 to {PARTITIONS - 1}, and no part {ask.part}; nothing was done")
-        limit = min(ask.limit or MAX_SCANNED_KEYS, MAX_SCANNED_KEYS)
-        read = ask.read
-        if ask.complete:
+    def _scan(self, bucket: Bucket, request: etcd.BucketScanRequest) -> Scan:
+        _check_quorum(bucket, "read", request.read)
+        if request.part >= PARTITIONS:
+            raise Refused(f"a bucket has the parts 0 to {PARTITIONS - 1}, and no part {request.part}; nothing was done")
+        limit = min(request.limit or MAX_SCANNED_KEYS, MAX_SCANNED_KEYS)
+        read = request.read
+        if request.complete:
             read = self.member.buckets.backup_quorum(bucket)
         elif read == bucket.replicas:
             # After the loss of a member, there may be fewer owners than replicas.
             read = self.member.buckets.owners_of(bucket)
         return Scan(
-            bucket.number, ask.part, ask.after or None, limit, read, ask.complete, self._session(ask), ask.min_owners
+            bucket.number,
+            request.part,
+            request.after or None,
+            limit,
+            read,
+            request.complete,
+            self._session(request),
+            request.min_owners,
         )
 
-    def _session(self, ask: ValuesRequest) -> Session | None:
+    def _session(self, request: ValuesRequest) -> Session | None:
         key, buckets = self._session_key(), self.member.buckets
-        session: Session | None = self._sessions.unpack(ask.session, 0, key)
+        session: Session | None = self._sessions.unpack(request.session, 0, key)
         if session is None:
-            return Session() if ask.begin_session else None
+            return Session() if request.begin_session else None
         if not all(number < 1 << 32 and ~RECEIPTS <= part <= RECEIPTS for number, part, _ in session.seen):
             raise Refused("this session was changed: leave it empty to begin again; nothing was done")
         # Without users, all clients have the same rights. So none of them gains anything from an invented session.
-        needs_check = key and self.member.access.enabled and not self._sessions.is_signed(ask.session)
+        needs_check = key and self.member.access.enabled and not self._sessions.is_signed(request.session)
         if needs_check and not buckets.has_seen(session):
             raise Refused(
                 "this session is older than the upgrade of the cluster, so it has no signature, and this member lacks "
@@ -431,29 +446,29 @@ class Buckets:
         return bytes(response.SerializeToString())
 
 
-def _retry_advice(ask: ValuesRequest) -> str:
+def _retry_advice(request: ValuesRequest) -> str:
     """The end of an error with an unknown outcome, for a client that may not know how to retry."""
-    if not isinstance(ask, etcd.BucketChangeRequest):
+    if not isinstance(request, etcd.BucketChangeRequest):
         return ""
-    if not ask.request:
+    if not request.request:
         return "; this call had no id in its field request, so a retry may count twice"
-    return "" if ask.retries_have_age else "; in a retry, set age_ms to the milliseconds since the first attempt"
+    return "" if request.retries_have_age else "; in a retry, set age_ms to the milliseconds since the first attempt"
 
 
-def _permission_error(member: Member, call: ServerCall, ask: ValuesRequest) -> Refusal | None:
+def _permission_error(member: Member, call: ServerCall, request: ValuesRequest) -> Refusal | None:
     """The reason why the caller may not make this call, or None.
 
     The key `k` of the bucket `cart` has the permissions of the key `/buckets/cart/k` in the default keyspace.
     """
-    access, (prefix, end) = member.access, _permission_range(ask.bucket)
-    if isinstance(ask, etcd.BucketScanRequest):
+    access, (prefix, end) = member.access, _permission_range(request.bucket)
+    if isinstance(request, etcd.BucketScanRequest):
         return access.read_refusal(call, prefix, end)
-    if isinstance(ask, etcd.BucketChangeRequest) and ask.restores:
+    if isinstance(request, etcd.BucketChangeRequest) and request.restores:
         return access.root_refusal(call)
-    refusal = access.read_refusal(call, prefix + ask.key)  # A change returns the new value.
+    refusal = access.read_refusal(call, prefix + request.key)  # A change returns the new value.
     return (
-        access.command_refusal(call, Put(prefix + ask.key))
-        if refusal is None and isinstance(ask, etcd.BucketChangeRequest)
+        access.command_refusal(call, Put(prefix + request.key))
+        if refusal is None and isinstance(request, etcd.BucketChangeRequest)
         else refusal
     )
 
@@ -472,19 +487,21 @@ def _is_visible(member: Member, call: ServerCall, bucket: str) -> bool:
     return isinstance(caller, Caller) and bool(access.state.readable_parts(caller, *_permission_range(bucket)))
 
 
-def _content_size(ask: ValuesRequest) -> int:
+def _content_size(request: ValuesRequest) -> int:
     """The size of a request without its tokens and the bucket's name. So each value can be removed, and restored."""
-    if isinstance(ask, etcd.BucketScanRequest):
-        return len(ask.after)
-    size: int = len(ask.key) + (ask.operation.ByteSize() if isinstance(ask, etcd.BucketChangeRequest) else 0)
+    if isinstance(request, etcd.BucketScanRequest):
+        return len(request.after)
+    size: int = len(request.key) + (
+        request.operation.ByteSize() if isinstance(request, etcd.BucketChangeRequest) else 0
+    )
     return size
 
 
-def _needs_settings(ask: object) -> bool:
+def _needs_settings(request: object) -> bool:
     """True if a request needs `Feature.BUCKET_SETTINGS`."""
-    if isinstance(ask, etcd.BucketCreateRequest):
-        return bool(ask.available or ask.ttl_ms)
-    return isinstance(ask, etcd.BucketUpdateRequest)
+    if isinstance(request, etcd.BucketCreateRequest):
+        return bool(request.available or request.ttl_ms)
+    return isinstance(request, etcd.BucketUpdateRequest)
 
 
 def _ttl(milliseconds: int) -> Duration:
@@ -536,10 +553,10 @@ def _members(ring: Ring, buckets: Sequence[Bucket]) -> list[Any]:
     ]
 
 
-def _key(ask: etcd.BucketGetRequest | etcd.BucketChangeRequest) -> bytes:
-    if not ask.key:
+def _key(request: etcd.BucketGetRequest | etcd.BucketChangeRequest) -> bytes:
+    if not request.key:
         raise Refused("the key is empty; nothing was done")
-    key: bytes = ask.key
+    key: bytes = request.key
     return key
 
 

@@ -15,21 +15,21 @@ from ostraka.transport.peers import wire
 _RELEASED: Final[Refusal] = (Status.UNAVAILABLE, "ostraka: this member does not hold that checkpoint: try again")
 
 
-def send_checkpoint(rpc: Rpc, ask: etcd.CheckpointRequest) -> Steps[Result]:
+def send_checkpoint(rpc: Rpc, request: etcd.CheckpointRequest) -> Steps[Result]:
     """Reply with a certificate and the list of pieces, or with rows. An empty reply: the client must ask again."""
     group, reply = rpc.member.group, etcd.CheckpointReply()
-    if ask.after:
-        held = group.snapshots.held_at(ask.index)
+    if request.after:
+        held = group.snapshots.held_at(request.index)
         if held is None:
             return _RELEASED
     else:
         yield ReadIndex()  # With PBFT, this adds an entry, so an idle cluster reaches its next checkpoint, too.
         stable, states = group.certificates.stable_checkpoint(), group.certificates.first_states()
-        is_recent = stable is not None and stable.index >= ask.index and stable.index > states[-1].meta.index
+        is_recent = stable is not None and stable.index >= request.index and stable.index > states[-1].meta.index
         held = group.snapshots.held_at(stable.index) if is_recent else None
         if held is None:
             return b""
         reply.certified, reply.configuration = encode((held.meta, stable)), len(states) - 1
-    chunk = wire.AskChunk(group.id, 0, held.meta.index, held.meta.epoch, ask.after or None)
+    chunk = wire.AskChunk(group.id, 0, held.meta.index, held.meta.epoch, request.after or None)
     reply.rows = held.chunk(chunk, rpc.member.host.clock.now()).pairs
     return bytes(reply.SerializeToString())

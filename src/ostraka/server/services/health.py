@@ -31,9 +31,9 @@ class Health:
         methods.unary(_CHECK, self.check)
         methods.stream(_WATCH, partial(_Watcher, self), ServedBy.ALL)
 
-    def check(self, rpc: Rpc, ask: etcd.HealthCheckRequest) -> Result:
+    def check(self, rpc: Rpc, request: etcd.HealthCheckRequest) -> Result:
         """The status of the whole server, whose service name is empty. It serves unless it has failed, or stalls."""
-        if ask.service:
+        if request.service:
             return Status.NOT_FOUND, "unknown service"
         return bytes(_KIND(status=self.status).SerializeToString())
 
@@ -63,11 +63,11 @@ class _Watcher:
 
     def on_message(self, message: bytes) -> None:
         """Send the status of the service that the client has named."""
-        ask = parse_message(etcd.HealthCheckRequest.FromString, message, self._rpc.refuse)
-        if ask is None:
+        request = parse_message(etcd.HealthCheckRequest.FromString, message, self._rpc.refuse)
+        if request is None:
             return
-        self.say(_KIND.SERVICE_UNKNOWN if ask.service else self._health.status)
-        if not ask.service:
+        self.say(_KIND.SERVICE_UNKNOWN if request.service else self._health.status)
+        if not request.service:
             self._health.watchers[self] = None
         self._rpc.call.pause()  # A client may send only one request.
 

@@ -18,12 +18,14 @@ class History:
         methods.unary("/ostraka.v1.History/Find", self.find)
         methods.unary(HOLD_HISTORY, self.hold)
 
-    def find(self, rpc: Rpc, ask: etcd.HistoryFindRequest) -> Steps[Result]:
+    def find(self, rpc: Rpc, request: etcd.HistoryFindRequest) -> Steps[Result]:
         found = TimeFound(0, 0)
         if rpc.member.read(ReadStatus()).knows(Feature.TIME_MARKS):
-            found = yield from rpc.keyspace.find_time(rpc, ask.time)
+            found = yield from rpc.keyspace.find_time(rpc, request.time)
         return bytes(etcd.HistoryFindResponse(revision=found.revision, time=found.time).SerializeToString())
 
-    def hold(self, rpc: Rpc, ask: etcd.HistoryHoldRequest) -> Steps[Result]:
-        revision = yield from rpc.keyspace.hold_history(rpc, ask.id, None if ask.ends else max(ask.revision, 0))
+    def hold(self, rpc: Rpc, request: etcd.HistoryHoldRequest) -> Steps[Result]:
+        revision = yield from rpc.keyspace.hold_history(
+            rpc, request.id, None if request.ends else max(request.revision, 0)
+        )
         return bytes(etcd.HistoryHoldResponse(revision=revision).SerializeToString())

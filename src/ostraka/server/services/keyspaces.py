@@ -114,30 +114,34 @@ class Keyspaces:
         ):
             methods.unary(f"{_SERVICE}/{name}", partial(self._coordinate, work_of, pack))
 
-    def create(self, rpc: Rpc, ask: etcd.KeyspaceCreateRequest) -> Steps[Result]:
+    def create(self, rpc: Rpc, request: etcd.KeyspaceCreateRequest) -> Steps[Result]:
         """Create a sharded keyspace."""
-        if not ask.sharded:
+        if not request.sharded:
             return NOT_SHARDED
         if refused := (yield from wait_for_feature(rpc, Feature.SHARDED_KEYSPACES)):
             return refused
-        if ask.mirror:
+        if request.mirror:
             yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
-        _check_split_keys(ask.splits)
+        _check_split_keys(request.splits)
         yield from read_index_for_root(rpc)
         actor = Actor(rpc)
-        done: KeyspaceCreated | Failure = yield Propose(self._creation(ask))
+        done: KeyspaceCreated | Failure = yield Propose(self._creation(request))
         if isinstance(done, Failure):
             return done
-        actor.record("keyspace", f"create the keyspace {ask.name}")
+        actor.record("keyspace", f"create the keyspace {request.name}")
         response = etcd.KeyspaceCreateResponse(keyspace=_message(self.member, done.keyspace))
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def _creation(self, ask: etcd.KeyspaceCreateRequest) -> CreateKeyspace | CreatePlacedKeyspace:
-        member, groups, replicas = self.member, ask.data_groups or DEFAULT_DATA_GROUPS, ask.replicas or DEFAULT_REPLICAS
-        if not ask.replicas and not member.read(ReadStatus()).knows(Feature.PLACEMENT):
+    def _creation(self, request: etcd.KeyspaceCreateRequest) -> CreateKeyspace | CreatePlacedKeyspace:
+        member, groups, replicas = (
+            self.member,
+            request.data_groups or DEFAULT_DATA_GROUPS,
+            request.replicas or DEFAULT_REPLICAS,
+        )
+        if not request.replicas and not member.read(ReadStatus()).knows(Feature.PLACEMENT):
             if len(member.group.meta.members.voters) == 2:
                 raise CallRefused(TWO_VOTERS)
-            return CreateKeyspace(ask.name, groups, tuple(ask.splits), member.group.meta.members.voters)
+            return CreateKeyspace(request.name, groups, tuple(request.splits), member.group.meta.members.voters)
         require_placement(member)
         if refused := replicas_error(replicas):
             raise CallRefused(refused)
@@ -149,12 +153,12 @@ class Keyspaces:
                 f"{MAX_FIRST_GROUPS}: request fewer, as one group can hold many ranges"
             )
             raise CallRefused(refusal(reason, Status.RESOURCE_EXHAUSTED))
-        kind = CreateMirrorKeyspace if ask.mirror else CreatePlacedKeyspace
-        if not (ask.data_groups or ask.splits) and member.read(ReadStatus()).knows(Feature.SPREADING_ON_DEMAND):
-            kind = CreateUnspreadMirror if ask.mirror else CreateUnspreadKeyspace
-        return kind(ask.name, tuple(ask.splits), replicas, tuple(nodes))
+        kind = CreateMirrorKeyspace if request.mirror else CreatePlacedKeyspace
+        if not (request.data_groups or request.splits) and member.read(ReadStatus()).knows(Feature.SPREADING_ON_DEMAND):
+            kind = CreateUnspreadMirror if request.mirror else CreateUnspreadKeyspace
+        return kind(request.name, tuple(request.splits), replicas, tuple(nodes))
 
-    def set_replicas(self, rpc: Rpc, ask: etcd.KeyspaceSetReplicasRequest) -> Steps[Result]:
+    def set_replicas(self, rpc: Rpc, request: etcd.KeyspaceSetReplicasRequest) -> Steps[Result]:
         """Change the number of a keyspace's replicas."""
         member = self.member
         yield from read_index_for_root(rpc)
@@ -162,62 +166,62 @@ class Keyspaces:
         if reason := member.keyspaces.change_refusal():
             return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
         members = member.group.meta.members
-        done: Reply = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
+        done: Reply = yield Propose(SetReplicas(request.name, request.replicas, members.voters, members.learners))
         return done if isinstance(done, Failure) else member.packer.header(0)
 
-    def set_leader_zones(self, rpc: Rpc, ask: etcd.KeyspaceSetLeaderZonesRequest) -> Steps[Result]:
+    def set_leader_zones(self, rpc: Rpc, request: etcd.KeyspaceSetLeaderZonesRequest) -> Steps[Result]:
         """Name the zones that should have a keyspace's leaders."""
         if refused := (yield from wait_for_feature(rpc, Feature.LEADER_ZONES)):
             return refused
         yield from read_index_for_root(rpc)
-        done: Reply = yield Propose(SetLeaderZones(ask.name, tuple(ask.zones)))
+        done: Reply = yield Propose(SetLeaderZones(request.name, tuple(request.zones)))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
-    def configure(self, rpc: Rpc, ask: etcd.KeyspaceConfigureRequest) -> Steps[Result]:
+    def configure(self, rpc: Rpc, request: etcd.KeyspaceConfigureRequest) -> Steps[Result]:
         """Change an optional setting of a keyspace."""
         if refused := (yield from wait_for_feature(rpc, Feature.KEYSPACE_SETTINGS)):
             return refused
         yield from read_index_for_root(rpc)
-        done: Reply = yield Propose(ConfigureKeyspace(ask.name, ask.setting, ask.value))
+        done: Reply = yield Propose(ConfigureKeyspace(request.name, request.setting, request.value))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
-    def delete(self, rpc: Rpc, ask: etcd.KeyspaceDeleteRequest) -> Steps[Result]:
+    def delete(self, rpc: Rpc, request: etcd.KeyspaceDeleteRequest) -> Steps[Result]:
         """Delete a sharded keyspace."""
         member = self.member
         if refused := feature_refusal(member, Feature.SHARDED_KEYSPACES):
             return refused
         yield from read_index_for_root(rpc)
         actor = Actor(rpc)
-        if refused_deletion := (yield from self._delete(rpc, ask)):
+        if refused_deletion := (yield from self._delete(rpc, request)):
             return refused_deletion
-        actor.record("keyspace", f"delete the keyspace {ask.name}")
+        actor.record("keyspace", f"delete the keyspace {request.name}")
         return member.packer.header(0)
 
-    def _delete(self, rpc: Rpc, ask: etcd.KeyspaceDeleteRequest) -> Steps[Refusal | Failure | None]:
+    def _delete(self, rpc: Rpc, request: etcd.KeyspaceDeleteRequest) -> Steps[Refusal | Failure | None]:
         """Returns None if the keyspace is deleted."""
         member = self.member
         if not member.read(ReadStatus()).knows(Feature.KEYSPACE_CLOSING):
-            done: Reply = yield Propose(DeleteKeyspace(ask.name))
+            done: Reply = yield Propose(DeleteKeyspace(request.name))
             return done if isinstance(done, Failure) else None
-        while (found := find_keyspace(member, ask.name)) == OPENING:
+        while (found := find_keyspace(member, request.name)) == OPENING:
             yield Pause(OPENING_CHECK_INTERVAL)
         if member.fence.alarms:
             return CORRUPT  # It could be closed, but not deleted.
         if isinstance(found, tuple):
             return found
         keyspace = found.sharded
-        if keyspace.checks.tears and not ask.force:
+        if keyspace.checks.tears and not request.force:
             return refusal(str(keyspace.checks.refusal()), Status.FAILED_PRECONDITION)
         overview = overview_of(member)
         ledger = overview.placements.groups.get(keyspace.keyspace.ledger)
-        if ledger is not None and not overview.may_have_quorum(ledger) and not ask.force:
+        if ledger is not None and not overview.may_have_quorum(ledger) and not request.force:
             reason = "the keyspace's ledger has no quorum: start its nodes, or add --force if its data is lost"
             return refusal(reason, Status.UNAVAILABLE)
         rpc.writes = True
-        yield Wait(partial(member.keyspaces.delete, keyspace, force=ask.force))
+        yield Wait(partial(member.keyspaces.delete, keyspace, force=request.force))
         return None
 
-    def list(self, rpc: Rpc, ask: etcd.KeyspaceListRequest) -> Steps[Result]:
+    def list(self, rpc: Rpc, request: etcd.KeyspaceListRequest) -> Steps[Result]:
         """List the sharded keyspaces by name: after a read index, or at once at the level eventual."""
         if not _is_eventual(rpc):
             yield from read_index_for_root(rpc)
@@ -226,14 +230,14 @@ class Keyspaces:
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def _raise(self, coordinator: Coordinator, ask: etcd.KeyspaceRaiseRequest) -> Work[Timestamp]:
+    def _raise(self, coordinator: Coordinator, request: etcd.KeyspaceRaiseRequest) -> Work[Timestamp]:
         """Raise the revision of a keyspace, and compact its history. Returns the new revision."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         if overview is None or not overview.knows(Feature.RAISED_REVISIONS):
             raise Refused("a revision can be raised only when all members are upgraded; nothing was done")
-        if not 0 <= ask.revision <= MAX_RAISED_CLOCK:
+        if not 0 <= request.revision <= MAX_RAISED_CLOCK:
             raise Refused(f"the revision must be between 0 and {MAX_RAISED_CLOCK}; nothing was done")
-        raised = yield from propose(coordinator.ledger, RaiseClock(ask.revision))
+        raised = yield from propose(coordinator.ledger, RaiseClock(request.revision))
         if isinstance(raised, Failure):
             raise Refused(raised.message)
         assert isinstance(raised, Outcome), f"the ledger answered {raised}"
@@ -243,16 +247,16 @@ class Keyspaces:
             raise OutcomeUnknown("the revision is raised, but the history is not compacted: repeat the call") from error
         return raised.timestamp
 
-    def _coordinate(self, work_of: MakeWork, pack: PackResult, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _coordinate(self, work_of: MakeWork, pack: PackResult, rpc: Rpc, request: Any) -> Steps[Result]:
         """Run a work on the keyspace that the request names, once this member knows all keyspaces."""
         yield from read_index_for_root(rpc)
-        keyspace = find_keyspace(self.member, ask.name)
+        keyspace = find_keyspace(self.member, request.name)
         if isinstance(keyspace, tuple):
             return keyspace
         rpc.keyspace = keyspace
         if pack is not _description:
             rpc.begin_write()
-        done: object = yield Coordinate(work_of(rpc.sharded.coordinator, ask))
+        done: object = yield Coordinate(work_of(rpc.sharded.coordinator, request))
         return done if isinstance(done, Failure) else pack(rpc, done)
 
 
@@ -265,24 +269,24 @@ def _check_split_keys(keys: Iterable[bytes]) -> None:
         raise CallRefused(SPLIT_KEY_TOO_LONG)
 
 
-def _split(coordinator: Coordinator, ask: etcd.KeyspaceSplitRequest) -> Work[RangeChanged]:
-    _check_split_keys([ask.key])
-    return coordinator.change_ranges(Split(ask.key))
+def _split(coordinator: Coordinator, request: etcd.KeyspaceSplitRequest) -> Work[RangeChanged]:
+    _check_split_keys([request.key])
+    return coordinator.change_ranges(Split(request.key))
 
 
-def _merge(coordinator: Coordinator, ask: etcd.KeyspaceMergeRequest) -> Work[RangeChanged]:
-    return coordinator.change_ranges(Merge(ask.key))
+def _merge(coordinator: Coordinator, request: etcd.KeyspaceMergeRequest) -> Work[RangeChanged]:
+    return coordinator.change_ranges(Merge(request.key))
 
 
-def _move(coordinator: Coordinator, ask: etcd.KeyspaceMoveRequest) -> Work[RangeChanged]:
+def _move(coordinator: Coordinator, request: etcd.KeyspaceMoveRequest) -> Work[RangeChanged]:
     snapshot = yield from coordinator.snapshot()
-    owned = next((each for each in snapshot.ranges if each.start == ask.key), None)
+    owned = next((each for each in snapshot.ranges if each.start == request.key), None)
     if owned is None:
-        raise Refused(f"no range begins with {ask.key[:64]!r}: split the range at this key first; nothing was done")
-    if ask.group not in coordinator.data:
+        raise Refused(f"no range begins with {request.key[:64]!r}: split the range at this key first; nothing was done")
+    if request.group not in coordinator.data:
         groups = ", ".join(map(str, coordinator.data))
-        raise Refused(f"{ask.group} is no data group of this keyspace: give one of {groups}; nothing was done")
-    return (yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, ask.group)))
+        raise Refused(f"{request.group} is no data group of this keyspace: give one of {groups}; nothing was done")
+    return (yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, request.group)))
 
 
 def _message(member: Member, keyspace: Keyspace) -> etcd.Keyspace:

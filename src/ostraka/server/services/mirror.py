@@ -48,7 +48,7 @@ class Mirror:
         methods.unary(MIRROR_STATUS, self.status)
         methods.unary(MIRROR_STEP, self.step)
 
-    def status(self, rpc: Rpc, ask: etcd.MirrorStatusRequest) -> Steps[Result]:
+    def status(self, rpc: Rpc, request: etcd.MirrorStatusRequest) -> Steps[Result]:
         """Read the state. Any user may, so it has no key, and names keyspaces and buckets only to root."""
         if rpc.keyspace.name:
             return (yield from _sharded_status(rpc))
@@ -56,12 +56,12 @@ class Mirror:
         access = self.member.access
         return self._pack(b"", hides_names=access.enabled and access.root_refusal(rpc.call) is not None)
 
-    def step(self, rpc: Rpc, ask: etcd.MirrorStepRequest) -> Steps[Result]:
+    def step(self, rpc: Rpc, request: etcd.MirrorStepRequest) -> Steps[Result]:
         """Execute a step of a copier."""
         member = self.member
-        if not ask.action:
+        if not request.action:
             return Status.INVALID_ARGUMENT, "ostraka: the step has no action: use `ostraka mirror`; nothing was done"
-        step = MirrorStep(ask.copier, ask.number, ask.action, ask.more)
+        step = MirrorStep(request.copier, request.number, request.action, request.more)
         if rpc.keyspace.name:
             return (yield from _sharded_step(rpc, step))
         yield from require_mirrors(rpc, Feature.MIRRORS)

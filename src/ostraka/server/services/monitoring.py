@@ -38,26 +38,26 @@ class Monitoring:
         methods.unary(CALLERS, partial(_answer, self._callers), ServedBy.ALL)
         methods.unary(CAP, self.cap)
 
-    def nodes(self, rpc: Rpc, ask: etcd.MonitoringRequest) -> Result:
+    def nodes(self, rpc: Rpc, request: etcd.MonitoringRequest) -> Result:
         access = self.member.access
         for_root = not access.enabled or access.root_refusal(rpc.call) is None
-        return _answer(partial(node_statuses, self.member, for_root), rpc, ask)
+        return _answer(partial(node_statuses, self.member, for_root), rpc, request)
 
-    def cap(self, rpc: Rpc, ask: etcd.CapRequest) -> Steps[Result]:
+    def cap(self, rpc: Rpc, request: etcd.CapRequest) -> Steps[Result]:
         """Set or lift the cap of a user or an address."""
         if refused := (yield from wait_for_feature(rpc, Feature.CAPS)):
             return refused
         rpc.check_size()
         yield from read_index_for_root(rpc)
-        if ask.kind not in (USER, ADDRESS) or ask.percent > 100:
+        if request.kind not in (USER, ADDRESS) or request.percent > 100:
             raise _invalid("give the kind user or address, and at most 100 percent")
         access = self.member.access
-        if ask.kind == USER and ask.percent and not (access.enabled and access.state.user(ask.name)):
+        if request.kind == USER and request.percent and not (access.enabled and access.state.user(request.name)):
             raise _invalid("there is no such user, or users are not enabled: `ostraka top` lists the callers")
         done: Reply = yield Propose(
-            CapCaller(ask.kind, ask.name if ask.kind == USER else _address(ask.name), ask.percent)
+            CapCaller(request.kind, request.name if request.kind == USER else _address(request.name), request.percent)
         )
-        return done if isinstance(done, Failure) else _answer(self._caps, rpc, ask)
+        return done if isinstance(done, Failure) else _answer(self._caps, rpc, request)
 
     def _callers(self) -> Callers:
         records = self.member.records
@@ -80,5 +80,5 @@ def _invalid(reason: str) -> CallRefused:
     return CallRefused(Failure(Code.INVALID_ARGUMENT, f"ostraka: {reason}; nothing was done"))
 
 
-def _answer(read: Callable[[], object], rpc: Rpc, ask: object) -> Result:
+def _answer(read: Callable[[], object], rpc: Rpc, request: object) -> Result:
     return bytes(etcd.MonitoringResponse(json=msgspec.json.encode(read()).decode()).SerializeToString())

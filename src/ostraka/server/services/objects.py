@@ -21,8 +21,8 @@ class Objects:
     def register(self, methods: Methods) -> None:
         methods.unary("/ostraka.v1.Objects/Call", self.call)
 
-    def call(self, rpc: Rpc, ask: etcd.ObjectCallRequest) -> object:
+    def call(self, rpc: Rpc, request: etcd.ObjectCallRequest) -> object:
         member = rpc.member
         if member.call_object is None:
             return (member.access.identity_refusal(rpc.call) if member.access.enabled else None) or NO_OBJECTS
-        return member.call_object(rpc, ask)
+        return member.call_object(rpc, request)

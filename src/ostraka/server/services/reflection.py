@@ -31,11 +31,11 @@ class _ReflectionStream:
         self._method: Final = METHODS[rpc.call.path]
 
     def on_message(self, message: bytes) -> None:
-        ask = parse_message(self._method.request.FromString, message, self._rpc.refuse)
-        if ask is None:
+        request = parse_message(self._method.request.FromString, message, self._rpc.refuse)
+        if request is None:
             return
-        response = self._method.response(valid_host=ask.host, original_request=ask)
-        _answer(response, ask)
+        response = self._method.response(valid_host=request.host, original_request=request)
+        _answer(response, request)
         self._rpc.call.send(response.SerializeToString())
         if self._rpc.call.unsent:
             self._rpc.call.pause()  # The client must read before it sends more.
@@ -51,19 +51,19 @@ class _ReflectionStream:
         self._rpc.call.resume()
 
 
-def _answer(response: Any, ask: Any) -> None:
-    kind = ask.WhichOneof("message_request")
+def _answer(response: Any, request: Any) -> None:
+    kind = request.WhichOneof("message_request")
     try:
         match kind:
             case "list_services":
                 for name in sorted({path.split("/")[1] for path in METHODS}):
                     response.list_services_response.service.add(name=name)
             case "file_by_filename":
-                _put_files(response, schema.pool.FindFileByName(ask.file_by_filename))
+                _put_files(response, schema.pool.FindFileByName(request.file_by_filename))
             case "file_containing_symbol":
-                _put_files(response, _file_of(ask.file_containing_symbol))
+                _put_files(response, _file_of(request.file_containing_symbol))
             case "all_extension_numbers_of_type":
-                name = ask.all_extension_numbers_of_type
+                name = request.all_extension_numbers_of_type
                 schema.pool.FindMessageTypeByName(name)
                 response.all_extension_numbers_response.base_type_name = name  # proto3 has no extensions.
             case _:
@@ -71,7 +71,7 @@ def _answer(response: Any, ask: Any) -> None:
     except KeyError:
         error = response.error_response
         error.error_code = Status.NOT_FOUND if kind else Status.INVALID_ARGUMENT
-        error.error_message = f"{getattr(ask, kind)} is not known here" if kind else "the request asks for nothing"
+        error.error_message = f"{getattr(request, kind)} is not known here" if kind else "the request asks for nothing"
 
 
 def _file_of(symbol: str) -> Any:

@@ -23,7 +23,7 @@ class Routing:
     def register(self, methods: Methods) -> None:
         methods.unary(LOCAL_KEYS, self.local_keys)
 
-    def local_keys(self, rpc: Rpc, ask: etcd.LocalKeysRequest) -> Result:
+    def local_keys(self, rpc: Rpc, request: etcd.LocalKeysRequest) -> Result:
         # With all replicas, a node saves nothing by being the leader, and few leaders would get all calls.
         if not rpc.keyspace.name or rpc.sharded.has_all_replicas:
             return bytes(etcd.LocalKeysResponse(reads=[b""], writes=[b""]).SerializeToString())

@@ -19,7 +19,7 @@ class Sessions:
     def register(self, methods: Methods) -> None:
         methods.unary("/ostraka.v1.Sessions/Register", self.begin)
 
-    def begin(self, rpc: Rpc, ask: etcd.RegisterRequest) -> Steps[Result]:
+    def begin(self, rpc: Rpc, request: etcd.RegisterRequest) -> Steps[Result]:
         """Begin a session. A repeated call begins another one, which does no harm."""
-        done: SessionBegun | Failure = yield from rpc.keyspace.execute(rpc, RegisterSession(ask.nonce))
+        done: SessionBegun | Failure = yield from rpc.keyspace.execute(rpc, RegisterSession(request.nonce))
         return done if isinstance(done, Failure) else rpc.keyspace.packer.header(0) + b"\x10" + varint(done.client)

@@ -92,7 +92,7 @@ class Signed:
             raise CallRefused(_NOTHING_SIGNED)
         return self._watches.begin(SignedStream(self._watches, rpc.call))
 
-    def members(self, rpc: Rpc, ask: etcd.SignedRequest) -> Result:
+    def members(self, rpc: Rpc, request: etcd.SignedRequest) -> Result:
         """Describe the members, with the certificates of all changes: see `client.bft.trusted_members`."""
         member, group = self.member, self.member.group
         if not group.meta.members.keys:
@@ -101,11 +101,11 @@ class Signed:
         urls = [next((url for url in each.client_urls if url.startswith("http")), "") for each in voters]
         changes = encode(group.certificates.first_states()[1:])
         body = etcd.MemberHistory(cluster_id=member.cluster_id, changes=changes, client_urls=urls).SerializeToString()
-        return self._signed(body, members_to_sign(ask.request, body))
+        return self._signed(body, members_to_sign(request.request, body))
 
-    def execute(self, rpc: Rpc, ask: tuple[Request, bool]) -> Steps[Result]:
+    def execute(self, rpc: Rpc, message: tuple[Request, bool]) -> Steps[Result]:
         """Sign the encoded reply to a signed request. The client decodes it."""
-        group, (request, only_waits) = self.member.group, ask
+        group, (request, only_waits) = self.member.group, message
         if not group.meta.members.keys:
             return _NOTHING_SIGNED
         if not request.signature:
@@ -163,8 +163,8 @@ class Signed:
         try:
             return self._recent.get(request) or (yield Wait(begin))
         finally:
-            for answer in waiting:
-                self._recent.stop_waiting(request, answer)
+            for reply in waiting:
+                self._recent.stop_waiting(request, reply)
 
     def _check(self, rpc: Rpc, payloads: tuple[bytes, ...], batch: list[Command | None]) -> None:
         """Apply the limits that depend on this member's flags, as for other clients. Raises CallRefused."""
@@ -204,9 +204,9 @@ def _with_counts(rpc: Rpc, reply: bytes) -> Steps[bytes]:
 
 
 def _parse_request(message: bytes) -> tuple[Request, bool]:
-    ask = etcd.SignedRequest.FromString(message)
+    request = etcd.SignedRequest.FromString(message)
     try:
-        return _decode(ask.request), ask.only_waits
+        return _decode(request.request), request.only_waits
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CallRefused(malformed(error)) from None
 
@@ -236,9 +236,9 @@ class SignedStream(WatchStream):
         size = super().deliver(watcher, batch)
         return size + SIGNING_COST_BYTES if size else size
 
-    def _create(self, ask: etcd.WatchCreateRequest) -> None:
+    def _create(self, request: etcd.WatchCreateRequest) -> None:
         if self._created:
             self.end(_ONE_WATCH)
         else:
             self._created = True
-            super()._create(ask)
+            super()._create(request)

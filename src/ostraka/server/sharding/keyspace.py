@@ -126,8 +126,8 @@ class ShardedKeyspace(ServedKeyspace):
     def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
         return commit_sharded(rpc, message)
 
-    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
-        return reserve_sharded(rpc, ask, command)
+    def reserve(self, rpc: Rpc, request: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
+        return reserve_sharded(rpc, request, command)
 
     def lacks_space(self, rpc: Rpc, size: int) -> bool:
         member, keyspace = self.member, self._opened.keyspace

@@ -50,20 +50,20 @@ class Peers:
             self._note(url, await self._inquiry.ask_one(url))
             await clocks.sleep(bootstrap.JOIN_RETRY_INTERVAL)
 
-    def _note(self, url: str, answer: bootstrap.JoinInfo | wire.Hello | None) -> None:
+    def _note(self, url: str, response: bootstrap.JoinInfo | wire.Hello | None) -> None:
         self.rosters.pop(url, None)
         self.founded.pop(url, None)
         self.without_notice.discard(url)
-        if answer is None:
+        if response is None:
             self.answers[url] = Peer.SILENT
-        elif isinstance(answer, wire.EmptyHello):
-            self.answers[url] = self._read_notice(url, answer)
+        elif isinstance(response, wire.EmptyHello):
+            self.answers[url] = self._read_notice(url, response)
         elif url not in self._inquiry.urls:
             self.answers[url] = Peer.ELSEWHERE
         else:
             self.answers[url] = Peer.HAS_DATA
-            if isinstance(answer, bootstrap.JoinInfo):
-                self.rosters[url] = answer
+            if isinstance(response, bootstrap.JoinInfo):
+                self.rosters[url] = response
 
     def _read_notice(self, url: str, hello: wire.EmptyHello) -> Notice | Peer:
         may_lie = self._config.engine.signs

@@ -120,14 +120,14 @@ Answers = Mapping[str, Notice | Peer]
 """The last answers, by peer URL."""
 
 
-def expected_members(own: Notice, answers: Answers) -> dict[str, Notice | Peer]:
+def expected_members(own: Notice, responses: Answers) -> dict[str, Notice | Peer]:
     """The members that must answer before this one founds a cluster, itself included, with their answers.
 
     Its own list is not enough. Suppose that a cluster has grown from a, b and c to five members, and these three lose
     their disks. The flags of a name only empty members, so a would found a second cluster beside d and e, which have
     the data. But b may know of d and e. So we also expect all members that an expected member names.
     """
-    by_address = {endpoint(url): answer for url, answer in answers.items()}
+    by_address = {endpoint(url): response for url, response in responses.items()}
     for url in own.peer_urls:
         by_address[endpoint(url)] = own
 
@@ -157,9 +157,9 @@ def _named_urls(own: Notice, notices: list[Notice]) -> list[str]:
     return [by_address[address] for address in sorted(by_address)]
 
 
-def decide(own: Notice, answers: Answers, has_begun: bool = False) -> Plan | Finding:
+def decide(own: Notice, responses: Answers, has_begun: bool = False) -> Plan | Finding:
     """The cluster to found, or the reason to wait. `has_begun`: another member has founded it already."""
-    expected = expected_members(own, answers)
+    expected = expected_members(own, responses)
     empty = [*{each.peer_urls: each for each in expected.values() if isinstance(each, Notice)}.values()]
     if with_data := [url for url, each in expected.items() if each is Peer.HAS_DATA]:
         what = f"a leader among the members with data, at {', '.join(with_data)}"

@@ -288,7 +288,7 @@ class Shard(GroupMachine):
         return self._resolved.get(encode_txn(txn)) == b""
 
     def _read_keys(self, query: ReadKeys) -> FoundKeys:
-        answers: FoundKeys = []
+        results: FoundKeys = []
         room, needed = mvcc.MAX_POINT_READ_BYTES, query.needed
         for key, timestamp in zip(query.keys, query.timestamps, strict=True):
             pairs: tuple[KeyValue, ...] | None = None
@@ -297,8 +297,8 @@ class Shard(GroupMachine):
                 if isinstance(found, FoundAt):
                     pairs = found.kvs
                     room -= len(pairs[0].value) if pairs else 0
-            answers.append(pairs)
-        return answers
+            results.append(pairs)
+        return results
 
     def _may_lack_version(self, key: bytes, needed: Index) -> bool:
         """True if the key has an intent that may be committed in a snapshot that needs this entry."""
@@ -314,10 +314,14 @@ class Shard(GroupMachine):
         newest = max(self._newest, state.floor)
         return ChangePage(changes, upto, state.compacted, newest, bool(self._locks.holders()), rest)
 
-    def _read_at(self, ask: ReadAt) -> FoundAt | NotMine | Failure:
-        query, timestamp = ask.query, ask.timestamp
+    def _read_at(self, request: ReadAt) -> FoundAt | NotMine | Failure:
+        query, timestamp = request.query, request.timestamp
         is_simple = not (query.range_end or query.count_only or query.sort_target or mvcc.is_filtered(query))
-        if is_simple and not ask.outcomes and (newest := self._unchanged_since(query.key, timestamp, query.keys_only)):
+        if (
+            is_simple
+            and not request.outcomes
+            and (newest := self._unchanged_since(query.key, timestamp, query.keys_only))
+        ):
             return newest
         keys = range_of(query.key, query.range_end)
         if refused := self._holdings.refusal([keys], READABLE) or mvcc.range_error(query):
@@ -327,28 +331,28 @@ class Shard(GroupMachine):
         if needs_indexes(query, timestamp, self._newest):
             self._indexes = self._indexes or RangeIndexes(self._newest)
             self._indexes.note_compaction(self._state.compacted)
-        most = ask.max_rows if 0 < ask.max_rows < MAX_ROWS_TO_READ else MAX_ROWS_TO_READ
-        max_rows = most if ask.packs else most // 2 + 1  # Decoded keys take longer.
+        most = request.max_rows if 0 < request.max_rows < MAX_ROWS_TO_READ else MAX_ROWS_TO_READ
+        max_rows = most if request.packs else most // 2 + 1  # Decoded keys take longer.
         reader = PageReader(self._table, self._newest, self._indexes, max_rows)
         shown: set[TxnId] = set()
-        if ask.outcomes:
-            reader = self._with_intents(reader, ask, keys, shown)
-        page = reader.read(query, timestamp, ask.backwards, ask.packs, ask.item_depth)
+        if request.outcomes:
+            reader = self._with_intents(reader, request, keys, shown)
+        page = reader.read(query, timestamp, request.backwards, request.packs, request.item_depth)
         if page.bound:
-            keys = KeyRange(page.bound, keys.end) if ask.backwards else KeyRange(keys.start, page.bound)
+            keys = KeyRange(page.bound, keys.end) if request.backwards else KeyRange(keys.start, page.bound)
         holders = tuple(sorted(self._locks.writers(keys) - shown))
         if page.packed:
             return FoundPacked((), page.count, holders, page.bound, page.packed)
-        return (FoundBackwards if ask.backwards else FoundAt)(tuple(page.pairs), page.count, holders, page.bound)
+        return (FoundBackwards if request.backwards else FoundAt)(tuple(page.pairs), page.count, holders, page.bound)
 
-    def _with_intents(self, reader: PageReader, ask: ReadAt, keys: KeyRange, shown: set[TxnId]) -> PageReader:
+    def _with_intents(self, reader: PageReader, query: ReadAt, keys: KeyRange, shown: set[TxnId]) -> PageReader:
         """A reader that shows committed intents as versions, if the range is small. Adds their holders to `shown`."""
-        most, at = intents.MAX_KEYS_WITH_INTENTS, ask.timestamp
-        stored = reader.read(Range(ask.query.key, ask.query.range_end, limit=most), at, False, False)
+        most, at = intents.MAX_KEYS_WITH_INTENTS, query.timestamp
+        stored = reader.read(Range(query.query.key, query.query.range_end, limit=most), at, False, False)
         if stored.bound or stored.count > most:
             return reader
         writes: list[tuple[Write, Timestamp]] = []
-        for txn, outcome in ask.outcomes:
+        for txn, outcome in query.outcomes:
             prepared = self._locks.get(txn)
             if prepared is not None and not prepared.deletions and not isinstance(outcome, BatchOutcome):
                 inside = [write for write in prepared.writes if contains(keys, write.key)]

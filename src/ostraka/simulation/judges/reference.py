@@ -104,16 +104,16 @@ class Reference:
         self.revision += 1
         self.states[self.revision] = state
 
-    def commit(self, ask: CommitTransaction) -> Any:
-        if ask.revision > self.revision:
+    def commit(self, command: CommitTransaction) -> Any:
+        if command.revision > self.revision:
             return FUTURE
-        if ask.reads and ask.revision < self.compacted:
+        if command.reads and command.revision < self.compacted:
             return error_messages.SNAPSHOT_COMPACTED.message
-        changed = sorted(key for revision, key, _, _ in self.events if revision > ask.revision)
-        if conflicts := [key for start, end in ask.reads for key in changed if within(key, start, end)]:
+        changed = sorted(key for revision, key, _, _ in self.events if revision > command.revision)
+        if conflicts := [key for start, end in command.reads for key in changed if within(key, start, end)]:
             return error_messages.conflict(conflicts[0]).message
         writes: list[Put | DeleteRange] = []
-        for write in ask.writes:
+        for write in command.writes:
             if not isinstance(write, Add):
                 writes.append(write)
                 continue
@@ -124,47 +124,49 @@ class Reference:
         answer = self.execute(Txn((), tuple(writes)))
         return answer if isinstance(answer, str) else CommitDone(self.revision)
 
-    def compact(self, ask: Compact) -> Any:
-        if ask.revision <= self.compacted:
+    def compact(self, command: Compact) -> Any:
+        if command.revision <= self.compacted:
             return COMPACTED
-        if ask.revision > self.revision:
+        if command.revision > self.revision:
             return FUTURE
-        self.compacted = ask.revision
+        self.compacted = command.revision
         return ("compact", self.revision)
 
-    def lease(self, ask: Any) -> Any:
-        match ask:
+    def lease(self, command: Any) -> Any:
+        match command:
             case LeaseGrant():
-                if ask.id == 0:
+                if command.id == 0:
                     return NO_LEASE
-                if ask.ttl > 9_000_000_000:
+                if command.ttl > 9_000_000_000:
                     return TTL_TOO_LARGE
-                if ask.id in self.leases:
+                if command.id in self.leases:
                     return LEASE_EXISTS
-                ttl = max(ask.ttl, 1)
-                self.leases[ask.id] = (ttl, self.now + ttl * SECOND)
+                ttl = max(command.ttl, 1)
+                self.leases[command.id] = (ttl, self.now + ttl * SECOND)
                 return ("granted", self.revision, ttl)
             case LeaseRevoke():
-                if ask.id not in self.leases:
+                if command.id not in self.leases:
                     return NO_LEASE
-                self.end(ask.id)
+                self.end(command.id)
                 return ("revoked", self.revision)
             case LeaseRenew():
-                ttls = tuple(self.leases[each][0] if each in self.leases else 0 for each in ask.ids)
-                for each in set(ask.ids) & set(self.leases):
+                ttls = tuple(self.leases[each][0] if each in self.leases else 0 for each in command.ids)
+                for each in set(command.ids) & set(self.leases):
                     self.leases[each] = (self.leases[each][0], self.now + self.leases[each][0] * SECOND)
                 return ("renewed", self.revision, ttls)
             case LeaseExpire():
-                known = [each for each in dict.fromkeys(ask.ids) if each in self.leases]
+                known = [each for each in dict.fromkeys(command.ids) if each in self.leases]
                 due = [each for each in known if self.leases[each][1] <= self.now]
                 for each in due:
                     self.end(each)
                 return ("expired", self.revision, tuple(due))
             case _:
-                if ask.id not in self.leases:
+                if command.id not in self.leases:
                     return ("life", self.revision, -1, 0, ())
-                ttl, end = self.leases[ask.id]
-                keys = tuple(sorted(key for key, pair in self.work.items() if pair.lease == ask.id and ask.keys))
+                ttl, end = self.leases[command.id]
+                keys = tuple(
+                    sorted(key for key, pair in self.work.items() if pair.lease == command.id and command.keys)
+                )
                 return ("life", self.revision, max(end - self.now, 0) // SECOND, ttl, keys)
 
     def end(self, lease: int) -> None:
@@ -177,15 +179,15 @@ class Reference:
 
     # Errors that depend on the present state.
 
-    def state_error(self, ask: Any) -> str | None:
-        match ask:
-            case Put() if ask.lease != 0 and ask.lease not in self.leases:
+    def state_error(self, command: Any) -> str | None:
+        match command:
+            case Put() if command.lease != 0 and command.lease not in self.leases:
                 return NO_LEASE
-            case Put() if (ask.ignore_value or ask.ignore_lease) and ask.key not in self.work:
+            case Put() if (command.ignore_value or command.ignore_lease) and command.key not in self.work:
                 return NOT_FOUND
-            case Range() if ask.revision > self.revision:
+            case Range() if command.revision > self.revision:
                 return FUTURE
-            case Range() if 0 < ask.revision < self.compacted:
+            case Range() if 0 < command.revision < self.compacted:
                 return COMPACTED
         return None
 
@@ -193,19 +195,19 @@ class Reference:
         if duplicate(list(operation_paths(txn.success, ()))) or duplicate(list(operation_paths(txn.failure, ()))):
             return DUPLICATE
         operations = list(taken_operations(txn, self.decide(txn)))
-        for number, ask in enumerate(operations):
-            if isinstance(ask, Put):
+        for number, command in enumerate(operations):
+            if isinstance(command, Put):
                 before = [d for d in operations[:number] if isinstance(d, DeleteRange) and d.range_end == b"\0"]
-                exists = ask.key in self.work and not any(ask.key >= d.key for d in before)
-                if (ask.ignore_value or ask.ignore_lease) and not exists:
+                exists = command.key in self.work and not any(command.key >= d.key for d in before)
+                if (command.ignore_value or command.ignore_lease) and not exists:
                     return NOT_FOUND
-                if ask.lease != 0 and ask.lease not in self.leases:
+                if command.lease != 0 and command.lease not in self.leases:
                     return NO_LEASE
-        for ask in operations:
-            if isinstance(ask, Range) and ask.revision != 0:
-                if ask.revision > self.revision:
+        for command in operations:
+            if isinstance(command, Range) and command.revision != 0:
+                if command.revision > self.revision:
                     return FUTURE
-                if ask.revision < self.compacted:
+                if command.revision < self.compacted:
                     return COMPACTED
         return None
 
@@ -214,7 +216,7 @@ class Reference:
     def decide(self, txn: Txn) -> Any:
         succeeded = all(self.holds(compare) for compare in txn.compares)
         operations = txn.success if succeeded else txn.failure
-        return succeeded, [self.decide(ask) if isinstance(ask, Txn) else None for ask in operations]
+        return succeeded, [self.decide(command) if isinstance(command, Txn) else None for command in operations]
 
     def holds(self, compare: Compare) -> bool:
         pairs = [pair for key, pair in self.work.items() if within(key, compare.key, compare.range_end)]
@@ -229,84 +231,89 @@ class Reference:
 
     # Execution of commands.
 
-    def run(self, ask: Any, branches: Any) -> Any:
-        match ask:
+    def run(self, command: Any, branches: Any) -> Any:
+        match command:
             case Put():
-                return self.put(ask)
+                return self.put(command)
             case DeleteRange():
-                return self.delete_range(ask)
+                return self.delete_range(command)
             case Range():
-                return self.range(ask)
+                return self.range(command)
             case _:
-                operations = ask.success if branches[0] else ask.failure
+                operations = command.success if branches[0] else command.failure
                 answers = tuple(self.run(each, nested) for each, nested in zip(operations, branches[1], strict=True))
                 return ("txn", self.next, branches[0], answers)
 
-    def put(self, ask: Put) -> Any:
-        old, revision = self.work.get(ask.key), self.revision + 1
+    def put(self, command: Put) -> Any:
+        old, revision = self.work.get(command.key), self.revision + 1
         created, version = (revision, 0) if old is None else (old.create_revision, old.version)
-        value = old.value if ask.ignore_value and old is not None else ask.value
-        lease = old.lease if ask.ignore_lease and old is not None else ask.lease
-        new = KeyValue(ask.key, created, revision, version + 1, value, lease)
-        self.work[ask.key] = new
-        self.done.append((revision, ask.key, old, new))
-        return ("put", revision, old if ask.prev_kv else None)
+        value = old.value if command.ignore_value and old is not None else command.value
+        lease = old.lease if command.ignore_lease and old is not None else command.lease
+        new = KeyValue(command.key, created, revision, version + 1, value, lease)
+        self.work[command.key] = new
+        self.done.append((revision, command.key, old, new))
+        return ("put", revision, old if command.prev_kv else None)
 
-    def delete_range(self, ask: DeleteRange) -> Any:
-        gone = [self.work[key] for key in sorted(self.work) if within(key, ask.key, ask.range_end)]
+    def delete_range(self, command: DeleteRange) -> Any:
+        gone = [self.work[key] for key in sorted(self.work) if within(key, command.key, command.range_end)]
         for pair in gone:
             del self.work[pair.key]
             self.done.append((self.revision + 1, pair.key, pair, None))
-        return ("delete", self.next, len(gone), tuple(gone) if ask.prev_kv else ())
+        return ("delete", self.next, len(gone), tuple(gone) if command.prev_kv else ())
 
-    def range(self, ask: Range) -> Any:
-        state = self.states[ask.revision] if ask.revision > 0 else self.work
-        found = [state[key] for key in sorted(state) if within(key, ask.key, ask.range_end)]
+    def range(self, command: Range) -> Any:
+        state = self.states[command.revision] if command.revision > 0 else self.work
+        found = [state[key] for key in sorted(state) if within(key, command.key, command.range_end)]
         count = len(found)
-        if ask.count_only:
+        if command.count_only:
             return ("range", self.next, (), False, count)
-        bounds = (ask.min_mod_revision, ask.max_mod_revision, ask.min_create_revision, ask.max_create_revision)
-        if ask.sort_order == 0 and not any(bounds) and ask.limit > 0:
-            found = found[: ask.limit + 1]  # Like etcd, apply the limit before sorting.
-        if ask.min_mod_revision:
-            found = [pair for pair in found if pair.mod_revision >= ask.min_mod_revision]
-        if ask.max_mod_revision:
-            found = [pair for pair in found if pair.mod_revision <= ask.max_mod_revision]
-        if ask.min_create_revision:
-            found = [pair for pair in found if pair.create_revision >= ask.min_create_revision]
-        if ask.max_create_revision:
-            found = [pair for pair in found if pair.create_revision <= ask.max_create_revision]
+        bounds = (
+            command.min_mod_revision,
+            command.max_mod_revision,
+            command.min_create_revision,
+            command.max_create_revision,
+        )
+        if command.sort_order == 0 and not any(bounds) and command.limit > 0:
+            found = found[: command.limit + 1]  # Like etcd, apply the limit before sorting.
+        if command.min_mod_revision:
+            found = [pair for pair in found if pair.mod_revision >= command.min_mod_revision]
+        if command.max_mod_revision:
+            found = [pair for pair in found if pair.mod_revision <= command.max_mod_revision]
+        if command.min_create_revision:
+            found = [pair for pair in found if pair.create_revision >= command.min_create_revision]
+        if command.max_create_revision:
+            found = [pair for pair in found if pair.create_revision <= command.max_create_revision]
         names = ("key", "version", "create_revision", "mod_revision", "value")
-        if ask.sort_order != 0 or ask.sort_target != 0:
-            found.sort(key=lambda pair: getattr(pair, names[ask.sort_target]), reverse=ask.sort_order == 2)
-        more = ask.limit > 0 and len(found) > ask.limit
+        if command.sort_order != 0 or command.sort_target != 0:
+            found.sort(key=lambda pair: getattr(pair, names[command.sort_target]), reverse=command.sort_order == 2)
+        more = command.limit > 0 and len(found) > command.limit
         if more:
-            found = found[: ask.limit]
-        if ask.keys_only:
+            found = found[: command.limit]
+        if command.keys_only:
             found = [KeyValue(p.key, p.create_revision, p.mod_revision, p.version, b"", p.lease) for p in found]
         return ("range", self.next, tuple(found), more, count)
 
 
-def malformed(ask: Any) -> str | None:
+def malformed(command: Any) -> str | None:
     """The error of a command that is invalid in every state. None: the command is valid."""
-    match ask:
+    match command:
         case None:
             return NOT_FOUND
         case Txn():
-            for compare in ask.compares:
+            for compare in command.compares:
                 if compare.key == b"":
                     return NO_KEY
-            for operation in ask.success + ask.failure:
+            for operation in command.success + command.failure:
                 error = malformed(operation)
                 if error is not None:
                     return error
-        case _ if ask.key == b"":
+        case _ if command.key == b"":
             return NO_KEY
-        case Put() if ask.ignore_value and ask.value != b"":
+        case Put() if command.ignore_value and command.value != b"":
             return "etcdserver: value is provided"
-        case Put() if ask.ignore_lease and ask.lease != 0:
+        case Put() if command.ignore_lease and command.lease != 0:
             return "etcdserver: lease is provided"
-        case Range() if ask.sort_order not in (0, 1, 2) or ask.sort_target not in (0, 1, 2, 3, 4):
+        case Range() if command.sort_order not in (0, 1, 2) or command.sort_target not in (0, 1, 2, 3, 4):
             return "etcdserver: invalid sort option"
     return None
 

@@ -40,9 +40,9 @@ def handle_hello(link: PeerConnection, frame: bytes) -> bool:
     if hello.member in link.network.members:
         link.name = link.network.members[hello.member] or f"member {hello.member:x}"
     gate, greeting = link.network.gate, _believed_greeting(link, hello)
-    if gate is not None and (objection := _ask_gate(link, gate, hello, greeting)):
-        reason = wire.REJECTION_REASONS[objection].format(member=hello.member, disk=hello.disk)
-        return refuse(link, reason, _own_hello(link, objection))
+    if gate is not None and (rejection := _ask_gate(link, gate, hello, greeting)):
+        reason = wire.REJECTION_REASONS[rejection].format(member=hello.member, disk=hello.disk)
+        return refuse(link, reason, _own_hello(link, rejection))
     if hello.refusal:
         _handle_refusal(link, hello)
         return False
@@ -91,18 +91,18 @@ def _ask_gate(link: PeerConnection, gate: Gate, hello: Hello, greeting: Greeting
     elif isinstance(hello, wire.PeerHello) and hello.refusal:
         gate.refused(hello.member, greeting, hello.objection)
     elif not wire.find_mismatch(hello, network.hello):
-        return gate.objection(hello.member, hello.disk, greeting)
+        return gate.rejection(hello.member, hello.disk, greeting)
     return Rejection.NONE
 
 
-def _own_hello(link: PeerConnection, objection: Rejection = Rejection.NONE) -> Hello:
+def _own_hello(link: PeerConnection, rejection: Rejection = Rejection.NONE) -> Hello:
     hello, gate = link.network.hello, link.network.gate
     if gate is None:
         return hello
     return wire.PeerHello(
         **msgspec.structs.asdict(hello),
         greeting=gate.greeting(),
-        objection=objection,
+        objection=rejection,
         member_url=link.network.member_url,
         called_url=link.network.members.get(link.peer) or "",
     )
@@ -189,10 +189,10 @@ def _refuse_for_good(link: PeerConnection, peer: Hello, reason: str, removed: bo
     return refuse(link, reason, wire.SignedRefusal(**fields))
 
 
-def refuse(link: PeerConnection, reason: str, answer: Hello | None = None) -> bool:
+def refuse(link: PeerConnection, reason: str, response: Hello | None = None) -> bool:
     """Send and log the reason why the peer is refused, and close the connection. Returns False."""
     link.network.log_problem(link.name, f"connection refused: {reason}")
-    send_hello(link, reason, answer)
+    send_hello(link, reason, response)
     link.close_as_refused()
     return False
 

@@ -38,10 +38,10 @@ async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[
     Raises OSError with the reason.
     """
     newcomer = msgspec.structs.replace(hello, channel=wire.NEWCOMER)
-    async with _greeted(url, newcomer, credentials) as (answer, reader, transport):
+    async with _greeted(url, newcomer, credentials) as (response, reader, transport):
         roster = wire.decode_roster(await _read_frame(reader))
         transport.close()
-        return answer, roster
+        return response, roster
 
 
 async def lacks_data(url: str, hello: Hello, credentials: Credentials) -> bool:
@@ -61,9 +61,9 @@ async def call_node(node: NodeId, url: str, link_ip: str, hello: Hello, credenti
     """
 
     async def attempt(ip: str) -> asyncio.Transport:
-        async with _greeted(url, hello, credentials, ip) as (answer, _, transport):
-            if answer.member != node:
-                raise ConnectionRefusedError(f"node {answer.member:x} has answered at its peer URL")
+        async with _greeted(url, hello, credentials, ip) as (response, _, transport):
+            if response.member != node:
+                raise ConnectionRefusedError(f"node {response.member:x} has answered at its peer URL")
             return transport
 
     ips = ["", link_ip] if link_ip and not ip_address(endpoint(url)[0]) else [""]
@@ -92,13 +92,13 @@ async def _greeted(
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
             host = ip or endpoint(url)[0]
-            answer, reader, transport = await race_addresses(host, attempt, lambda greeted: greeted[2].abort())
+            response, reader, transport = await race_addresses(host, attempt, lambda greeted: greeted[2].abort())
             try:
-                if answer.refusal:
-                    raise PeerRefusal(answer)
-                if reason := wire.find_mismatch(answer, msgspec.structs.replace(hello, cluster=answer.cluster)):
+                if response.refusal:
+                    raise PeerRefusal(response)
+                if reason := wire.find_mismatch(response, msgspec.structs.replace(hello, cluster=response.cluster)):
                     raise ConnectionRefusedError(reason)
-                yield answer, reader, transport
+                yield response, reader, transport
             except BaseException:
                 transport.close()
                 raise

@@ -106,26 +106,26 @@ class Inquiry:
     async def ask(self) -> JoinInfo | None:
         """Ask each other member once. Returns the first answer that can be trusted; None if there is none."""
         for url in self.urls:
-            if isinstance(answer := await self.ask_one(url), JoinInfo):
-                return answer
+            if isinstance(response := await self.ask_one(url), JoinInfo):
+                return response
         return None
 
     async def ask_one(self, url: str) -> JoinInfo | wire.Hello | None:
         """Ask one member. Returns its list if that can be trusted, or else its hello; None if it does not answer."""
         try:
-            answer, roster = await ask_roster(url, self._hello, self._credentials)
+            response, roster = await ask_roster(url, self._hello, self._credentials)
         except OSError as error:
             if self.failures.get(url) != (failure := str(error) or "no answer") and failure != wire.NO_DATA:
                 log.warning("%s: the request for the list of members failed: %s", url, failure)
             self.failures[url] = failure
             return error.hello if isinstance(error, PeerRefusal) else None
         if self._answers is None:
-            return JoinInfo(answer.cluster, roster.members, roster.first)
-        joined = self._answers.add(answer.cluster, roster)
+            return JoinInfo(response.cluster, roster.members, roster.first)
+        joined = self._answers.add(response.cluster, roster)
         if isinstance(joined, JoinInfo):
             return joined
         self.failures[url] = joined
-        return answer
+        return response
 
 
 def load_credentials(config: ServerConfig, tls: TlsConfig, urls: Sequence[str]) -> Credentials:
@@ -220,7 +220,7 @@ def read_keys(config: ServerConfig) -> tuple[NodeKey | None, Mapping[NodeId, byt
 def load_or_create_identity(
     config: ServerConfig,
     disk: Disk,
-    dice: Dice,
+    rng: Dice,
     joined: JoinInfo | None,
     keys: Mapping[NodeId, bytes] = MappingProxyType({}),
 ) -> tuple[Identity, Birth]:
@@ -241,7 +241,7 @@ def load_or_create_identity(
         return found, birth
     if hard_state.FILE in disk.names():  # A new birth record would replace the true one.
         raise Corruption(f"the file identity is missing, though {config.data_dir} has data: {RESTORE_ADVICE}")
-    disk_id = dice.getrandbits(63) + 1
+    disk_id = rng.getrandbits(63) + 1
     if joined is not None and joined.node is not None:
         node = joined.node
         peers = {each.member: each.peer_urls for each in joined.members} | {node.id: node.peer_urls}

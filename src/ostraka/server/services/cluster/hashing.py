@@ -60,7 +60,7 @@ class Hashing:
 
     def register(self, methods: Methods) -> None:
         methods.unary("/etcdserverpb.Maintenance/Hash", lambda rpc, _: self.hash(rpc, None))
-        methods.unary("/etcdserverpb.Maintenance/HashKV", lambda rpc, ask: self.hash(rpc, ask.revision))
+        methods.unary("/etcdserverpb.Maintenance/HashKV", lambda rpc, request: self.hash(rpc, request.revision))
 
     def hash(self, rpc: Rpc, wanted: int | None) -> Steps[Result]:
         """`wanted`: the revision in the request of HashKV; None for Hash."""

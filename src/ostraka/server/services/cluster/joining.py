@@ -34,18 +34,18 @@ class Joining:
     def _version(self) -> int:
         return int(self.member.read(ReadStatus()).cluster_version)
 
-    def join(self, rpc: Rpc, ask: etcd.JoinRequest) -> Steps[Result]:
+    def join(self, rpc: Rpc, request: etcd.JoinRequest) -> Steps[Result]:
         """Add a data node."""
         if refused := (yield from wait_for_feature(rpc, Feature.DATA_NODES)):
             return Status.FAILED_PRECONDITION, refused.message
         try:
-            node = _node_of(rpc, ask)
+            node = _node_of(rpc, request)
         except ConfigurationError as error:
             return _refusal(str(error), Status.INVALID_ARGUMENT)
         yield from read_index_for_root(rpc)
         if node.version < self._version():
             return _refusal(f"the cluster has command version {self._version()}: upgrade the new node")
-        if not ask.dry_run:
+        if not request.dry_run:
             done: Reply = yield Propose(AddNode(node))
             if isinstance(done, Failure):
                 return done
@@ -53,16 +53,16 @@ class Joining:
         return self.member.packer.header(0) + bytes(etcd.JoinResponse(member_urls=urls).SerializeToString())
 
 
-def _node_of(rpc: Rpc, ask: etcd.JoinRequest) -> Node:
+def _node_of(rpc: Rpc, request: etcd.JoinRequest) -> Node:
     """The node of a request. Raises ConfigurationError."""
-    if rpc.size > MAX_JOIN_BYTES or not ask.name or not ask.disk:
+    if rpc.size > MAX_JOIN_BYTES or not request.name or not request.disk:
         raise ConfigurationError(f"give a node a name, a disk, and at most {MAX_JOIN_BYTES} bytes of attributes")
-    check_label("the name", ask.name)
-    check_label("the zone", ask.zone)
-    peer_urls = parse_urls("peer_urls", ",".join(ask.peer_urls))
-    client_urls = parse_urls("client_urls", ",".join(ask.client_urls))
-    node = added_member_id(peer_urls, ask.disk)
-    return Node(node, ask.name, peer_urls, client_urls, ask.zone, node, ask.disk, ask.version)
+    check_label("the name", request.name)
+    check_label("the zone", request.zone)
+    peer_urls = parse_urls("peer_urls", ",".join(request.peer_urls))
+    client_urls = parse_urls("client_urls", ",".join(request.client_urls))
+    node = added_member_id(peer_urls, request.disk)
+    return Node(node, request.name, peer_urls, client_urls, request.zone, node, request.disk, request.version)
 
 
 def _refusal(reason: str, status: Status = Status.FAILED_PRECONDITION) -> Refusal:

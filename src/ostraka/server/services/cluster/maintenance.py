@@ -92,7 +92,7 @@ class Maintenance:
         methods.unary(f"{_SERVICE}/Defragment", self.defragment)
         methods.unary(f"{_SERVICE}/Downgrade", self.downgrade)
 
-    def status(self, rpc: Rpc, ask: etcd.StatusRequest) -> Steps[Result]:
+    def status(self, rpc: Rpc, request: etcd.StatusRequest) -> Steps[Result]:
         """Answer with the status. etcd's reply has no fields for build, engine and version: the trailers name them."""
         trailers = [(BUILD, BUILD_NAME), (ENGINE, self.member.group.engine_name), (VERSION, __version__)]
         own = self.member.query(FindNode(self.member.id)) if DATA_NODE in rpc.call.metadata else None
@@ -131,7 +131,7 @@ class Maintenance:
         )
         return rpc.keyspace.packer.header(status.revision) + bytes(response.SerializeToString())
 
-    def move_leader(self, rpc: Rpc, ask: etcd.MoveLeaderRequest) -> Steps[Result]:
+    def move_leader(self, rpc: Rpc, request: etcd.MoveLeaderRequest) -> Steps[Result]:
         """Transfer leadership to another voter. Only the leader accepts this call."""
         group = self.member.group
         if KEYSPACE_PORT in rpc.call.metadata:
@@ -140,11 +140,11 @@ class Maintenance:
             return NO_CHOICE
         if group.role != "leader":
             return _NOT_LEADER
-        if ask.targetID not in group.meta.members.voters:
+        if request.targetID not in group.meta.members.voters:
             return _BAD_TRANSFEREE
         rpc.writes = True
         try:
-            return (yield from self._transfer_leadership(ask.targetID)) or self.member.packer.header(0)
+            return (yield from self._transfer_leadership(request.targetID)) or self.member.packer.header(0)
         except CallTimedOut:
             return _TOO_LONG
 
@@ -165,28 +165,28 @@ class Maintenance:
             yield Pause(self.member.request_timeout // 50)
         return None
 
-    def alarm(self, rpc: Rpc, ask: etcd.AlarmRequest) -> Steps[Result]:
+    def alarm(self, rpc: Rpc, request: etcd.AlarmRequest) -> Steps[Result]:
         """List, raise or clear alarms. A member without disk space raises its alarm again after it was cleared."""
         member = self.member
-        if ask.action == etcd.AlarmRequest.GET:
+        if request.action == etcd.AlarmRequest.GET:
             yield from catch_up_briefly(rpc)
         overview: DatabaseStatus = member.read(ReadStatus())
-        header, alarm = member.packer.header(overview.revision), (ask.alarm, ask.memberID)
-        raises = ask.action == etcd.AlarmRequest.ACTIVATE
-        if ask.action == etcd.AlarmRequest.GET:
+        header, alarm = member.packer.header(overview.revision), (request.alarm, request.memberID)
+        raises = request.action == etcd.AlarmRequest.ACTIVATE
+        if request.action == etcd.AlarmRequest.GET:
             # A client whose put was just refused finds the alarm, even if that is not committed yet.
             raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, each) for each in member.full_members]})
-            return header + _alarms([each for each in raised if ask.alarm in (0, each[0])])
-        if ask.action not in etcd.AlarmRequest.AlarmAction.values() or ask.alarm not in {0, *AlarmKind}:
+            return header + _alarms([each for each in raised if request.alarm in (0, each[0])])
+        if request.action not in etcd.AlarmRequest.AlarmAction.values() or request.alarm not in {0, *AlarmKind}:
             return _UNKNOWN_ALARM
-        if not ask.alarm:
+        if not request.alarm:
             return header  # As in etcd.
         if overview.knows(Feature.CLIENT_ALARMS):
-            done: AlarmSet | Done | Failure = yield Propose(SetAlarm(ask.memberID, ask.alarm, raises))
+            done: AlarmSet | Done | Failure = yield Propose(SetAlarm(request.memberID, request.alarm, raises))
         elif raises:
             return Status.FAILED_PRECONDITION, Feature.CLIENT_ALARMS.too_early().message
         elif alarm in overview.alarms:
-            done = yield Propose(Alarm(ask.memberID, False))
+            done = yield Propose(Alarm(request.memberID, False))
         else:
             return header
         if isinstance(done, Failure):
@@ -196,25 +196,25 @@ class Maintenance:
         revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
         return member.packer.header(revision) + _alarms([alarm] if raises or found else [])
 
-    def downgrade(self, rpc: Rpc, ask: etcd.DowngradeRequest) -> Result:
+    def downgrade(self, rpc: Rpc, request: etcd.DowngradeRequest) -> Result:
         """Check if the members can be downgraded to the previous version. ENABLE has no further effect.
 
         A downgrade is possible until all members have the new version, and needs no preparation: see
         docs/operate/upgrades.md.
         """
         overview: DatabaseStatus = self.member.read(ReadStatus())
-        if ask.action == etcd.DowngradeRequest.CANCEL:
+        if request.action == etcd.DowngradeRequest.CANCEL:
             return _NO_DOWNGRADE
-        if not _VERSION.fullmatch(ask.version):
+        if not _VERSION.fullmatch(request.version):
             return _WRONG_VERSION_FORMAT
-        if ask.version.split(".")[:2] != PREVIOUS_VERSION.split(".")[:2]:
+        if request.version.split(".")[:2] != PREVIOUS_VERSION.split(".")[:2]:
             return _INVALID_TARGET
         if overview.cluster_version >= COMMAND_VERSION:
             return _NO_WAY_BACK
         response = etcd.DowngradeResponse(version=CLUSTER_VERSION)
         return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
 
-    def defragment(self, rpc: Rpc, ask: etcd.DefragmentRequest) -> Steps[Result]:
+    def defragment(self, rpc: Rpc, request: etcd.DefragmentRequest) -> Steps[Result]:
         """Return the space of overwritten and deleted data to the disk, however long it takes.
 
         Unlike in etcd, the member serves meanwhile. Any of a server's processes may get the call at their shared port.

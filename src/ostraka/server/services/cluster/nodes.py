@@ -52,9 +52,9 @@ class NodesService:
         methods.unary(f"{_SERVICE}/Drain", self.drain)
         methods.unary(f"{_SERVICE}/Remove", self.remove)
 
-    def list(self, rpc: Rpc, ask: etcd.NodeListRequest) -> Steps[Result]:
+    def list(self, rpc: Rpc, request: etcd.NodeListRequest) -> Steps[Result]:
         """List the nodes, the placed groups, and all findings."""
-        if ask.linearizable:
+        if request.linearizable:
             yield from read_index_for_root(rpc)
         overview = overview_of(self.member)
         groups = [*_groups(overview)]
@@ -65,17 +65,19 @@ class NodesService:
         )
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def drain(self, rpc: Rpc, ask: etcd.NodeDrainRequest) -> Steps[Result]:
+    def drain(self, rpc: Rpc, request: etcd.NodeDrainRequest) -> Steps[Result]:
         """Begin or cancel the draining of a node."""
-        node = yield from self._find(rpc, ask.node)
+        node = yield from self._find(rpc, request.node)
         first = overview_of(self.member).nodes.get(node.machine)
-        if ask.cancel and node.machine != node.id and first is not None and first.is_draining:
+        if request.cancel and node.machine != node.id and first is not None and first.is_draining:
             return refusal(f"its whole server drains: cancel the draining of {first.name}")
-        return (yield from self._set_state(Actor(rpc), node, NodeState.ACTIVE if ask.cancel else NodeState.DRAINING))
+        return (
+            yield from self._set_state(Actor(rpc), node, NodeState.ACTIVE if request.cancel else NodeState.DRAINING)
+        )
 
-    def remove(self, rpc: Rpc, ask: etcd.NodeRemoveRequest) -> Steps[Result]:
+    def remove(self, rpc: Rpc, request: etcd.NodeRemoveRequest) -> Steps[Result]:
         """Remove a data node, or begin to drain it."""
-        node = yield from self._find(rpc, ask.node)
+        node = yield from self._find(rpc, request.node)
         overview = overview_of(self.member)
         if node.is_member:
             drain = "`ostraka node drain`, and then " if overview.alive([node.id]) else ""

@@ -64,17 +64,17 @@ class Cluster:
         for name, make in changes.items():
             methods.unary(f"{_SERVICE}/Member{name}", partial(self._change, make))
 
-    def member_list(self, rpc: Rpc, ask: etcd.MemberListRequest) -> Steps[Result]:
+    def member_list(self, rpc: Rpc, request: etcd.MemberListRequest) -> Steps[Result]:
         """List the members by id. One that has not registered yet has no name and no client URLs."""
         if self.member.id in self.member.host.health.avoided:  # The Python client probes endpoints with this call.
             rpc.call.reply_trailers = partial(metadata_block, [(SICK, "true")])
-        return self._response(rpc, (yield from rpc.keyspace.members(rpc, ask.linearizable)))
+        return self._response(rpc, (yield from rpc.keyspace.members(rpc, request.linearizable)))
 
-    def _change(self, make: MakeChange, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _change(self, make: MakeChange, rpc: Rpc, request: Any) -> Steps[Result]:
         """Change the members."""
         member, call = self.member, rpc.call
         try:
-            change = make(call, ask)
+            change = make(call, request)
         except ConfigurationError as error:
             raise CallRefused(BAD_URLS, str(error)) from None
         # This member may have learned only now that authentication is enabled.
@@ -98,9 +98,9 @@ class Cluster:
             response.member.CopyFrom(added)
         return rpc.keyspace.packer.header(0) + bytes(response.SerializeToString())
 
-    def _add(self, call: ServerCall, ask: etcd.MemberAddRequest) -> MemberChange:
+    def _add(self, call: ServerCall, request: etcd.MemberAddRequest) -> MemberChange:
         host = self.member.host
-        urls = _urls(ask.peerURLs)
+        urls = _urls(request.peerURLs)
         change: MemberAdd
         key, old = _key(call.head.metadata.get(KEY, "")), call.head.metadata.get(REPLACES)
         if old is not None:
@@ -109,23 +109,23 @@ class Cluster:
             change = MemberAddWithKey(host, self.member.group, urls, key)
         else:
             node = identity.added_member_id(urls, host.rng.getrandbits(64))
-            change = MemberAdd(host, self.member.group, node, urls, ask.isLearner)
+            change = MemberAdd(host, self.member.group, node, urls, request.isLearner)
         change.max_learners, change.is_strict = self.member.max_learners, self.member.checks_additions
         return change
 
-    def _remove(self, call: ServerCall, ask: etcd.MemberRemoveRequest) -> MemberChange:
-        change = MemberRemove(self.member.host, self.member.group, ask.ID)
-        change.blocker = partial(self.member.buckets.removal_refusal, ask.ID)
+    def _remove(self, call: ServerCall, request: etcd.MemberRemoveRequest) -> MemberChange:
+        change = MemberRemove(self.member.host, self.member.group, request.ID)
+        change.blocker = partial(self.member.buckets.removal_refusal, request.ID)
         if not self.member.group.byzantine:  # There, a single faulty member could silence all others.
             change.announce = self._departures.prepare
         return change
 
-    def _update(self, call: ServerCall, ask: etcd.MemberUpdateRequest) -> MemberChange:
-        kind = DataNodeUpdate if ask.ID in self.member.host.links.directory.data_nodes else MemberUpdate
-        return kind(self.member.host, self.member.group, ask.ID, _urls(ask.peerURLs))
+    def _update(self, call: ServerCall, request: etcd.MemberUpdateRequest) -> MemberChange:
+        kind = DataNodeUpdate if request.ID in self.member.host.links.directory.data_nodes else MemberUpdate
+        return kind(self.member.host, self.member.group, request.ID, _urls(request.peerURLs))
 
-    def _promote(self, call: ServerCall, ask: etcd.MemberPromoteRequest) -> MemberChange:
-        return MemberPromote(self.member.host, self.member.group, ask.ID)
+    def _promote(self, call: ServerCall, request: etcd.MemberPromoteRequest) -> MemberChange:
+        return MemberPromote(self.member.host, self.member.group, request.ID)
 
 
 def _urls(given: Any) -> tuple[str, ...]:

@@ -84,7 +84,7 @@ class Snapshots:
     def register(self, methods: Methods) -> None:
         methods.unary(_SNAPSHOT, self.snapshot, ServedBy.LEARNERS)
 
-    def snapshot(self, rpc: Rpc, ask: etcd.SnapshotRequest) -> Steps[Result]:
+    def snapshot(self, rpc: Rpc, request: etcd.SnapshotRequest) -> Steps[Result]:
         """Stream a backup. That of a sharded keyspace has one revision of all its groups."""
         if self.member.start_backup is None:
             return _NOT_HERE

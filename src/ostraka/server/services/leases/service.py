@@ -57,10 +57,10 @@ class Lease:
         methods.unary(f"{PATH}LeaseLeases", self._leases)
         methods.stream(f"{PATH}LeaseKeepAlive", KeepAlives)
 
-    def _grant(self, ask: etcd.LeaseGrantRequest) -> Command:
-        return LeaseGrant(ask.ID or new_id(self.member.host.dice), max(ask.TTL, self._min_ttl))
+    def _grant(self, request: etcd.LeaseGrantRequest) -> Command:
+        return LeaseGrant(request.ID or new_id(self.member.host.rng), max(request.TTL, self._min_ttl))
 
-    def _leases(self, rpc: Rpc, ask: etcd.LeaseLeasesRequest) -> Steps[Result]:
+    def _leases(self, rpc: Rpc, request: etcd.LeaseLeasesRequest) -> Steps[Result]:
         found = yield from rpc.keyspace.leases(rpc)
         if isinstance(found, Failure):
             return found
@@ -89,10 +89,10 @@ class KeepAlives:
 
     def on_message(self, message: bytes) -> None:
         """Renew a lease."""
-        ask = parse_message(etcd.LeaseKeepAliveRequest.FromString, message, self.end)
-        if ask is not None:
+        request = parse_message(etcd.LeaseKeepAliveRequest.FromString, message, self.end)
+        if request is not None:
             self._pending += 1
-            self._check(ask.ID)
+            self._check(request.ID)
         if self._is_full():
             self._call.pause()
 
@@ -187,20 +187,20 @@ class KeepAlives:
         self.rpc.keyspace.streams.pop(self._call, None)
 
 
-def new_id(dice: Dice) -> LeaseId:
+def new_id(rng: Dice) -> LeaseId:
     """A new lease id: 63 random bits, not 0, so that it is unique."""
-    while not (drawn := dice.getrandbits(63)):
+    while not (drawn := rng.getrandbits(63)):
         pass
     return drawn
 
 
-def _revoke(ask: etcd.LeaseRevokeRequest) -> Command:
-    return LeaseRevoke(ask.ID)
+def _revoke(request: etcd.LeaseRevokeRequest) -> Command:
+    return LeaseRevoke(request.ID)
 
 
-def _revoked(packer: Packer, done: LeaseRevoked, ask: LeaseRevoke) -> bytes:
+def _revoked(packer: Packer, done: LeaseRevoked, command: LeaseRevoke) -> bytes:
     return packer.header(done.revision)
 
 
-def _time_to_live(ask: etcd.LeaseTimeToLiveRequest) -> Command:
-    return LeaseTimeToLive(ask.ID, ask.keys)
+def _time_to_live(request: etcd.LeaseTimeToLiveRequest) -> Command:
+    return LeaseTimeToLive(request.ID, request.keys)

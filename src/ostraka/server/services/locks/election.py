@@ -68,16 +68,16 @@ class Election:
         methods.unary(LEADER, self._leader)
         methods.stream(OBSERVE, self.observe)
 
-    def campaign(self, rpc: Rpc, ask: etcd.CampaignRequest) -> None:
+    def campaign(self, rpc: Rpc, request: etcd.CampaignRequest) -> None:
         """Campaign for leadership. The call is answered when the caller leads."""
 
         def elected(packer: Packer, waiter: LockWaiter) -> bytes:
             response = METHODS[CAMPAIGN].response()
             leader = response.leader
-            leader.name, leader.key, leader.rev, leader.lease = ask.name, waiter.key, waiter.token, waiter.lease
+            leader.name, leader.key, leader.rev, leader.lease = request.name, waiter.key, waiter.token, waiter.lease
             return packer.header(waiter.put_revision) + bytes(response.SerializeToString())
 
-        LockCall(self.queue, rpc, elected).acquire(ask.name, ask.lease, ask.value)
+        LockCall(self.queue, rpc, elected).acquire(request.name, request.lease, request.value)
 
     def observe(self, rpc: Rpc) -> Observer:
         """Serve a stream that sends the present leader, and all later ones."""
@@ -85,11 +85,11 @@ class Election:
         rpc.keyspace.streams[rpc.call] = observer.end
         return observer
 
-    def _leader(self, rpc: Rpc, ask: etcd.LeaderRequest) -> Steps[Result]:
-        found = yield from rpc.keyspace.read(rpc, owner_query(ask.name))
+    def _leader(self, rpc: Rpc, request: etcd.LeaderRequest) -> Steps[Result]:
+        found = yield from rpc.keyspace.read(rpc, owner_query(request.name))
         if isinstance(found, Failure):
             return Status.UNKNOWN, found.message
-        return leader_or_refusal(rpc.keyspace.packer, found, ask)
+        return leader_or_refusal(rpc.keyspace.packer, found, request)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if not self.observers:
@@ -136,14 +136,14 @@ class Observer:
 
     def on_message(self, message: bytes) -> None:
         """Begin to observe the name in the client's first message."""
-        ask = parse_message(etcd.LeaderRequest.FromString, message, self.end)
-        if ask is None:
+        request = parse_message(etcd.LeaderRequest.FromString, message, self.end)
+        if request is None:
             return
         if self._name is None:
-            if not self._service.queue.reserve(self.call, len(ask.name)):
+            if not self._service.queue.reserve(self.call, len(request.name)):
                 self.end(TOO_MANY_REQUESTS)
                 return
-            self._name = ask.name
+            self._name = request.name
             user = self._service.member.access.identify_for_long(self.call.head, self.call.client_name)
             if isinstance(user, Caller):
                 self._user = user

@@ -30,9 +30,9 @@ class Lock:
         methods.unary(LOCK, self.lock)
         methods.unary(UNLOCK, command_handler(unlock_command, unlock_response, Status.UNKNOWN))
 
-    def lock(self, rpc: Rpc, ask: etcd.LockRequest) -> None:
+    def lock(self, rpc: Rpc, request: etcd.LockRequest) -> None:
         """Acquire a lock. The call is answered when the caller holds it."""
-        LockCall(self.queue, rpc, _locked).acquire(ask.name, ask.lease, b"")
+        LockCall(self.queue, rpc, _locked).acquire(request.name, request.lease, b"")
 
 
 def _locked(packer: Packer, waiter: LockWaiter) -> bytes:

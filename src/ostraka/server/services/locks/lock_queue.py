@@ -242,7 +242,7 @@ class LockWaiter:
         if self.lease:
             self._put()
         else:
-            self.lease = new_id(self.queue.host.dice)
+            self.lease = new_id(self.queue.host.rng)
             self._propose(LeaseGrant(self.lease, SESSION_TTL), self._lease_granted)
 
     def cancel(self) -> None:
@@ -379,8 +379,8 @@ class LockWaiter:
         """Call `then` with the reply or error of a command. `user` None: a clean-up, without a caller."""
         access = self.queue.access
         request = Request(encode(access.for_server(command) if user is None else access.for_user(user, command)))
-        answer = self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
-        self.queue.group.propose(request, answer, None if user is None else self)
+        reply = self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
+        self.queue.group.propose(request, reply, None if user is None else self)
 
 
 def _pair(done: TxnDone) -> KeyValue:

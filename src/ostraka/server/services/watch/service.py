@@ -255,7 +255,7 @@ class StreamWatch(Watcher):
         start: int,
         revision: int,
         stream: WatchStream,
-        ask: etcd.WatchCreateRequest,
+        request: etcd.WatchCreateRequest,
         size: int,
         user: Caller,
     ) -> None:
@@ -263,8 +263,8 @@ class StreamWatch(Watcher):
         self.user: Final = user
         self.size: Final = size  # Memory of this watch, in bytes.
         self.id: Final = number
-        self.fragment: Final[bool] = ask.fragment  # True if large responses may be sent in parts.
-        self.notify: Final[bool] = ask.progress_notify
+        self.fragment: Final[bool] = request.fragment  # True if large responses may be sent in parts.
+        self.notify: Final[bool] = request.progress_notify
         self.quiet = True  # True if the watch got no event since the last progress check.
 
 
@@ -297,18 +297,18 @@ class WatchStream:
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. An empty one is ignored, as in etcd."""
-        ask = parse_message(etcd.WatchRequest.FromString, message, self.end)
-        if ask is None:
+        request = parse_message(etcd.WatchRequest.FromString, message, self.end)
+        if request is None:
             return
-        match ask.WhichOneof("request_union"):
+        match request.WhichOneof("request_union"):
             case "create_request":
-                self._create(ask.create_request)
+                self._create(request.create_request)
             case "cancel_request":
-                self._cancel(ask.cancel_request.watch_id)
+                self._cancel(request.cancel_request.watch_id)
             case "progress_request":
-                answer = partial(self.call.attempt, self._send_progress, ALL_WATCHES)
+                response = partial(self.call.attempt, self._send_progress, ALL_WATCHES)
                 self._watchers.request_progress(
-                    self, self.watches.values(), self, answer, self._service.newest_revision
+                    self, self.watches.values(), self, response, self._service.newest_revision
                 )
                 self._service.schedule()
             case _:
@@ -346,22 +346,22 @@ class WatchStream:
         for watch in list(self.watches.values()):
             self._remove_watch(watch)
 
-    def _create(self, ask: etcd.WatchCreateRequest) -> None:
+    def _create(self, request: etcd.WatchCreateRequest) -> None:
         revision = self._service.newest_revision
-        number = ask.watch_id
+        number = request.watch_id
         access = self._member.access
         user = access.identify_for_long(self.call.head, self.call.client_name)
         if isinstance(user, Caller):
-            user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._keyspace.name) or user
+            user = access.read_refusal_now(user, request.key or b"\0", request.range_end, self._keyspace.name) or user
         if not isinstance(user, Caller):
-            self._member.report_refusal(self.call, self.call.head.path, user, ask)
+            self._member.report_refusal(self.call, self.call.head.path, user, request)
             self._refuse(cancel_reason(user))
             return
-        objection = watch_error(ask, self.watches)
-        if objection is not None:
-            self._refuse(objection)
+        rejection = watch_error(request, self.watches)
+        if rejection is not None:
+            self._refuse(rejection)
             return
-        size = WATCH_OVERHEAD_BYTES + len(ask.key) + len(ask.range_end)
+        size = WATCH_OVERHEAD_BYTES + len(request.key) + len(request.range_end)
         if sum([each.watch_bytes for each in self._member.watches]) + size > MAX_WATCH_BYTES:
             self._refuse(TOO_MANY_WATCHES)
             return
@@ -371,9 +371,9 @@ class WatchStream:
             number = self._next_id
             self._next_id += 1
         kinds = etcd.WatchCreateRequest
-        view = EventFilter(kinds.NOPUT not in ask.filters, kinds.NODELETE not in ask.filters, ask.prev_kv)
-        interval = interval_of(ask.key, ask.range_end)
-        watch = StreamWatch(number, interval, view, ask.start_revision, revision, self, ask, size, user)
+        view = EventFilter(kinds.NOPUT not in request.filters, kinds.NODELETE not in request.filters, request.prev_kv)
+        interval = interval_of(request.key, request.range_end)
+        watch = StreamWatch(number, interval, view, request.start_revision, revision, self, request, size, user)
         self._send(self._keyspace.packer.header(revision) + pack_watch_id(number) + CREATED)
         if self._ended:
             return
@@ -402,8 +402,8 @@ class WatchStream:
             end = OPEN_END if stop is None else stop
             refusal = None if watch.ended else refusal_now(watch.user, start, end, self._keyspace.name)
             if refusal is not None:
-                ask = etcd.WatchCreateRequest(key=start, range_end=b"" if end == start + b"\0" else end)
-                self._member.report_refusal(self.call, self.call.head.path, refusal, ask)
+                request = etcd.WatchCreateRequest(key=start, range_end=b"" if end == start + b"\0" else end)
+                self._member.report_refusal(self.call, self.call.head.path, refusal, request)
                 self._cancel_with(watch, cancel_reason(refusal))
 
     def _cancel_with(self, watch: StreamWatch, reason: str) -> None:
@@ -523,7 +523,7 @@ class WatchStream:
     def _schedule_progress(self) -> None:
         host, every = self._member.host, self._service.progress_interval
         self._timer = host.clock.call_at(
-            host.clock.now() + every + roll(host.dice, max(1, every // 10)), self.call.guarded(self._notify_progress)
+            host.clock.now() + every + roll(host.rng, max(1, every // 10)), self.call.guarded(self._notify_progress)
         )
 
     def _notify_progress(self) -> None:

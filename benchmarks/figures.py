@@ -66,7 +66,7 @@ def tables_in(output: str) -> str:
     return tables
 
 
-def present_commit() -> str:
+def current_commit() -> str:
     """Raises NotMeasured if the code differs from this commit."""
 
     def git(*arguments: str) -> str:
@@ -84,7 +84,7 @@ def await_quiet_machine() -> None:
 
 def measure(command: str) -> str:
     """Run a row. Returns its tables, with a caption. Raises NotMeasured."""
-    commit = present_commit()
+    commit = current_commit()
     await_quiet_machine()
     program = [sys.executable, "-m", "benchmarks", *shlex.split(command)]
     done = subprocess.run(program, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, check=False)

@@ -110,12 +110,12 @@ def await_leaders(cluster: Cluster) -> None:
 def _leaders_seen_by(node: MemberProcess) -> Leaders:
     with Client([node.endpoint]) as client:
         listed = client.call(LIST_NODES, etcd.NodeListRequest())
-        present = {DEFAULT_GROUP: client.status().leader}
+        current = {DEFAULT_GROUP: client.status().leader}
         # The list has leaders, too, but only from the last reports.
         for keyspace in {group.keyspace for group in listed.groups}:
             described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=keyspace))
-            present |= {group.id: group.leader for group in described.groups}
+            current |= {group.id: group.leader for group in described.groups}
         events = msgspec.json.decode(client.call(EVENTS, etcd.MonitoringRequest()).json, type=list[ClusterEvent])
     sick_names = {name for event in events if event.kind == "health" and event.warning for name in event.nodes}
     preferred = {group.id: group.nodes[0] for group in listed.groups}
-    return Leaders(present, preferred, {each.id for each in listed.nodes if each.name in sick_names})
+    return Leaders(current, preferred, {each.id for each in listed.nodes if each.name in sick_names})

@@ -27,7 +27,7 @@ from ostraka.storage.identity import Identity
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, new_cache, tuned
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 
 AT_ONCE = 1000  # Puts in a transaction.
 FACTOR, MODULUS = 7_919, 100_000_007  # See `key`. With them, the keys are not put in the order of their names.
@@ -50,7 +50,7 @@ def fill(cluster: Cluster, keys: int) -> None:
     birth = Birth(config.token, (config.member_id,), urls, config.name, config.protocol)
     state = _encode(DatabaseState(revision=2 + (keys - 1) // AT_ONCE, cluster_version=COMMAND_VERSION))
     write_directory(config.data_dir, identity, birth, lambda table, _: table.put(STATE_KEY, state))
-    _add_files(config.data_dir / TABLE_DIRECTORY, keys)
+    _add_files(config.data_dir / STORE_DIRECTORY, keys)
 
 
 def _add_files(path: Path, keys: int) -> None:

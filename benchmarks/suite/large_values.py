@@ -14,7 +14,7 @@ from benchmarks.harness.options import new_parser, positive_int
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import await_idle, memory_kib
 from ostraka.client import AsyncClient, Client, Put
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 
 VALUE_BYTES = 10_000
 PUTS_PER_TRANSACTION = 20
@@ -48,7 +48,7 @@ def measure(cluster: Cluster, keyspace: str, megabytes: int) -> list[float]:
     await_idle([node], 2.0)
     asyncio.run(fill(cluster.endpoints, keyspace, megabytes))
     await_idle([node], 2.0)
-    table = sum(file.stat().st_size for file in (node.data / TABLE_DIRECTORY).iterdir())
+    table = sum(file.stat().st_size for file in (node.data / STORE_DIRECTORY).iterdir())
     assert node.pid is not None
     figures = [table / 1e6, io_megabytes(node.pid, "write_bytes"), memory_kib(node.pid)[1] * 1024 / 1e6]
     node.kill()

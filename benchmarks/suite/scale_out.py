@@ -45,7 +45,7 @@ from ostraka.api import etcd
 from ostraka.api.services import LOCAL_KEYS
 from ostraka.client import Client, Put, Txn
 from ostraka.harness.cluster import MemberProcess
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 
 # The operation of the load program, and its keys. Their number divides the callers, so equally many keys are in use.
 # Gets come first, or they would pay for the flushes of the puts.
@@ -176,7 +176,7 @@ def measure_directories(column: Column, data_megabytes: int) -> None:
     fill(column.clusters[0], data_megabytes * 8, 128 << 10, 4)
     time.sleep(SETTLING_SECONDS)
     column.figures["largest data directory, MiB"] = [max(megabytes(each.data) for each in column.nodes)]
-    tables = [each.data / TABLE_DIRECTORY for each in column.nodes]
+    tables = [each.data / STORE_DIRECTORY for each in column.nodes]
     column.figures["largest table, without log and reserve, MiB"] = [max(map(megabytes, tables))]
 
 

@@ -37,7 +37,7 @@ MIN_CALLERS = 8  # With batches.
 SAMPLE_INTERVAL = 0.1  # Seconds between two small calls.
 SAMPLES_PER_SIZE = 10  # The directories are measured less often.
 CALL_TIMEOUT = 60.0  # Seconds.
-ROOM_PER_BYTE = 1.5  # Free space for each byte of a member's objects and history.
+SPACE_PER_BYTE = 1.5  # Free space for each byte of a member's objects and history.
 
 
 def key_of(number: int) -> str:
@@ -149,7 +149,7 @@ def main() -> str | None:
     if max(options.history) == 1:
         parser.error("--history must be below 1")
     size = int(options.objects * options.value / (1 - max(options.history)))
-    if shutil.disk_usage(DATA).free < ROOM_PER_BYTE * options.members * size:
+    if shutil.disk_usage(DATA).free < SPACE_PER_BYTE * options.members * size:
         raise Missing(f"{DATA} has too little room: give fewer --objects or --members")
 
     async def run(cluster: Cluster, share: float) -> Rounds:

@@ -58,13 +58,13 @@ class _AliasLoader:
                 function = _with_former_parameters(function, names)
                 setattr(owner, name, function)
             function.former_parameters = names
-        for path, present in NAMES.get(module.__name__, {}).items():
+        for path, current in NAMES.get(module.__name__, {}).items():
             owner, former = _owner(module, path)
             if owner is module:
-                home, _, name = present.rpartition(".")
+                home, _, name = current.rpartition(".")
                 setattr(module, former, getattr(import_module(home) if home else module, name))
             else:
-                _alias_member(owner, former, present)
+                _alias_member(owner, former, current)
 
 
 def _owner(module: ModuleType, path: str) -> tuple[Any, str]:
@@ -81,23 +81,23 @@ def _with_former_parameters(function: Callable[..., Any], names: Mapping[str, st
     return call
 
 
-def _alias_member(kind: Any, former: str, present: str) -> None:
+def _alias_member(kind: Any, former: str, current: str) -> None:
     """Give a class a former name of a method or an attribute. A subclass may override a method under either name."""
-    if hasattr(kind, present):
-        setattr(kind, former, getattr(kind, present))
+    if hasattr(kind, current):
+        setattr(kind, former, getattr(kind, current))
     else:  # Only instances or subclasses have it.
-        setattr(kind, former, property(attrgetter(present), lambda self, value: setattr(self, present, value)))
+        setattr(kind, former, property(attrgetter(current), lambda self, value: setattr(self, current, value)))
     for subclass in kind.__subclasses__():
-        _alias_member(subclass, former, present)
+        _alias_member(subclass, former, current)
     inherited = vars(kind).get("__init_subclass__")
-    kind.__init_subclass__ = classmethod(partial(_pair_overrides, kind, inherited, former, present))
+    kind.__init_subclass__ = classmethod(partial(_pair_overrides, kind, inherited, former, current))
 
 
-def _pair_overrides(kind: type[Any], inherited: Any, former: str, present: str, subclass: type, **options: Any) -> None:
+def _pair_overrides(kind: type[Any], inherited: Any, former: str, current: str, subclass: type, **options: Any) -> None:
     """`__init_subclass__`: if a subclass defines one of the two names, it also gets the other one."""
     parent: Any = super(kind, subclass)
     (parent.__init_subclass__ if inherited is None else inherited.__get__(None, subclass))(**options)
-    for defined, other in ((former, present), (present, former)):
+    for defined, other in ((former, current), (current, former)):
         if defined in vars(subclass):
             setattr(subclass, other, vars(subclass)[defined])
 

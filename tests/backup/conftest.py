@@ -30,7 +30,7 @@ def saver(tmp_path, monkeypatch):
     saver = Saver(tmp_path)
     monkeypatch.setattr(ClusterSave, "run", partialmethod(save_zeros, saver))
     monkeypatch.setattr(shutil, "disk_usage", saver.disk_usage)
-    monkeypatch.setattr("ostraka.backup.keeping.room.MIN_FREE_BYTES", 100)
-    monkeypatch.setattr("ostraka.backup.keeping.room.ACCOUNTING_TIME", 0)
+    monkeypatch.setattr("ostraka.backup.keeping.space.MIN_FREE_BYTES", 100)
+    monkeypatch.setattr("ostraka.backup.keeping.space.ACCOUNTING_TIME", 0)
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     return saver

@@ -53,8 +53,8 @@ class Content:
 class Member:
     """Writes, overwrites and deletes keys. Its log has small segments, so it soon lacks the first entries."""
 
-    def __init__(self, node, dice):
-        self.node, self.dice, self.content = node, dice, Content()
+    def __init__(self, node, rng):
+        self.node, self.rng, self.content = node, rng, Content()
         self.client = node.client()
         self.shop = ostraka.AsyncClient(self.client.endpoints, keyspace="shop")
 
@@ -76,30 +76,30 @@ class Member:
     async def write_people(self):
         """Rows move to other cities, and take the seats that others have left."""
         for people in map(people_of, (self.client, self.shop)):
-            for number in self.dice.sample(range(12), 6):
-                note = self.dice.randbytes(self.dice.choice([10, 2500])).hex()
+            for number in self.rng.sample(range(12), 6):
+                note = self.rng.randbytes(self.rng.choice([10, 2500])).hex()
                 with suppress(AlreadyExists):
-                    await people.put(Person(number, self.dice.choice(CITIES), self.dice.randrange(20), note))
+                    await people.put(Person(number, self.rng.choice(CITIES), self.rng.randrange(20), note))
 
     async def write(self, count):
         self.content.default[b"leased"] = b"1"
         await self.client.put(b"leased", b"1", lease=7)
         for client, expected in ((self.client, self.content.default), (self.shop, self.content.shop)):
-            await asyncio.gather(*[self._change(client, expected, key) for key in self.dice.sample(KEYS, count)])
-            source, target = self.dice.sample(sorted(expected.keys() - {b"leased"}), 2)
+            await asyncio.gather(*[self._change(client, expected, key) for key in self.rng.sample(KEYS, count)])
+            source, target = self.rng.sample(sorted(expected.keys() - {b"leased"}), 2)
             async with client.transaction() as transaction:
                 await transaction.put(target, (await transaction.get(source)).value)
             expected[target] = expected[source]
-        for key in self.dice.sample(KEYS, count // 10):
+        for key in self.rng.sample(KEYS, count // 10):
             await self.client.bucket("hits").counter(key).add()
             self.content.hits[key] = self.content.hits.get(key, 0) + 1
 
     async def _change(self, client, expected, key):
-        if self.dice.random() < 0.25:
+        if self.rng.random() < 0.25:
             expected.pop(key, None)
             await client.delete(key)
         else:
-            expected[key] = self.dice.randbytes(5000 if self.dice.random() < 0.05 else 200)  # Large rows are stubs.
+            expected[key] = self.rng.randbytes(5000 if self.rng.random() < 0.05 else 200)  # Large rows are stubs.
             await client.put(key, expected[key])
 
     async def use_newest_format(self):
@@ -213,7 +213,7 @@ def recovered(directory: Path, output: Path, capsys) -> Result:
     code = main(["recover", str(directory), f"--data-dir={new}", f"--save-keyspaces={saved}", "--partial"])
     shown = capsys.readouterr()
     assert code == 0, shown
-    state = read_state(new / "table", wants_present_rows=True)
+    state = read_state(new / "table", wants_current_rows=True)
     content = Content(dict(values(LocalDatabase(state.table))))
     (output / "backup.db").write_bytes(b"".join(backup(state)))
     assert _in_backup(output / "backup.db") == content.default, "the history agrees with the keys"

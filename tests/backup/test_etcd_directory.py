@@ -73,7 +73,7 @@ def test_the_options_of_etcdutl_hold_and_other_data_gives_another_cluster(backup
     assert clusters[0] == clusters[1] and len(set(clusters)) == len(clusters) - 1
 
 
-@pytest.mark.parametrize("step", ["_write_table", "remember_log_directory", "end"])
+@pytest.mark.parametrize("step", ["_write_store", "remember_log_directory", "end"])
 def test_an_interrupted_adoption_continues_and_a_later_restore_is_not_ignored(step, backup_file, tmp_path, monkeypatch):
     def kill(*arguments: object) -> None:
         monkeypatch.setattr(new_directory, "_remove_written", lambda path: None)

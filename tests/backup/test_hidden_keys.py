@@ -10,7 +10,7 @@ from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.backup.data_directories import write
 from tests.backup.random_databases import restored
 from tests.database.deletions.large_deletions import filled, use_small_steps
@@ -25,7 +25,7 @@ def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):
     use_small_steps(monkeypatch)
     old = tmp_path / "old"
     write(old, LocalDatabase(DictTable()))
-    store = RocksStore(old / TABLE_DIRECTORY, lambda callback: None)
+    store = RocksStore(old / STORE_DIRECTORY, lambda callback: None)
     store.use_newest_format()
     database = filled(MvccTable(store, Descriptor().prefix(DEFAULT_GROUP), 1 << 20))
     leased = [c.Put(key, b"a changed row", 7) for key in (b"g", b"g\0")]
@@ -35,11 +35,11 @@ def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):
     assert len(database.database.read(c.ListDeletions(), database.table)) == 2
     store.close()
     if way != "recover":
-        state = read_state(old / TABLE_DIRECTORY)
+        state = read_state(old / STORE_DIRECTORY)
         (tmp_path / "backup.db").write_bytes(b"".join(backup(state, has_history=way == "backup")))
         new = restored(open_backup(tmp_path / "backup.db"))
     else:
         assert main(["recover", str(old), "--data-dir", str(tmp_path / "new")]) == 0
-        new = LocalDatabase(read_state(tmp_path / "new" / TABLE_DIRECTORY).table)
+        new = LocalDatabase(read_state(tmp_path / "new" / STORE_DIRECTORY).table)
     assert [key for key, _ in new.table.scan(b"c", b"d")] == [b"ce"]
     assert [(pair.value, pair.version) for pair in new.read(key=b"e").kvs] == [(b"again", 1)]

@@ -14,7 +14,7 @@ from ostraka.backup.chains.stream import KEYS, Header, Page
 from ostraka.backup.complete.links import position_of
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.etcd_file.contents import newest_pairs
-from ostraka.backup.keeping.room import MIN_FREE_BYTES
+from ostraka.backup.keeping.space import MIN_FREE_BYTES
 from tests.advice.data import check_data, store_data
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
@@ -27,7 +27,7 @@ INTERVAL = 3
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
-    monkeypatch.setattr("ostraka.backup.keeping.room.ACCOUNTING_TIME", 0)  # The free space does not follow the files.
+    monkeypatch.setattr("ostraka.backup.keeping.space.ACCOUNTING_TIME", 0)  # The free space does not follow the files.
     with virtual_cluster(tmp_path) as cluster:
         cluster.place = tmp_path / "backups"
         cluster.flags = f"--backup-dir={cluster.place}", "--backup-incremental", f"--backup-interval={INTERVAL}s"
@@ -109,7 +109,9 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
     monkeypatch.setattr(Directory, "upload", upload_to_full_disk)
     monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.make_room", make_room)
     monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.spare_size", lambda *_: 1 << 30)
-    monkeypatch.setattr("ostraka.backup.keeping.room.BackupRoom.yield_to_member", lambda _: None)  # It would be first.
+    monkeypatch.setattr(
+        "ostraka.backup.keeping.space.BackupSpace.yield_to_member", lambda _: None
+    )  # It would be first.
     monkeypatch.setattr("ostraka.admin.backup.scheduled_saves.READ_AHEAD_BYTES", 0)
     member.start(*cluster.flags, "--backup-interval=1m")
     until(lambda: settled(cluster))

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from ostraka.api import etcd
 from ostraka.backup.etcd_file.bbolt import BboltFile, write
-from ostraka.backup.etcd_file.contents import present_pairs
+from ostraka.backup.etcd_file.contents import current_pairs
 from ostraka.backup.etcd_file.history import change_row, parse_change
 from ostraka.backup.etcd_file.key_rows import census, read_pair, stored_pair, sub_revision, whole_revisions
 from ostraka.database.commands import KeyValue
@@ -55,7 +55,7 @@ def test_only_a_file_with_outdated_changes_is_sorted(file_with, changes):
     pairs = [KeyValue(key, version and 2, at, version, b"") for at, (key, version) in enumerate(changes, 2)]
     newest = {pair.key: pair for pair in pairs}
     present = [pair for pair in pairs if pair.version and newest[pair.key] is pair]
-    assert list(present_pairs(file_with(pairs))) == present
+    assert list(current_pairs(file_with(pairs))) == present
     assert census(file_with(pairs))[:2] == (len(pairs), present != pairs)
 
 

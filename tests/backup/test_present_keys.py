@@ -7,7 +7,7 @@ import pytest
 
 from ostraka.backup.etcd_file.bbolt import with_digest
 from ostraka.backup.etcd_file.contents import without_history
-from ostraka.backup.saving import present_keys
+from ostraka.backup.saving import current_keys
 from ostraka.backup.saving.export import backup, state_at
 from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database.commands import DeleteRange, Put, Txn
@@ -23,14 +23,14 @@ pytestmark = pytest.mark.medium
 @pytest.fixture(params=range(share(12)))
 def rng(request, monkeypatch):
     if request.param % 2:
-        monkeypatch.setattr(present_keys, "MAX_KEPT_BYTES", 50)
-        monkeypatch.setattr(present_keys, "RUN_LOCATIONS", 3)
+        monkeypatch.setattr(current_keys, "MAX_KEPT_BYTES", 50)
+        monkeypatch.setattr(current_keys, "RUN_LOCATIONS", 3)
     return Random(request.param)
 
 
 def test_the_default_keyspace(rng):
     state = state_at(APPLIED, random_database(rng).table)
-    from_history = backup(state._replace(has_present_rows=False), has_history=False)
+    from_history = backup(state._replace(has_current_rows=False), has_history=False)
     assert b"".join(backup(state, has_history=False)) == b"".join(from_history)
 
 

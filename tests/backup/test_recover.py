@@ -43,7 +43,7 @@ from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage import read_only
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.backup.data_directories import NEWEST, values, write
 from tests.backup.random_databases import answers, random_database, restored
 from tests.database.dict_table import DictTable
@@ -165,7 +165,7 @@ def with_deferred_rows(tmp_path: Path) -> Path:
     """The data directory of a member of 0.5.0 that has ended with deferred rows. Its keys are `NEWEST`."""
     directory = tmp_path / "n1"
     write(directory, LocalDatabase(DictTable()))
-    store, prefix = RocksStore(directory / TABLE_DIRECTORY, lambda callback: None), Descriptor().prefix(DEFAULT_GROUP)
+    store, prefix = RocksStore(directory / STORE_DIRECTORY, lambda callback: None), Descriptor().prefix(DEFAULT_GROUP)
     store.use_newest_format()
     database = LocalDatabase(MvccTable(store, prefix, 1 << 20))
     puts = [Put(key, value) for value in (b"1", b"2") for key in (b"again", b"changed", b"gone")]
@@ -180,12 +180,12 @@ def with_deferred_rows(tmp_path: Path) -> Path:
 
 def test_deferred_rows_are_recovered(with_deferred_rows, tmp_path):
     assert main(["recover", str(with_deferred_rows), "--data-dir", str(tmp_path / "new")]) == 0
-    assert values(LocalDatabase(read_state(tmp_path / "new" / TABLE_DIRECTORY).table)) == NEWEST
+    assert values(LocalDatabase(read_state(tmp_path / "new" / STORE_DIRECTORY).table)) == NEWEST
 
 
 def test_a_backup_has_the_values_of_deferred_rows(with_deferred_rows, tmp_path):
     file = tmp_path / "backup.db"
-    file.write_bytes(b"".join(backup(read_state(with_deferred_rows / TABLE_DIRECTORY))))
+    file.write_bytes(b"".join(backup(read_state(with_deferred_rows / STORE_DIRECTORY))))
     assert values(restored(open_backup(file))) == NEWEST
 
 
@@ -196,7 +196,7 @@ def test_a_recovered_table_has_stubs_unless_its_upgrade_was_held(tmp_path, versi
     for command in (ClusterVersion(version), *(Put(b"%d" % number, bytes(1 << 20)) for number in range(20))):
         database.do(command)
     assert main(["recover", write(tmp_path / "n1", database), "--data-dir", str(tmp_path / "new")]) == 0
-    with closing(ReadOnlyStore(tmp_path / "new" / TABLE_DIRECTORY)) as store:
+    with closing(ReadOnlyStore(tmp_path / "new" / STORE_DIRECTORY)) as store:
         table = MvccTable(store, Descriptor().prefix(DEFAULT_GROUP))
         assert {is_stub(row) for _, row in table.with_stubs().scan(b"c", b"d")} == {has_stubs}
         assert values(LocalDatabase(table)) == values(database)

@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.keeping.held_files import freed_by
-from ostraka.backup.keeping.room import PROBE_BYTES, BackupRoom, takes_members_space
+from ostraka.backup.keeping.space import PROBE_BYTES, BackupSpace, takes_members_space
 from tests.virtual.system.world import World
 
 MIB = 1 << 20
@@ -50,7 +50,7 @@ class Disks:
 def test_equal_free_space_costs_backups_only_if_it_is_shared_and_only_once(tmp_path, monkeypatch, is_shared, delay):
     with World(), monkeypatch.context() as patch:
         disks = Disks(tmp_path, patch, is_shared, delay)
-        room = BackupRoom(tmp_path, disks.space, disks, bool)
+        room = BackupSpace(tmp_path, disks.space, disks, bool)
         for _ in range(3):
             room.yield_to_member()
     assert disks.spare == pytest.approx((450 if is_shared else 500) * MIB, abs=MIB)
@@ -63,7 +63,7 @@ def test_equal_free_space_costs_backups_only_if_it_is_shared_and_only_once(tmp_p
 def test_backups_go_as_far_as_that_helps(tmp_path, monkeypatch, margin, needed, spare, freed):
     disks = Disks(tmp_path, monkeypatch, is_shared=True, delay=0)
     disks.spare = spare * MIB
-    BackupRoom(tmp_path, MemberSpace(("data",), margin * MIB, needed * MIB), disks, bool).yield_to_member()
+    BackupSpace(tmp_path, MemberSpace(("data",), margin * MIB, needed * MIB), disks, bool).yield_to_member()
     assert disks.spare == pytest.approx((spare - freed) * MIB, abs=MIB)
 
 

@@ -380,7 +380,7 @@ def test_the_split_keys_fit_a_new_keyspace(ranges, expected):
 @pytest.mark.parametrize(("nodes", "expected"), [(1, [1, 11, 50]), (3, [1, 11, 50]), (30, [1, 100, 300])])
 def test_a_smaller_cluster_gets_fewer_groups(nodes, expected):
     parts = [Part("keyspace", "", "", groups=groups, replicas=3) for groups in (1, 100, 450)]
-    assert [min(restoring.room_for_groups(part, parts, nodes), part.groups) for part in parts] == expected
+    assert [min(restoring.group_capacity(part, parts, nodes), part.groups) for part in parts] == expected
 
 
 def test_files_are_read_without_keeping_their_keys(tmp_path):

@@ -12,7 +12,7 @@ from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.storage.table.damage import ASIDE
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.conftest import CONSENSUS
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import status, until
@@ -26,7 +26,7 @@ MAINTENANCE = "/etcdserverpb.Maintenance/"
 
 def falsify(node: MemberProcess, old: bytes, new: bytes) -> None:
     """Replace these bytes in all rows of a stopped node's table. The checksums are correct afterwards."""
-    store = RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)
+    store = RocksStore(node.data / STORE_DIRECTORY, lambda callback: None)
     changed = {key: value.replace(old, new) for key, value in store.items(b"\1", b"\xff", False) if old in value}
     assert changed, "the value is in the table"
     store.write(changed)
@@ -78,7 +78,7 @@ def test_a_falsified_member_serves_nobody_and_gets_its_state_from_the_others(tmp
         cluster.launch(victim, ["--feature-gates=InitialCorruptCheck=true"])
         until(victim.healthy, "it has the state of the others", cluster)
         assert read(victim) == b"the truth"
-        assert (victim.data / (TABLE_DIRECTORY + ASIDE)).exists()
+        assert (victim.data / (STORE_DIRECTORY + ASIDE)).exists()
 
 
 def test_without_a_majority_writes_are_refused_until_the_alarm_is_cleared(tmp_path: Path) -> None:

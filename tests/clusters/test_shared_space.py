@@ -67,33 +67,33 @@ class Case:
 
 
 def drawn(seed):
-    dice = Random(seed)
+    rng = Random(seed)
     case = Case(
-        disk=dice.randrange(24, 65) * MIB,
-        members=dice.choice([1, 1, 1, 3]),
+        disk=rng.randrange(24, 65) * MIB,
+        members=rng.choice([1, 1, 1, 3]),
         layout=["one device", "two devices", "own volume"][seed % 3],
-        backup_volume=dice.uniform(0.3, 0.8),
-        values=dice.uniform(0.02, 0.12),
-        puts=dice.choice([1, 1, 2, 3]),
-        overwrites=dice.random() < 0.8,
-        history=dice.choice([DAY, DAY, 10, 0]),
-        is_incremental=dice.random() < 0.5,
-        saves_stop_at=dice.choice([0.5, 1.0]),
-        other_files=dice.choice([0, 0, dice.uniform(0.1, 0.5), 1]),
-        other_step=dice.uniform(0.01, 0.04),
+        backup_volume=rng.uniform(0.3, 0.8),
+        values=rng.uniform(0.02, 0.12),
+        puts=rng.choice([1, 1, 2, 3]),
+        overwrites=rng.random() < 0.8,
+        history=rng.choice([DAY, DAY, 10, 0]),
+        is_incremental=rng.random() < 0.5,
+        saves_stop_at=rng.choice([0.5, 1.0]),
+        other_files=rng.choice([0, 0, rng.uniform(0.1, 0.5), 1]),
+        other_step=rng.uniform(0.01, 0.04),
     )
     if seed % 4 == len(RUNAWAYS):
         return case
     # The whole week fits into its part of the volume.
-    values = dice.uniform(0.012, 0.019) * (case.backup_volume if case.layout == "own volume" else 1)
+    values = rng.uniform(0.012, 0.019) * (case.backup_volume if case.layout == "own volume" else 1)
     case = replace(case, runaway=RUNAWAYS[seed % 4], values=values, seconds=16, other_files=0, saves_stop_at=1.0)
     match case.runaway:
         case "overwrites":
-            return replace(case, overwrites=True, puts=dice.randrange(5, 9))
+            return replace(case, overwrites=True, puts=rng.randrange(5, 9))
         case "new keys":
-            return replace(case, overwrites=False, puts=dice.randrange(8, 12))
+            return replace(case, overwrites=False, puts=rng.randrange(8, 12))
         case _:
-            return replace(case, other_files=1, other_step=dice.uniform(0.03, 0.08))
+            return replace(case, other_files=1, other_step=rng.uniform(0.03, 0.08))
 
 
 class Day(NamedTuple):
@@ -280,9 +280,9 @@ class Operator:
         # A deletion frees up to one backup too much, and the next one may need twice the size of the last.
         step = 3 * max(each.newest for each in self._recent)
         if self.disk is self.backup_disk:
-            keeps_snapshot_room = self.case.members > 1 and self.case.history and self.case.overwrites
+            keeps_snapshot_headroom = self.case.members > 1 and self.case.history and self.case.overwrites
             data = max(each.table for each in self._recent)
-            needed = 2 * MARGIN * self.case.disk + (2.1 if keeps_snapshot_room else 1.25) * data
+            needed = 2 * MARGIN * self.case.disk + (2.1 if keeps_snapshot_headroom else 1.25) * data
             assert min(each.free for each in self._recent) < needed + step, "backups go on a roomy disk"
         else:
             # Backups may fill all but a tenth, or all but a MiB of a volume that is as small as these.

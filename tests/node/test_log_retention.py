@@ -49,7 +49,7 @@ def test_the_retained_log_takes_at_most_half_of_the_room():
     wal = world.leader.host.log.wal
     world.miss()
     assert wal.retained_size() > 100_000
-    world.leader.host.disk_room = lambda: 100_000 - wal.retained_size()
+    world.leader.host.free_disk_bytes = lambda: 100_000 - wal.retained_size()
     world.run_for(SECOND)
     assert wal.retained_size() <= 50_000
     assert world.come_back() == 1
@@ -108,8 +108,8 @@ def test_a_lagging_member_that_alone_reaches_a_quorum_learns_and_then_leads():
 
 
 def with_short_logs(engine):
-    upkeep = {"flush_interval": 100 * MILLISECOND, "check_interval": 100 * MILLISECOND}
-    return InspectedCluster(engine, tail=4, segment_size=20_000, **upkeep)
+    flush_policy = {"flush_interval": 100 * MILLISECOND, "check_interval": 100 * MILLISECOND}
+    return InspectedCluster(engine, tail=4, segment_size=20_000, **flush_policy)
 
 
 @pytest.mark.slow
@@ -163,7 +163,7 @@ def test_records_before_an_installed_snapshot_are_never_sent(engine):
     cluster = with_short_logs(engine)
     old = deposed_leader(cluster)
     undecided = old.default.status().last
-    cluster.leader(DEFAULT_GROUP).host.disk_room = lambda: 0
+    cluster.leader(DEFAULT_GROUP).host.free_disk_bytes = lambda: 0
     cluster.wait(1)
     cluster.connect(old.number)
     cluster.until(lambda: old.host.metrics.snapshots_installed)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.medium
 
 
 def give_room(member, room):
-    member.host.table_free, member.host.disk_margin = room, 0
+    member.host.store_free, member.host.disk_margin = room, 0
 
 
 def without_room(engine, **settings):
@@ -38,7 +38,7 @@ def test_a_snapshot_that_does_not_fit_is_not_sent(engine):
 def test_a_small_volume_for_the_log_does_not_limit_a_snapshot():
     world = Absence("raft")
     world.miss_more_than_a_snapshot()
-    world.absent.host.disk_room = lambda: 100_000
+    world.absent.host.free_disk_bytes = lambda: 100_000
     assert world.come_back() == 1
 
 
@@ -50,7 +50,7 @@ def test_a_nearly_full_member_takes_a_snapshot_that_frees_its_disk():
     world.do(Compact(world.leader.group.query(ReadStatus()).revision))
     world.run_for(SECOND)
     host = world.absent.host
-    host.table_free = lambda: host.disk_margin - 1
+    host.store_free = lambda: host.disk_margin - 1
     assert world.come_back() == 1
 
 
@@ -59,7 +59,7 @@ def test_a_member_deletes_its_retained_log_to_make_room():
     world.miss()
     member = next(each for each in world.others if each is not world.leader)
     assert member.host.log.wal.retained_size()
-    member.group.snapshots.guard.lacks_room = True
+    member.group.snapshots.guard.lacks_space = True
     world.run_for(SECOND)
     assert not member.host.log.wal.retained_size()
 
@@ -148,7 +148,7 @@ def test_a_member_that_cannot_catch_up_is_not_elected():
 
 def test_a_member_says_that_the_log_outruns_its_snapshots():
     world = Absence("raft", stored=100_000)
-    world.leader.host.disk_room = lambda: 0
+    world.leader.host.free_disk_bytes = lambda: 0
     world.miss()
     world.narrow(600_000)
     world.network.heal()

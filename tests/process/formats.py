@@ -5,11 +5,11 @@ from __future__ import annotations
 from ostraka.harness.cluster import MemberProcess
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.rocks_store import NEWEST_FORMAT
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 
 
 def has_newest_format(node: MemberProcess) -> bool:
-    table = ReadOnlyStore(node.data / TABLE_DIRECTORY)
+    table = ReadOnlyStore(node.data / STORE_DIRECTORY)
     try:
         return table.read(b"\0format") == b"%d" % NEWEST_FORMAT
     finally:

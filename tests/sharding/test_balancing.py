@@ -108,7 +108,7 @@ def moved(monkeypatch, megabytes, rooms, used, stored=b"abcdefgh"):
 
     monkeypatch.setattr(LocalReplica, "query", query)
     balancer = Balancer(LEDGER)
-    balancer.reported_room = lambda group: rooms[1] * MB
+    balancer.reported_free_bytes = lambda group: rooms[1] * MB
     for _ in range(ROUNDS_PER_DECISION):
         keyspace.run(balancer.run())
     owned = keyspace.groups[LEDGER].query(ReadClock()).ranges

@@ -33,7 +33,7 @@ from ostraka.server.assembly.node import ServerNode
 from ostraka.server.process import server
 from ostraka.server.process.membership import identity
 from ostraka.server.services.cluster import joining
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.virtual.cluster import Node, virtual_cluster
 from tests.virtual.frames import Frames, InterceptedNetwork
 
@@ -97,7 +97,7 @@ class InspectedNode:
             segment.write_bytes(bytes(segment.stat().st_size))
 
     def lose_table(self):
-        shutil.rmtree(self.data / TABLE_DIRECTORY)
+        shutil.rmtree(self.data / STORE_DIRECTORY)
 
 
 def flip_bit(file, offset):

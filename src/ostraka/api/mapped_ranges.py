@@ -19,16 +19,16 @@ MAX_MAPPING_BYTES: Final = 1 << 10  # A client omits a longer mapping, since ser
 MAPPED_TAG: Final = b"\xc2\x3e"  # Field 1000, `pairs`.
 
 
-def mapping_metadata(prefix: bytes, further_key: bytes) -> tuple[tuple[str, str], ...]:
+def mapping_metadata(prefix: bytes, additional_key: bytes) -> tuple[tuple[str, str], ...]:
     """The metadata that asks for one further key, and for the key `prefix + value` of each pair."""
-    text = f"{prefix.hex()},{further_key.hex()}"
+    text = f"{prefix.hex()},{additional_key.hex()}"
     return ((MAPPING, text),) if len(text) <= MAX_MAPPING_BYTES else ()
 
 
 def parse_mapping(text: str) -> tuple[bytes, bytes]:
     """The arguments of `mapping_metadata`. Raises ValueError."""
-    prefix, further_key = text.split(",")
-    return bytes.fromhex(prefix), bytes.fromhex(further_key)
+    prefix, additional_key = text.split(",")
+    return bytes.fromhex(prefix), bytes.fromhex(additional_key)
 
 
 def mapped_pairs(reply: Any) -> Iterable[Any]:

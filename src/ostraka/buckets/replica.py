@@ -43,7 +43,7 @@ class BucketReplica:
     """The state of one replica. `engine` adds the entry points for the driver."""
 
     def __init__(
-        self, own_id: NodeId, actor: Actor, dice: Dice, table: Table, records: Sequence[AnyRecord], now: Instant
+        self, own_id: NodeId, actor: Actor, rng: Dice, table: Table, records: Sequence[AnyRecord], now: Instant
     ) -> None:
         """`records`: all durable records in the log, in order.
 
@@ -52,7 +52,7 @@ class BucketReplica:
         """
         self.id: Final = own_id
         self.disk: Final = actor
-        self.dice: Final = dice
+        self.rng: Final = rng
         self.now = now
         self.effects: list[Effect] = []
         self.outbox: Final = Outbox()
@@ -70,9 +70,9 @@ class BucketReplica:
         self.is_stopping = False
         self.open_forwards = 0  # Requests of other members that it has not answered yet.
         self.peers: Final = Peers(now)
-        self.life: Final = dice.getrandbits(62) + 1
+        self.life: Final = rng.getrandbits(62) + 1
         self.asks: Final = OpenAsks()
-        self.tasks: Final = Tasks(dice.getrandbits(62))
+        self.tasks: Final = Tasks(rng.getrandbits(62))
         self.requests: Final = RememberedRequests(self.data.store, now)
         self.hints: Final = Hints(self.data.store)
         self.durable_hints: Final = DurableHints(self.data.store)
@@ -127,8 +127,8 @@ class BucketReplica:
 
     def may_stand_in(self, bucket: Bucket) -> bool:
         """True if this replica may accept durable hints. Otherwise `has_handed_over` could become false again."""
-        present = self.buckets.get(bucket.number)
-        is_available = bucket.available and present is not None and present.available
+        current = self.buckets.get(bucket.number)
+        is_available = bucket.available and current is not None and current.available
         return is_available and self.is_in_ring(self.id) and self.epoch >= self.durable_hints.first_epoch
 
     def has_handed_over(self) -> bool:
@@ -174,8 +174,8 @@ class BucketReplica:
 
     def live_cell(self, bucket: Bucket, row: messages.Row) -> Cell:
         """The cell without expired entries, by the present TTL. A request may have begun with an earlier one."""
-        present = self.buckets.get(bucket.number, bucket)
-        return live_cell(present, row, self.peers.agreed_time(self.now)) if present.has_expiry else row.cell
+        current = self.buckets.get(bucket.number, bucket)
+        return live_cell(current, row, self.peers.agreed_time(self.now)) if current.has_expiry else row.cell
 
     def value(self, bucket: Bucket, row: messages.Row) -> Value:
         """The value that a read finds; None: the key is deleted or expired."""
@@ -195,7 +195,7 @@ class BucketReplica:
 
     def new_actor(self) -> Actor:
         """An actor that has never written. It is random, because a number on the disk could repeat."""
-        return self.dice.getrandbits(62) | 1 << 62
+        return self.rng.getrandbits(62) | 1 << 62
 
     def is_reachable(self, node: NodeId) -> bool:
         return node == self.id or (node not in self.handover.gone and self.peers.is_reachable(node, self.now))
@@ -240,8 +240,8 @@ class BucketReplica:
     def send_beat(self, to: NodeId, number: Count = 0) -> None:
         """Send a heartbeat. `number`: see `messages.Beat`."""
         time = self.peers.time_of_day(self.now)
-        life = 0 if self.is_stopping else self.life
-        self.send(to, messages.Beat(self.epoch, self.has_handed_over(), time, life, number))
+        incarnation = 0 if self.is_stopping else self.life
+        self.send(to, messages.Beat(self.epoch, self.has_handed_over(), time, incarnation, number))
 
     def discard(self, sender: NodeId, reason: str) -> None:
         self.effects.append(Discarded(sender, reason))

@@ -57,13 +57,13 @@ def followed(
     """
     zoned = {each.member: each for each in candidates if each.domain}
     staying = {*everyone} - {*draining}
-    present = tuple([zoned.get(each.member, each) for each in ring.members if each.member in staying])
+    current = tuple([zoned.get(each.member, each) for each in ring.members if each.member in staying])
     known = {each.member for each in ring.members}.union(ring.left)
     joining = tuple([each for each in candidates if each.member not in known])
-    if ring.before or not present or (present == ring.members and not joining):
+    if ring.before or not current or (current == ring.members and not joining):
         return None
     left, lost = (tuple([each for each in part if each in everyone]) for part in (ring.left, ring.lost))
-    return _changed(ring, members=(*present, *joining), left=left, lost=lost)
+    return _changed(ring, members=(*current, *joining), left=left, lost=lost)
 
 
 def completed(ring: Ring) -> Ring:

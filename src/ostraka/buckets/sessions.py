@@ -54,9 +54,9 @@ def after_seeing(
     if (bucket, ~partition) in found:
         found[bucket, ~partition] = joined(found[bucket, ~partition], row.cell.context)
     for number, part, inherited in row.after.seen:
-        if part >= 0 and not includes(present := found.get((number, part), {}), inherited):
-            found.setdefault((number, ~part), present)
-            found[number, part] = joined(present, inherited)
+        if part >= 0 and not includes(current := found.get((number, part), {}), inherited):
+            found.setdefault((number, ~part), current)
+            found[number, part] = joined(current, inherited)
     return _session(
         {partition_id: context for partition_id, context in found.items() if partition_id[0] not in deleted}
     )

@@ -393,9 +393,9 @@ class AsyncTransaction(AsyncBasicKV):
                 return [response.response_range for response in reply.responses]
         return [await self._range(query, None) for query in queries]
 
-    def _load_with_first_read(self, prefix: bytes, further_key: bytes) -> None:
+    def _load_with_first_read(self, prefix: bytes, additional_key: bytes) -> None:
         """Ask for the mapped keys of the first range: see `api.mapped_ranges`. `_load` skips those that have come."""
-        self._mapping = mapping_metadata(prefix, further_key)
+        self._mapping = mapping_metadata(prefix, additional_key)
 
     def _take_loaded(self, key: bytes) -> KeyValue | None:
         self._reads[key, b""] = None
@@ -676,8 +676,8 @@ class _TransactionScan(AsyncScan):
             if self._writes.get(pair.key) is earlier:
                 return pair
             existed = pair.create_revision != UNCOMMITTED if earlier is None else earlier.value is not None
-            if existed and (present := await self._kv.get(pair.key, timeout=self._timeout)) is not None:
-                return pair if self._request.keys_only else present
+            if existed and (current := await self._kv.get(pair.key, timeout=self._timeout)) is not None:
+                return pair if self._request.keys_only else current
 
 
 def _sum(key: bytes, value: bytes | None, amount: int) -> bytes:

@@ -112,9 +112,9 @@ def _sweep_deletions(table: TrackedTable, rows: list[bytes], bound: bytes, are_k
         is_last = index < len(scanned) or table.table.peek(name) == row
         # A kept deletion can remain after its range has left the group. If the range returns, the replaced change may
         # be the newest one that has been copied so far. Then it is the key's present version, and must stay.
-        present = None if is_last else table.table.peek(b"c" + name[1:])
+        current_row = None if is_last else table.table.peek(b"c" + name[1:])
         replaced, own = linked_change(row), change_id_of(row)
-        if replaced < bound and (present is None or change_id_of(present) != replaced):
+        if replaced < bound and (current_row is None or change_id_of(current_row) != replaced):
             table.delete(b"h" + replaced)
         if not are_kept and own < bound:
             originals.append(b"h" + own)

@@ -131,13 +131,13 @@ class Database:
         deletions.begun, deletions.removed = [], []
         return outcome
 
-    def _take_members(self, present: Members, are_new: bool) -> None:
+    def _take_members(self, current: Members, are_new: bool) -> None:
         context = self._context
-        context.consent.members = present
+        context.consent.members = current
         if are_new:
-            members.apply_configuration(context.tracked, present)
+            members.apply_configuration(context.tracked, current)
             context.members_changed = True
-            cluster.remove_alarms_of_former_members(context, present.everyone())
+            cluster.remove_alarms_of_former_members(context, current.everyone())
             if context.lists_consents():
                 consents.after_new_members(context)
             if context.state.knows(Feature.PROMPT_ALARM_ENDS):  # Older members store this only with the next change.

@@ -202,11 +202,11 @@ def current(table: TableView, key: bytes) -> KeyValue | None:
 
 def rows_of(table: TableView, keys: Sequence[bytes]) -> list[bytes | None]:
     """The current rows of these keys, to be decoded by `decode_pair`. If they are large, only the first ones."""
-    get, room = table.get, MAX_POINT_READ_BYTES
+    get, bytes_left = table.get, MAX_POINT_READ_BYTES
     rows: list[bytes | None] = []
     for key in keys:
         rows.append(row := get(b"c" + key))
-        if row is not None and (room := room - len(row)) < 0:
+        if row is not None and (bytes_left := bytes_left - len(row)) < 0:
             break
     return rows
 
@@ -220,12 +220,12 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     keeps = command.ignore_value or command.ignore_lease
     if (keeps or not key) and (refused := put_error(command)):
         return refused
-    present = b"c" + key
-    row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
+    current_name = b"c" + key
+    row = table.get(current_name) if command.prev_kv or command.ignore_value else table.summary(current_name)
     old: KeyValue | None
     reported: KeyValue | None = UNREAD  # Equals `old`, but stays `UNREAD` if only a summary was read.
     if row is not None and row[0] == _SUMMARY:
-        if not keeps and (new := _put_indexed(table, command, present, row, revision, sub)) is not None:
+        if not keeps and (new := _put_indexed(table, command, current_name, row, revision, sub)) is not None:
             return UNREAD, new
         row, old = _expand(row)
     else:
@@ -249,11 +249,13 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
         table.delete(b"d" + key)
     change_id = encode_change_id(revision, sub)
     row = next_header(row, change_id) + _encode(new)
-    table.append_with_copy(b"h" + change_id, present, row)
+    table.append_with_copy(b"h" + change_id, current_name, row)
     return reported, new
 
 
-def _put_indexed(table: Table, command: Put, present: bytes, last: bytes, revision: int, sub: int) -> KeyValue | None:
+def _put_indexed(
+    table: Table, command: Put, current_name: bytes, last: bytes, revision: int, sub: int
+) -> KeyValue | None:
     """A fast path of `put`, for a key with the summary `last`.
 
     Returns None if the key's lease or a link above level 0 would change.
@@ -265,7 +267,7 @@ def _put_indexed(table: Table, command: Put, present: bytes, last: bytes, revisi
     new = _KeyValue(command.key, created, revision, version + 1, command.value, owner)
     header = _pack_linked_header(1 + len(links) // CHANGE_ID_BYTES, number + 1, revision, sub, last_revision, last_sub)
     summary = _encode((revision, sub, number + 1, links, created, version + 1, owner))
-    table.append_with_copy(b"h" + change_id_of(header), present, header + links + _encode(new), summary)
+    table.append_with_copy(b"h" + change_id_of(header), current_name, header + links + _encode(new), summary)
     return new
 
 
@@ -274,15 +276,15 @@ def append_change(table: Table, pair: KeyValue, sub: int) -> None:
 
     `sub`: the number of the change in its revision. Earlier changes of the key may be missing.
     """
-    present = table.get(b"c" + pair.key)
-    deletion = table.get(b"d" + pair.key) if present is None else None
-    append_after(table, present, deletion, pair, sub)
+    current_row = table.get(b"c" + pair.key)
+    deletion = table.get(b"d" + pair.key) if current_row is None else None
+    append_after(table, current_row, deletion, pair, sub)
 
 
-def append_after(table: Table, present: bytes | None, deletion: bytes | None, pair: KeyValue, sub: int) -> None:
+def append_after(table: Table, current_row: bytes | None, deletion: bytes | None, pair: KeyValue, sub: int) -> None:
     """`append_change` for a caller that knows the key's rows `c` and `d`."""
     key = pair.key
-    row = restored_row(present or deletion, pair, sub)
+    row = restored_row(current_row or deletion, pair, sub)
     table.put(b"h" + change_id_of(row), row)
     if pair.version:
         table.put(b"c" + key, row)
@@ -290,9 +292,9 @@ def append_after(table: Table, present: bytes | None, deletion: bytes | None, pa
             table.delete(b"d" + key)
     else:
         table.put(b"d" + key, row)
-        if present is not None:
+        if current_row is not None:
             table.delete(b"c" + key)
-    before = 0 if present is None else stored_lease(present, pair_offset(present))
+    before = 0 if current_row is None else stored_lease(current_row, pair_offset(current_row))
     now = pair.lease if pair.version else 0
     if before != now:
         lease.move_key(table, key, before, now)
@@ -411,9 +413,9 @@ def delete_rows(table: Table, present: list[bytes], revision: int, sub: int) -> 
     return keys
 
 
-def deletion_row(key: bytes, present: bytes, revision: int, sub: int) -> bytes:
+def deletion_row(key: bytes, current_row: bytes, revision: int, sub: int) -> bytes:
     """The row of the change that deletes a key with this present row."""
-    return next_header(present, encode_change_id(revision, sub)) + _encode(_KeyValue(key, 0, revision, 0, b""))
+    return next_header(current_row, encode_change_id(revision, sub)) + _encode(_KeyValue(key, 0, revision, 0, b""))
 
 
 def row_cost(row: bytes) -> int:
@@ -481,10 +483,10 @@ def last_changes(table: TableView, key: bytes, range_end: bytes) -> Iterator[byt
 
 def scan_last_changes(table: TableView, start: bytes, stop: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
     """A scan of present rows, merged with the deletions of the keys between them. Each key occurs once."""
-    present = table.scan(start, stop, reverse)
+    current_rows = table.scan(start, stop, reverse)
     deleted = table.scan(b"d" + start[1:], b"e" if stop == b"d" else b"d" + stop[1:], reverse)
     other, deletion = next(deleted, _NO_ROW)
-    for name, row in present:
+    for name, row in current_rows:
         while other and (other[1:] >= name[1:] if reverse else other[1:] <= name[1:]):
             if other[1:] != name[1:]:
                 yield other, deletion

@@ -131,10 +131,10 @@ class Cost:
         else:
             rows = mvcc.current_rows(table, query.key, query.range_end)
         wanted = query.limit if mvcc.is_limited_before_sorting(query) else mvcc.UNLIMITED_ROWS
-        room = self._max_bytes - self.result_bytes
+        bytes_left = self._max_bytes - self.result_bytes
         total = largest = 0
         for row in rows:
-            if limit <= 0 or not self.count_row(row) or (total > room and query.limit <= 0):
+            if limit <= 0 or not self.count_row(row) or (total > bytes_left and query.limit <= 0):
                 break
             limit -= mvcc.row_cost(row)
             if deletes and len(row) > SHORT_KEY_BYTES and not self.count_deletion(mvcc.key_of(row)):

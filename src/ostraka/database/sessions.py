@@ -197,8 +197,8 @@ class Sessions:
 
         Making room would raise the floor above other requests of the client that are still on their way.
         """
-        room = MAX_REPLY_BYTES - MAX_REPLIES - self._by_client[request.client].size
-        if reply is None or len(reply) > max(room, SMALL_REPLY_BYTES):
+        bytes_left = MAX_REPLY_BYTES - MAX_REPLIES - self._by_client[request.client].size
+        if reply is None or len(reply) > max(bytes_left, SMALL_REPLY_BYTES):
             reply = _encode(error_messages.REPLY_DISCARDED)
         self.keep_reply(request, reply, size=1 if len(reply) <= SMALL_REPLY_BYTES else len(reply))
 

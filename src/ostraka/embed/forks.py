@@ -27,7 +27,7 @@ from ostraka.errors import DirectoryInUse
 from ostraka.server.connections.sockets import ALL_ADDRESSES, listening_addresses
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.wal import SEGMENT_NAME
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.transport.peers.dialing import dialed
 
 _inherited: Final[set[Path]] = set()  # The directories whose members were running when this process was forked.
@@ -124,5 +124,5 @@ def _holds_data(descriptor: int, directories: Collection[Path]) -> bool:
     with suppress(OSError):
         path = Path(f"/dev/fd/{descriptor}").readlink()
         is_segment = path.parent in directories and SEGMENT_NAME.match(path.name) is not None
-        return is_segment or any(path.is_relative_to(each / TABLE_DIRECTORY) for each in directories)
+        return is_segment or any(path.is_relative_to(each / STORE_DIRECTORY) for each in directories)
     return False

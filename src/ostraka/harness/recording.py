@@ -305,11 +305,11 @@ class Recorder:
                     pauses.setdefault(name, now)
                 if name in pauses and (is_over or pid is None or not node.is_paused):
                     self.add(trace.Paused(pauses.pop(name), member, now))
-            present = frozenset(self._cluster.cut_links)
-            for kind, links in ((trace.Cut, present - cut), (trace.Healed, cut - present)):
+            current = frozenset(self._cluster.cut_links)
+            for kind, links in ((trace.Cut, current - cut), (trace.Healed, cut - current)):
                 if links:
                     self.add(kind(now, tuple((number(one), number(other)) for one, other in sorted(links))))
-            cut = present
+            cut = current
 
 
 class Recording(Recorder):

@@ -39,20 +39,20 @@ class SettingsCopier:
         """Copy the settings that have changed. The mirror may refuse one for a while, so it is tried again."""
         target = self._target
         async with self._copying:
-            present = await self._source.settings()
-            if present is None or target.status.phase not in CLOSED:
+            current = await self._source.settings()
+            if current is None or target.status.phase not in CLOSED:
                 return
             stored = target.status.source_settings
             known = json.loads(stored) if stored else self._copied
-            copied = dict(present if known is None else known)
+            copied = dict(current if known is None else known)
             defaults = {name: field.default for name, field in OPTIONAL_SETTINGS.items() if name in copied}
             warnings = []
             # `replicas` comes first: only a placed keyspace can have the others.
-            for name in [each for each in {**present, **defaults} if present.get(each) != copied.get(each)]:
-                is_done, lost = await target.copy_setting(target.keyspace, name, present.get(name, defaults.get(name)))
+            for name in [each for each in {**current, **defaults} if current.get(each) != copied.get(each)]:
+                is_done, lost = await target.copy_setting(target.keyspace, name, current.get(name, defaults.get(name)))
                 warnings += lost
                 if is_done:
-                    copied[name] = present.get(name)
+                    copied[name] = current.get(name)
             self._warn(warnings)
             self._copied = copied
             text = json.dumps(copied, sort_keys=True)

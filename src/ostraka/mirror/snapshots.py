@@ -107,8 +107,8 @@ async def download(source: Source) -> SourceSnapshot:
 
 async def load(snapshot: SourceSnapshot, target: Target) -> None:
     """Bring the mirror to the snapshot's state."""
-    present = target.revision
-    deleted = await _deleted_keys(snapshot, target) if present > 1 else []
+    current = target.revision
+    deleted = await _deleted_keys(snapshot, target) if current > 1 else []
     if target.keyspace:
         await target.send(Load([], 0))
     else:
@@ -116,10 +116,10 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     await send_leases(target, snapshot.ttls(), [])
     # Only keys that exist can be deleted as ranges, in steps. So those of a large deletion get a placeholder.
     compacted = snapshot.compact_revision
-    doomed = await asyncio.to_thread(snapshot.deleted_at_compaction) if present < compacted else set()
+    doomed = await asyncio.to_thread(snapshot.deleted_at_compaction) if current < compacted else set()
     added = {key: 0 for key in deleted if key not in doomed}
-    added |= dict.fromkeys(sorted(doomed.difference(deleted)) if present + 1 < compacted else (), 1)
-    pairs = _with_hidden_changes(await snapshot.pairs_after(present), added, present + 1, compacted)
+    added |= dict.fromkeys(sorted(doomed.difference(deleted)) if current + 1 < compacted else (), 1)
+    pairs = _with_hidden_changes(await snapshot.pairs_after(current), added, current + 1, compacted)
     for part in batches(pairs, target):
         await send_changes(target, Load(part, snapshot.compact_revision))
     await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
@@ -178,7 +178,7 @@ def batches(pairs: Iterable[KeyValue], target: Target | None = None, scale: int 
     `scale` multiplies `BATCH_CHANGES`.
     """
 
-    def room() -> int:
+    def byte_limit() -> int:
         return (FIRST_PART_BYTES if target is None else target.part_bytes) - ENCODING_BYTES
 
-    return whole_revisions(pairs, scale * BATCH_CHANGES, room)
+    return whole_revisions(pairs, scale * BATCH_CHANGES, byte_limit)

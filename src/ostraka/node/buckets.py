@@ -299,8 +299,8 @@ class Buckets:
 
     def announce_deletion(self, before: Sequence[Bucket], then: Callable[[], None]) -> None:
         """Call `then` once all members that can be reached know which of these buckets have been deleted."""
-        present = {each.number for each in self.known().buckets}
-        deleted = [each for each in before if each.number not in present]
+        current = {each.number for each in self.known().buckets}
+        deleted = [each for each in before if each.number not in current]
         if self.driver is None or not deleted:
             then()
         else:
@@ -384,15 +384,15 @@ class Buckets:
     def _configure(self, driver: BucketDriver) -> None:
         known = self.known()
         assert known.ring is not None, "the first bucket creates the ring, which is never deleted"
-        present = [each for each in self.everyone() if each not in known.ring.lost]
-        for node in sorted(set(present).difference(self._group.meta.members.everyone())):
+        current = [each for each in self.everyone() if each not in known.ring.lost]
+        for node in sorted(set(current).difference(self._group.meta.members.everyone())):
             self._host.links.need(node)
         version = self._group.query(ReadStatus()).cluster_version
         # Older members can't read the stored deltas of large values.
         settings = Configure(
             known.ring,
             known.buckets,
-            tuple(present),
+            tuple(current),
             Feature.BUCKET_DELTAS.is_in(version),
             Feature.BUCKET_POLLS.is_in(version),
             Feature.BUCKET_LIFETIMES.is_in(version),

@@ -42,10 +42,10 @@ class HostCore:
         disk: Disk,
         store: Store,
         network: Network,
-        dice: Dice,
+        rng: Dice,
         addresses: Mapping[NodeId, str],
         metrics: NodeMetrics,
-        upkeep: FlushPolicy,
+        flush_policy: FlushPolicy,
         largest_row: int,
         say: Callable[[str], None],
         on_failure: Callable[[StorageError], None],
@@ -56,10 +56,10 @@ class HostCore:
         self.store: Final = store
         self.descriptors: Final = store.table(DESCRIPTORS)
         self.network: Final = network
-        self.dice: Final = dice
+        self.rng: Final = rng
         self.initial_addresses: Final = addresses
         self.metrics: Final = metrics
-        self.upkeep: Final = upkeep
+        self.flush_policy: Final = flush_policy
         self.largest_row: Final = largest_row
         self.say: Final = say
         self.timeline: Final = Timeline()
@@ -70,8 +70,8 @@ class HostCore:
         self.backlogs: Final = Backlogs()
         self.room: Callable[[], int | None] = lambda: None  # The bytes by which the groups' `live_size` may still grow.
         # The free bytes that retained segments may take. Negative: the disk is nearly full.
-        self.disk_room: Callable[[], int] = lambda: sys.maxsize
-        self.table_free: Callable[[], int] = lambda: sys.maxsize  # The free bytes of the table's volume.
+        self.free_disk_bytes: Callable[[], int] = lambda: sys.maxsize
+        self.store_free: Callable[[], int] = lambda: sys.maxsize  # The free bytes of the table's volume.
         self.disk_margin = 0  # A volume with fewer free bytes is nearly full.
         self.row_cache_scale = 1.0  # The factor for the cached rows of the default group and of the buckets.
         self.task_keys: Final[set[object]] = set()  # See `tasks.runner.spawn`.

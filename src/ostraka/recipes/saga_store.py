@@ -45,7 +45,7 @@ from ostraka.recipes.base import (
 from ostraka.recipes.saga_records import RECORDS, RUNNING, Progress, decode, encode
 from ostraka.transport import clocks
 
-FAILURE_ROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
+FAILURE_HEADROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
 
 
 class Busy(Exception):
@@ -82,7 +82,7 @@ class StoredRun:
         self.revision = 0  # The revision of the record; 0: there is none yet.
         self._own_changes: Final[set[str]] = set()  # The `change` of each record that this process has sent.
         # Only the server knows its limit. A request that reads from `key` up to here leaves room for later saves.
-        self._padded_end: Final = key.encode() + bytes(FAILURE_ROOM + 2 * len(lock.name) + 200)
+        self._padded_end: Final = key.encode() + bytes(FAILURE_HEADROOM + 2 * len(lock.name) + 200)
 
     async def load(self) -> bool:
         """Read the record. Returns False if there is none."""
@@ -168,7 +168,7 @@ class StoredRun:
             CreateRevision(self.lock.key) == self.lock.token, ModRevision(self.key) == self.revision
         )
         if has_grown:  # Only the server knows its limit.
-            txn = txn.when(Value(self.lock.key) != bytes(FAILURE_ROOM))
+            txn = txn.when(Value(self.lock.key) != bytes(FAILURE_HEADROOM))
         ttl = self._keep_finished if progress.is_finished else None
 
         async def commit_with(leases: Mapping[int, int]) -> TxnResult:

@@ -113,11 +113,11 @@ class DueTimes(msgspec.Struct, frozen=True):
         """The due times if this schedule applies from now on."""
         if not self.periods:
             return DueTimes((Period(schedule, now),))
-        *earlier, present = self.periods
-        if present.schedule == schedule:
+        *earlier, current = self.periods
+        if current.schedule == schedule:
             return self
-        now = max(now, present.after)  # Otherwise a slow clock would repeat a time that has run.
-        return _without_empty([*earlier, replace(present, until=now), Period(schedule, now)])
+        now = max(now, current.after)  # Otherwise a slow clock would repeat a time that has run.
+        return _without_empty([*earlier, replace(current, until=now), Period(schedule, now)])
 
     def last_until(self, now: datetime) -> datetime:
         """The last due time up to now. The first one must not be later."""

@@ -47,7 +47,7 @@ MIN_STORED = 8 << 20
 """Minimum size in bytes of a keyspace whose ranges are moved because of their size."""
 FILLED_SHARE: Final = 0.6
 """A group that had no range gets ranges until it stores this share of the average."""
-MAX_ROOM_SHARE: Final = 0.5
+MAX_SPACE_SHARE: Final = 0.5
 """The part of a node's room that a copy may take. The source frees nothing for minutes, and writers need room, too."""
 MIN_WRITTEN: Final = 1 << 20
 """Minimum number of bytes written between two decisions. Below it, no range is moved."""
@@ -57,7 +57,7 @@ MAX_RANGES_PER_GROUP: Final = 64
 """Average number of ranges in a data group above which neighbouring ranges without writes are merged."""
 TOLERANCE: Final = 1.25
 """Maximum ratio between the loads of the most and the least loaded group. Above it, a range is moved."""
-LARGE_ROOM_SHARE: Final = 0.25
+LARGE_SPACE_SHARE: Final = 0.25
 """A group needs room once it has this share of its fullest node's free space. A later move might not end in time."""
 LARGE_GROUP_BYTES = 32 << 30
 """It also needs room at this size, since rebuilding one of its replicas then takes half an hour or more."""
@@ -68,12 +68,12 @@ class Spreading(Enum):
 
     ALWAYS = auto()  # The operator has asked for it.
     NEVER = auto()  # All groups are on the same nodes.
-    FOR_ROOM = auto()
+    FOR_SPACE = auto()
 
-    def allows(self, size: int, room: float) -> bool:
+    def allows(self, size: int, free_bytes: float) -> bool:
         """True if a group with this size and this room is a reason to balance its keyspace."""
-        if self is Spreading.FOR_ROOM:
-            return size >= min(LARGE_ROOM_SHARE * room, LARGE_GROUP_BYTES)
+        if self is Spreading.FOR_SPACE:
+            return size >= min(LARGE_SPACE_SHARE * free_bytes, LARGE_GROUP_BYTES)
         return self is Spreading.ALWAYS
 
 
@@ -113,7 +113,7 @@ class Balancer:
     def __init__(self, ledger: GroupId) -> None:
         self._ledger: Final = ledger
         self.spreading = Spreading.ALWAYS
-        self.reported_room: Callable[[GroupId], float] = lambda group: inf  # That of the group's fullest node.
+        self.reported_free_bytes: Callable[[GroupId], float] = lambda group: inf  # That of the group's fullest node.
         self._rounds = 0
         self._written: Counter[bytes] = Counter()  # Bytes written to each range since its last split, by its first key.
         self._filling: set[GroupId] = set()  # Groups that had no range, and have less than their share.
@@ -134,8 +134,8 @@ class Balancer:
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
         by_group = dict(zip(data, loads, strict=True))
         sizes = {group: load.size for group, load in by_group.items()}
-        rooms = {group: self._room(group, load) for group, load in by_group.items()}
-        if not any(self.spreading.allows(sizes[group], rooms[group]) for group in sorted(owners)):
+        free_bytes = {group: self._room(group, load) for group, load in by_group.items()}
+        if not any(self.spreading.allows(sizes[group], free_bytes[group]) for group in sorted(owners)):
             return
         samples = sorted([sample for load in loads for sample in load.written])
         starts = [owned.start for owned in ranges]
@@ -144,7 +144,9 @@ class Balancer:
         samples = sorted(samples + [sample for load in loads for sample in load.read])
         self._written = still_stored(ranges, self._written, sizes)
         earlier, self._earlier = self._earlier, [key for key, _ in samples]
-        targets = sorted(data, key=lambda group: -rooms[group])  # Of groups with the same load, the first is chosen.
+        targets = sorted(
+            data, key=lambda group: -free_bytes[group]
+        )  # Of groups with the same load, the first is chosen.
         while targets:
             command = next_change(ranges, data, samples, self._written, earlier, sizes, targets)
             if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
@@ -153,13 +155,13 @@ class Balancer:
                 if command is not None:
                     yield from self._change(ranges, command)
                 return
-            if (yield from self._move(ranges, command, samples, MAX_ROOM_SHARE * rooms[command.to])):
+            if (yield from self._move(ranges, command, samples, MAX_SPACE_SHARE * free_bytes[command.to])):
                 return
             targets.remove(command.to)  # It stays the least loaded group, and would block the moves to all others.
 
     def _room(self, group: GroupId, load: GroupLoad) -> float:
         """The bytes that each node of a group can still take."""
-        return min(self.reported_room(group), inf if load.room is None else load.room)
+        return min(self.reported_free_bytes(group), inf if load.room is None else load.room)
 
     def _change(self, ranges: Sequence[OwnedRange], command: Command) -> Work[None]:
         if isinstance(command, Split):

@@ -68,7 +68,7 @@ class Coordinator:
         ledger: GroupId,
         data: Sequence[GroupId],
         node: NodeId,
-        life: int,
+        incarnation: int,
         version: Callable[[], int] = lambda: COMMAND_VERSION,
         memory: ReadMemory | None = None,
         now: Callable[[], Instant] = lambda: 0,
@@ -76,7 +76,7 @@ class Coordinator:
         """`life`: a new random number at each start of the node. `version`: the cluster's command version."""
         self.ledger: Final = ledger
         self.data = tuple(data)  # The groups that this node knows. The ledger may know more, or fewer.
-        self.attempts: Final = Attempts(ledger, node, life, version, now)
+        self.attempts: Final = Attempts(ledger, node, incarnation, version, now)
         self.leases: Final = Leases(ledger, self.attempts.run_on_terms, self.attempts.knows)
         self._memory: Final = memory or ReadMemory()
         self._executor: Final = Executor(ledger, self.attempts, self.leases, self._memory)

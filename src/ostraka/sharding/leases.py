@@ -225,7 +225,7 @@ class Leases:
         )
         return Terms(leases, sizes=tuple(sizes.items()), spans=spans)
 
-    def find_room(self, terms: Terms) -> Work[bool]:
+    def find_capacity(self, terms: Terms) -> Work[bool]:
         """Count the keys of the leases that the ledger takes for full. False: one of them really is."""
         for lease, size in terms.sizes:
             while lease in self._counting:

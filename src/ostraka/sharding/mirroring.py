@@ -143,7 +143,7 @@ def _refusal(changes: WithDeletions, progress: MirrorProgress) -> Failure | None
 def _versions_refusal(coordinator: Coordinator, pairs: list[KeyValue], revision: Timestamp) -> Work[Failure | None]:
     """Refuse changes that don't continue the keys at this revision, as those of a restored source."""
     snapshot = yield from snapshot_since(coordinator.ledger, revision)
-    present: dict[bytes, KeyValue] = {}
+    current: dict[bytes, KeyValue] = {}
     owned: dict[GroupId, list[bytes]] = {}
     for key in sorted({pair.key for pair in pairs}):
         owned.setdefault(owner_of(snapshot.ranges, key, revision), []).append(key)
@@ -156,8 +156,8 @@ def _versions_refusal(coordinator: Coordinator, pairs: list[KeyValue], revision:
                     return steps.SUPERSEDED if done == COMPACTED else done
                 found = done.kvs
             if found:
-                present[key] = found[0]
-    return None if continues_versions(pairs, present.get) else steps.OTHER_HISTORY
+                current[key] = found[0]
+    return None if continues_versions(pairs, current.get) else steps.OTHER_HISTORY
 
 
 def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, version: int) -> Work[Failure | None]:

@@ -66,10 +66,10 @@ class Retries:
 class Queuing:
     """The ids, ages and turns of one coordinator's attempts."""
 
-    def __init__(self, ledger: GroupId, node: NodeId, life: int, knows: Callable[[Feature], bool]) -> None:
+    def __init__(self, ledger: GroupId, node: NodeId, incarnation: int, knows: Callable[[Feature], bool]) -> None:
         self._ledger: Final = ledger
         self._node: Final = node
-        self._life: Final = life
+        self._life: Final = incarnation
         self._knows: Final = knows
         self._attempts = 0
         self._arrivals = 0  # A Lamport clock: see `Age`.

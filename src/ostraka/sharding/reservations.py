@@ -132,5 +132,5 @@ def commit_and_end(ledger: GroupId, request: bytes, commit: Work[Committed]) -> 
 
 
 def _txn_id(start: Timestamp, request: bytes) -> TxnId:
-    life, number = _numbers(request)
-    return TxnId(start, RESERVER, life >> 1, number >> 1)  # Commands have integers below 2^63.
+    incarnation, number = _numbers(request)
+    return TxnId(start, RESERVER, incarnation >> 1, number >> 1)  # Commands have integers below 2^63.

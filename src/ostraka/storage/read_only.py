@@ -63,7 +63,7 @@ class ReadOnlyStore(RocksReader):
         """Always None, because only a writable store creates an index."""
         return None
 
-    def has_spare_room(self) -> bool:
+    def has_spare_space(self) -> bool:
         return False
 
     def draining_cache(self) -> AbstractContextManager[None]:

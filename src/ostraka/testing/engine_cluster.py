@@ -174,7 +174,7 @@ class EngineCluster:
         return wanted
 
     def wake_later(self, member: EngineMember) -> None:
-        engine, life = member.engine, member.life
+        engine, incarnation = member.engine, member.life
         deadline = engine.deadline
         if not member.inbox and deadline is None:
             return
@@ -184,14 +184,14 @@ class EngineCluster:
         member.turn_at = when
 
         def act() -> None:
-            if member.engine is engine and member.life == life and member.turn_at == when:
+            if member.engine is engine and member.life == incarnation and member.turn_at == when:
                 member.inbox = member.inbox or [events.Wake()]
                 self.turn(member)
 
         self.later(when - self.now, act)
 
-    def happens(self, member: EngineMember, life: int, event: events.Event) -> None:
-        if member.engine is not None and member.life == life:
+    def happens(self, member: EngineMember, incarnation: int, event: events.Event) -> None:
+        if member.engine is not None and member.life == incarnation:
             member.inbox.append(event)
             self.wake_later(member)
 
@@ -201,10 +201,10 @@ class EngineCluster:
         match effect:
             case effects.Save():
                 member.saving.append(effect)
-                life = member.life
+                incarnation = member.life
                 slowest = self.faults.slowest_save * MILLISECOND
                 delay = self.random.randint(0, slowest) if slowest else 0
-                self.later(delay, lambda: self.saved(member, life, effect.token))
+                self.later(delay, lambda: self.saved(member, incarnation, effect.token))
             case effects.Send():
                 assert member.id not in effect.to and len(effect.to) > 0
                 if effect.after <= member.now_saved:
@@ -246,8 +246,8 @@ class EngineCluster:
             case _:
                 raise AssertionError(f"{effect} is not expected")
 
-    def saved(self, member: EngineMember, life: int, token: int) -> None:
-        if member.engine is None or member.life != life or token <= member.now_saved:
+    def saved(self, member: EngineMember, incarnation: int, token: int) -> None:
+        if member.engine is None or member.life != incarnation or token <= member.now_saved:
             return
         while member.saving and member.saving[0].token <= token:
             member.disk += member.saving.pop(0).records
@@ -258,7 +258,7 @@ class EngineCluster:
                 self.transmit(member, send)
             else:
                 member.sends.append(send)
-        self.happens(member, life, events.Saved(token))
+        self.happens(member, incarnation, events.Saved(token))
 
     def transmit(self, member: EngineMember, send: effects.Send) -> None:
         data = self.encode(send.message)
@@ -325,7 +325,7 @@ class EngineCluster:
         Each must see all requests that were acknowledged to any client before it began.
         """
         waiting, member.reads = member.reads, []
-        for index, token, life in waiting:
+        for index, token, incarnation in waiting:
             if member.state[0].index >= index:
                 assert len(member.state[1]) >= self.floor[token], (
                     f"read {token} at n{member.id} misses acknowledged requests: "
@@ -333,11 +333,11 @@ class EngineCluster:
                 )
                 self.end(token, "ReadAt")
             else:
-                member.reads.append((index, token, life))
+                member.reads.append((index, token, incarnation))
 
     def load(self, member: EngineMember, effect: effects.Load) -> None:
         """Read the entries that are on the disk when the read is executed: none, if they were compacted."""
-        life = member.life
+        incarnation = member.life
 
         def act() -> None:
             stored = {record.mark(): record.entry for record in member.disk if hasattr(record, "entry")}
@@ -347,32 +347,32 @@ class EngineCluster:
                 if sum(entry.size() for entry in found) >= effect.size:
                     break
             self.seen.add("entries loaded")
-            self.happens(member, life, events.Loaded(effect.token, tuple(found)))
+            self.happens(member, incarnation, events.Loaded(effect.token, tuple(found)))
 
         self.later(self.random.randint(0, 10) * MILLISECOND, act)
 
     def fetch(self, member: EngineMember, fetch: effects.FetchSnapshot) -> None:
-        life, meta = member.life, fetch.meta
+        incarnation, meta = member.life, fetch.meta
 
         def act() -> None:
             state = self.members[fetch.sources[0]].held.get(meta)
             if state is not None and (fetch.sources[0], member.id) in self.cut:
                 state = None
-            if member.life == life and member.engine is not None:
+            if member.life == incarnation and member.engine is not None:
                 member.fetched = state
-                self.happens(member, life, events.SnapshotFetched(meta, state is not None))
+                self.happens(member, incarnation, events.SnapshotFetched(meta, state is not None))
 
         self.later(self.random.randint(0, 30) * MILLISECOND, act)
 
     def install(self, member: EngineMember, effect: effects.InstallSnapshot) -> None:
-        life, state = member.life, member.fetched
+        incarnation, state = member.life, member.fetched
         assert state is not None and state[0] == effect.meta
 
         def act() -> None:
-            if member.life == life and member.engine is not None:
+            if member.life == incarnation and member.engine is not None:
                 member.state = member.durable = state
                 self.seen.add("a snapshot installed")
-                self.happens(member, life, events.SnapshotInstalled(effect.meta))
+                self.happens(member, incarnation, events.SnapshotInstalled(effect.meta))
                 self.answer_reads(member)
 
         self.later(self.random.randint(0, 10) * MILLISECOND, act)

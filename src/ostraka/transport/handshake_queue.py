@@ -40,7 +40,7 @@ class HandshakeQueue:
     def __init__(self, loop: asyncio.AbstractEventLoop, report: Callable[[str], None]) -> None:
         self._loop: Final = loop
         self._report: Final = report
-        self._further_steps: Final[deque[Step]] = deque()
+        self._later_steps: Final[deque[Step]] = deque()
         self._first_steps: Final[OrderedDict[str, OrderedDict[Step, None]]] = OrderedDict()  # By address.
         self._overloaded_until = 0.0
         self._is_due = False  # True if `_run_steps` will be called, or is running.
@@ -51,9 +51,9 @@ class HandshakeQueue:
         self._first_steps.setdefault(address, OrderedDict())[step] = None
         self._schedule()
 
-    def add_further(self, step: Step) -> None:
+    def add_later_step(self, step: Step) -> None:
         """Queue a step of a handshake that has begun."""
-        self._further_steps.append(step)
+        self._later_steps.append(step)
         self._schedule()
 
     def note_departure(self) -> None:
@@ -89,7 +89,7 @@ class HandshakeQueue:
                 if clocks.monotonic() >= deadline:
                     break
         finally:
-            self._is_due = bool(self._further_steps or self._first_steps)
+            self._is_due = bool(self._later_steps or self._first_steps)
             if self._is_due:
                 self._loop.call_soon(self._run_steps)
         if self._is_due and clocks.monotonic() >= self._report_at:
@@ -97,8 +97,8 @@ class HandshakeQueue:
             self._report(BEHIND)
 
     def _take_next(self) -> Step | None:
-        if self._further_steps:
-            return self._further_steps.popleft()
+        if self._later_steps:
+            return self._later_steps.popleft()
         if not self._first_steps:
             return None
         newest_first = self._is_overloaded()

@@ -76,7 +76,7 @@ class TlsAcceptor:
 
     async def _accept(self) -> None:
         while True:
-            await self._wait_for_room()
+            await self._wait_for_capacity()
             try:
                 sock, address = self._socket.accept()
             except BlockingIOError:
@@ -97,7 +97,7 @@ class TlsAcceptor:
         del self.handshakes[handshake]
         self._one_ended.set()
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         """Wait until there are fewer handshakes than the limit. A usual handshake takes milliseconds."""
         while len(self.handshakes) >= self._max_handshakes:
             oldest, began = next(iter(self.handshakes.items()))

@@ -66,7 +66,7 @@ class TlsHandshake(asyncio.Protocol):
         else:
             # The end of the connection must not overtake this input, which may tell why the caller refuses us.
             self._transport.pause_reading()
-            self._queue.add_further(self._step)
+            self._queue.add_later_step(self._step)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._queue.discard_first(self._caller, self._step)

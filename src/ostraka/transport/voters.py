@@ -71,7 +71,7 @@ class Voters(NamedTuple):
             # A plain list may lack a key, or have further ones. All other steps may pass through retired keys.
             is_from_list = voters is self and not self.is_from_bootstrap
             if len(signers - {None}) > (voters.faulty if is_from_list else 2 * voters.faulty):
-                present = frozenset([key for node, key in meta.members.keys if node in meta.members.voters])
-                learners = frozenset([key for _, key in meta.members.keys]) - present
-                voters = self._replace(since=meta.index, keys=present, learners=learners)
+                current = frozenset([key for node, key in meta.members.keys if node in meta.members.voters])
+                learners = frozenset([key for _, key in meta.members.keys]) - current
+                voters = self._replace(since=meta.index, keys=current, learners=learners)
         return voters

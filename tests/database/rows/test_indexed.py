@@ -179,7 +179,7 @@ def test_a_completed_index_empties_the_cache_of_rows_once(cached: IndexedHistory
 def test_an_index_is_filled_only_with_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     history.create([*KEYS, *OTHER_KEYS])
     with monkeypatch.context() as full:
-        full.setattr(history.store, "has_spare_room", lambda: False)
+        full.setattr(history.store, "has_spare_space", lambda: False)
         history.change(OTHER_KEYS, b"")
         assert history.has_index() and not history.table._strategy._is_filling
         assert history.table.summary(b"c1") == history.rows[b"c1"]
@@ -407,7 +407,7 @@ def test_a_commit_refreshes_a_limited_number_of_bytes(history: IndexedHistory, m
 
 def test_nothing_is_refreshed_without_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     history.outdate()
-    monkeypatch.setattr(history.store, "has_spare_room", lambda: False)
+    monkeypatch.setattr(history.store, "has_spare_space", lambda: False)
     history.scan_copies()
     history.table.commit()
     assert history.outdated() == KEYS and not history.table._strategy._refreshed
@@ -643,4 +643,4 @@ def test_spare_room_depends_on_the_size_of_the_disk(
 ) -> None:
     with closing(RocksStore(tmp_path, lambda callback: None)) as store:
         monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(total=160 << 20, free=free_mib << 20))
-        assert store.has_spare_room() == has_room
+        assert store.has_spare_space() == has_room

@@ -12,8 +12,8 @@ from ostraka.database.cluster.settings import set_leader_zones
 from ostraka.database.digest import TrackedTable
 from ostraka.model.placement import MAX_GROUPS, ReplicaState
 from ostraka.node.placement.findings import missing_replicas, problems
-from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview, present_nodes
-from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, obstacles, plan
+from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview, current_nodes
+from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, blockers, first_nodes, plan
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.seeds import share
 
@@ -57,7 +57,7 @@ class Catalog:
 
     def overview(self):
         views, counts, placements = {}, self.counts, placement.known(self.table.table)
-        for node in present_nodes(nodes.known(self.table.table)):
+        for node in current_nodes(nodes.known(self.table.table)):
             size = counts[node.id] * self.size
             room = max(self.capacity.get(node.id, 1 << 50) - size, 0)
             views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, room)
@@ -274,16 +274,16 @@ def test_the_limit_of_groups_applies_to_each_node():
 
 @pytest.mark.parametrize("seed", range(share(25)))
 def test_all_movement_ends_with_all_replicas_after_any_changes(seed):
-    dice = Random(seed)
-    catalog = Catalog(dice.choices("abc", k=dice.randint(1, 8)), dice.choice((1, GROWTH_BYTES)))
+    rng = Random(seed)
+    catalog = Catalog(rng.choices("abc", k=rng.randint(1, 8)), rng.choice((1, GROWTH_BYTES)))
     for name in "xyz":
-        catalog.create(dice.randint(1, 6), dice.choice((1, 3, 3, 5)), name)
+        catalog.create(rng.randint(1, 6), rng.choice((1, 3, 3, 5)), name)
         catalog.settle()
-        catalog.join(dice.choices("abcd", k=dice.randint(1, 3)))
+        catalog.join(rng.choices("abcd", k=rng.randint(1, 3)))
         catalog.plan()
-        catalog.set_state(dice.choice([*catalog.zones]), c.NodeState.DRAINING)
-        keyspaces.set_replicas(catalog.table, c.SetReplicas("x", dice.randint(1, 5), ()))
-        set_leader_zones(catalog.table, c.SetLeaderZones("y", tuple(dice.sample("abc", seed % 3))))
+        catalog.set_state(rng.choice([*catalog.zones]), c.NodeState.DRAINING)
+        keyspaces.set_replicas(catalog.table, c.SetReplicas("x", rng.randint(1, 5), ()))
+        set_leader_zones(catalog.table, c.SetLeaderZones("y", tuple(rng.sample("abc", seed % 3))))
     catalog.join("abcd")
     catalog.settle()
     overview = catalog.overview()
@@ -332,9 +332,9 @@ def test_a_node_without_room_gets_no_puts_while_its_groups_depend_on_it(zones, r
 def test_a_drain_that_reaches_the_limit_of_groups_names_it():
     catalog = Catalog("aa").create(MAX_GROUPS, 1)
     catalog.set_state(1, c.NodeState.DRAINING)
-    assert not obstacles(catalog.overview(), [1])
+    assert not blockers(catalog.overview(), [1])
     catalog.settle()
-    assert catalog.counts[1] == 1 and "n2 has the maximum of 64 groups" in obstacles(catalog.overview(), [1])[1]
+    assert catalog.counts[1] == 1 and "n2 has the maximum of 64 groups" in blockers(catalog.overview(), [1])[1]
 
 
 def test_a_canceled_move_between_processes_leaves_one_replica_on_their_machine():

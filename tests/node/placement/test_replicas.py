@@ -15,7 +15,7 @@ from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems
 from ostraka.node.snapshots import group_snapshots
 from ostraka.server.tasks.member_lifecycle import was_removed
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.transport.peers import wire
 from tests.node.placement.reported_space import report_space
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
@@ -129,7 +129,7 @@ def test_a_node_that_lost_its_table_does_not_open_a_deleted_replica(by_hand):
     cluster.wait(1)
     down = cluster.kill(1)
     down.lose_table()
-    (old / TABLE_DIRECTORY).rename(down.data / TABLE_DIRECTORY)
+    (old / STORE_DIRECTORY).rename(down.data / STORE_DIRECTORY)
     node = cluster.start(1)
     assert GROUP not in node.host.groups
     cluster.until(lambda: node.keyspaces.get("orders"))

@@ -21,7 +21,7 @@ def without_compactions(*arguments, **settings):
 
 
 rocks_store.tuned = without_compactions
-live_data.DELETIONS_PER_COUNT = 0
+live_data.TOMBSTONES_PER_COUNT = 0
 DiskSpaceMonitor._return_space = lambda monitor, compacted: None
 
 if __name__ == "__main__":

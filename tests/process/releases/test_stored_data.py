@@ -25,7 +25,7 @@ from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import FORMAT, INDEX_FORMAT, NEWEST_FORMAT, RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.process.conftest import COMMAND, STEADY
 from tests.process.formats import has_newest_format
 from tests.process.recorder import until
@@ -128,7 +128,7 @@ def test_a_replicated_object_of_an_earlier_version_continues(release: str, tmp_p
 
 def open_table(version: str, directory: Path) -> closing[ReadOnlyStore]:
     """Open a copy of this version's table."""
-    return closing(ReadOnlyStore(shutil.copytree(stored_by(version) / "raft" / "data" / TABLE_DIRECTORY, directory)))
+    return closing(ReadOnlyStore(shutil.copytree(stored_by(version) / "raft" / "data" / STORE_DIRECTORY, directory)))
 
 
 def test_each_table_format_is_stored(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_the_history_survives_the_change_of_the_table_format(was_interrupted: bo
         node = cluster.nodes[0]
         shutil.copytree(stored_by("5ef2a39") / "raft" / "data", node.data)
         if was_interrupted:
-            with closing(RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)) as store:
+            with closing(RocksStore(node.data / STORE_DIRECTORY, lambda callback: None)) as store:
                 store._families.begin_history()
         cluster.start()
         until(lambda: has_newest_format(node), "the table has the newest format", cluster)

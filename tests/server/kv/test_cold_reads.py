@@ -71,11 +71,11 @@ def test_other_calls_pass_a_read_from_the_disk(world, usage, method, ask, loads,
     assert value * 2000 in cold[0].body
 
 
-@pytest.mark.parametrize(("further_key", "mapped"), [(b"cold", []), (b"hot", [b"hot"])])
-def test_a_mapped_range_leaves_out_keys_from_the_disk(world, usage, further_key, mapped):
+@pytest.mark.parametrize(("additional_key", "mapped"), [(b"cold", []), (b"hot", [b"hot"])])
+def test_a_mapped_range_leaves_out_keys_from_the_disk(world, usage, additional_key, mapped):
     usage.ru_inblock += 1
     empty = get(b"y", range_end=b"x")  # Any other range would load the block of `cold`.
-    outcomes = world.call(KV + "Range", empty, **dict(mapping_metadata(b"", further_key)))
+    outcomes = world.call(KV + "Range", empty, **dict(mapping_metadata(b"", additional_key)))
     world.settle()
     assert outcomes[0].status == 0
     assert [pair.key for pair in mapped_pairs(etcd.RangeResponse.FromString(outcomes[0].body))] == mapped

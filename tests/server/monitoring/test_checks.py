@@ -73,7 +73,7 @@ def test_a_nearly_full_disk_or_quota(monkeypatch):
 
 def test_a_disk_without_room_for_a_snapshot():
     node, status = Checked(volume=20 * GIB), SimpleNamespace(id=1, members=Members((1, 2, 3)))
-    node.host.table_free, node.host.disk_margin = lambda: 9 * GIB, 0
+    node.host.store_free, node.host.disk_margin = lambda: 9 * GIB, 0
     node.host.groups[1] = SimpleNamespace(live_size=lambda: node.size, status=lambda: status)
     assert not node.found(size=8 * GIB) and "no room for a snapshot" in node.found(size=10 * GIB)
     assert not node.found(size=5 * GIB, disk_headroom=3 * GIB), "only the volume of the log is small"

@@ -28,7 +28,7 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership.bootstrap import JoinInfo
 from ostraka.server.process.resources import connections_allowed, raise_file_limit
 from ostraka.server.process.server import Server, full_disk_advice
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.peers import wire
 from tests.server.ports import TEST_TIMEOUT, Grpc, Port
@@ -41,7 +41,7 @@ pytestmark = pytest.mark.real("the threads, files and limits of a real process")
 @pytest.mark.medium
 async def test_the_process_raises_its_limit_of_open_files(tmp_path):
     config = configuration(tmp_path)
-    write_many_files(config.data_dir / TABLE_DIRECTORY, 100)
+    write_many_files(config.data_dir / STORE_DIRECTORY, 100)
     with few_files(80):
         Server(asyncio.get_running_loop(), config).close()
 
@@ -197,7 +197,7 @@ async def test_clients_are_served_only_once_there_is_a_state(tmp_path, monkeypat
         await flushed
     async with Run(config) as run:
         assert run.server.member.ready, "the state may be old"
-    shutil.rmtree(config.data_dir / TABLE_DIRECTORY)
+    shutil.rmtree(config.data_dir / STORE_DIRECTORY)
     async with Run(config) as run:
         assert not run.server.member.ready
         assert (await answer(config)).status == 0 and run.server.member.ready

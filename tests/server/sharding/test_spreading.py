@@ -119,4 +119,4 @@ def test_a_held_cluster_stores_no_new_setting(cluster, monkeypatch):
     ("size", "room", "is_allowed"), [(10, 40, True), (10, 41, False), (31, 1000, False), (32, 1000, True)]
 )
 def test_a_group_needs_room_at_a_quarter_of_the_free_space_or_at_the_largest_size(size, room, is_allowed):
-    assert balancing.Spreading.FOR_ROOM.allows(size << 30, room << 30) == is_allowed
+    assert balancing.Spreading.FOR_SPACE.allows(size << 30, room << 30) == is_allowed

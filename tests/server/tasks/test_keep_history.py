@@ -10,7 +10,7 @@ import pytest
 from ostraka.embed import Node
 from ostraka.errors import Compacted, Corruption, NoSpace
 from ostraka.files import directory_size
-from ostraka.server.monitoring.needed_room import largest_snapshot, snapshot_room
+from ostraka.server.monitoring.needed_space import largest_snapshot, snapshot_headroom
 from ostraka.server.process.config import DAY, Retention
 from ostraka.transport.keys import make_keys
 from tests.seeds import long_search
@@ -193,10 +193,10 @@ def test_a_program_that_runs_for_a_moment_each_day_loses_old_history(tmp_path):
 
 def write_on_a_small_disk(cluster, client, keys, megabytes):
     """The first member has 100 MiB for its table, and gets 1 MiB a second. Yields each put's revision."""
-    dice, node = Random(0), cluster.nodes[0]
+    rng, node = Random(0), cluster.nodes[0]
     for number in range(2 * megabytes):
         node.machine.free_bytes = 100 * MIB - directory_size(node.data / "table")
-        yield client.put(f"{number % keys}", dice.randbytes(MIB // 2)).revision
+        yield client.put(f"{number % keys}", rng.randbytes(MIB // 2)).revision
         time.sleep(0.5)
 
 
@@ -213,7 +213,7 @@ def test_overwrites_leave_room_for_a_snapshot(cluster, keyspace):
     revisions = []
     for revision in write_on_a_small_disk(cluster, client, keys=40, megabytes=52):
         revisions.append(revision)
-        assert node.call(snapshot_room, member) > node.call(largest_snapshot, member)
+        assert node.call(snapshot_headroom, member) > node.call(largest_snapshot, member)
     assert has(client, revisions[-11]) and not has(client, revisions[0])
     assert "so that a lagging node has room" in cluster.run("events")
 
@@ -236,7 +236,7 @@ def test_no_history_goes_for_a_snapshot_that_would_not_fit_anyway(cluster):
     client, member = cluster.client(), node.server.member
     list(write_on_a_small_disk(cluster, client, keys=80, megabytes=47))
     assert "so that a lagging node has room" not in cluster.run("events")  # The guard against a full disk may compact.
-    assert node.call(snapshot_room, member) < node.call(largest_snapshot, member)
+    assert node.call(snapshot_headroom, member) < node.call(largest_snapshot, member)
 
 
 @long_search
@@ -269,8 +269,8 @@ def write_history(cluster, size, keys, *flags, megabytes=24):
     for number in range(size):
         cluster.platform.world.machine(cluster.platform.place(number + 1)[0]).disk_bytes = 128 * MIB
     cluster.found(size, *flags)
-    client, dice = cluster.client(), Random(0)
-    revisions = [client.put(f"{number % keys}", dice.randbytes(MIB // 2)).revision for number in range(2 * megabytes)]
+    client, rng = cluster.client(), Random(0)
+    revisions = [client.put(f"{number % keys}", rng.randbytes(MIB // 2)).revision for number in range(2 * megabytes)]
     cluster.run("defrag")
     time.sleep(6)
     return revisions

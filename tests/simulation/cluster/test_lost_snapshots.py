@@ -57,7 +57,7 @@ class LostSnapshot(Fault):
     def lose_table(self, world: World) -> None:
         world.counts[LOSS] += 1
         world.damage_limits.record(VICTIM, Damage.TABLE)
-        world.members[VICTIM].table_is_damaged = True
+        world.members[VICTIM].store_is_damaged = True
         world.crash(VICTIM)
         world.members[VICTIM].disk.resume()
 

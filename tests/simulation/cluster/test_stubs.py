@@ -46,7 +46,7 @@ def test_a_member_of_the_other_layout_agrees_after_a_snapshot(engine, keyspace, 
             await asyncio.sleep(10)
             world.damage_limits.record(nodes, Damage.TABLE)
             last.crash()
-            last.table_is_damaged = True
+            last.store_is_damaged = True
             world.boot(nodes)
             await asyncio.sleep(5)
             await client.put("a", bytes(3000))
@@ -58,7 +58,7 @@ def test_a_member_of_the_other_layout_agrees_after_a_snapshot(engine, keyspace, 
         world.boot(node)
     world.run_for(5 * SECOND)
     ended = []
-    ClientProcess(world, world.dice("client"), world.workload._ports.get).start(program(), ended.append)
+    ClientProcess(world, world.rng("client"), world.workload._ports.get).start(program(), ended.append)
     assert world.run_until(lambda: ended, 100 * SECOND) and ended == [None]
     assert last.host.metrics.snapshots_installed
     # A snapshot keeps the layout of its source, unless it is certified. One key was written after it.

@@ -153,7 +153,7 @@ def put_values(client: Client, bucket: str, pairs: Iterator[Any], is_root: bool 
             yield len(list(threads.map(put, batch)))
 
 
-def _operations(value: Any, room: int) -> Iterator[Any]:
+def _operations(value: Any, max_bytes: int) -> Iterator[Any]:
     """The operations that create a value. Each has at most `room` bytes, or only one element, sibling or field."""
     match value.type.rpartition("-")[2]:
         case "counter":
@@ -161,31 +161,31 @@ def _operations(value: Any, room: int) -> Iterator[Any]:
         case "flag":
             yield etcd.BucketOperation(set_flag=value.flag)
         case "set":
-            for batch in _batches([(each, each, len(each)) for each in value.elements], room):
+            for batch in _batches([(each, each, len(each)) for each in value.elements], max_bytes):
                 yield etcd.BucketOperation(change_set=etcd.BucketSetChange(add=batch))
         case "register":
             for sibling in value.siblings:  # Without a context, none replaces another one.
                 yield etcd.BucketOperation(assign=sibling)
         case _:
-            for batch in _batches(_field_changes(value, room), room):
+            for batch in _batches(_field_changes(value, max_bytes), max_bytes):
                 yield etcd.BucketOperation(change_map=etcd.BucketMapChange(update=batch))
 
 
-def _field_changes(value: Any, room: int) -> Iterator[tuple[Any, Any, int]]:
+def _field_changes(value: Any, max_bytes: int) -> Iterator[tuple[Any, Any, int]]:
     """The changes that create the fields of a map, for `_batches`."""
     for each in value.fields:
         field = etcd.BucketFieldName(name=each.name, type=each.value.type)
-        for operation in _operations(each.value, room - field.ByteSize()):
+        for operation in _operations(each.value, max_bytes - field.ByteSize()):
             change = etcd.BucketFieldChange(field=field, operation=operation)
             yield change, (field.name, field.type), change.ByteSize()
 
 
-def _batches(parts: Iterable[tuple[Any, Any, int]], room: int) -> Iterator[list[Any]]:
+def _batches(parts: Iterable[tuple[Any, Any, int]], max_bytes: int) -> Iterator[list[Any]]:
     """Divide parts, each with its name and size, among requests. A request can have each name only once."""
     batch: dict[Any, Any] = {}
     used = 0
     for part, name, size in parts:
-        if batch and (name in batch or used + size > room):
+        if batch and (name in batch or used + size > max_bytes):
             yield list(batch.values())
             batch, used = {}, 0
         batch[name] = part

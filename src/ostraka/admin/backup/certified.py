@@ -51,7 +51,7 @@ async def save_certified(calls: QuorumCalls, path: Path) -> int:
     """Save a state with all writes before this call, and return the file's size. Raises OstrakaError, OSError."""
     calls.require_endpoints(NotExecuted)
     with WholeFile(path) as new:
-        index = await calls.session.present_index(calls.loop.time() + calls.timeout)
+        index = await calls.session.current_index(calls.loop.time() + calls.timeout)
         await calls.trusted.refresh()
         for endpoint in list(calls.endpoints.each):
             with (

@@ -24,8 +24,8 @@ from ostraka.client import Client
 from ostraka.errors import NoSpace, OstrakaError
 
 DATA_NODES_TIMEOUT: Final = 60.0  # Seconds without a further data node, after which a restore does without the rest.
-ROOM_TIMEOUT: Final = 30.0  # Seconds without a move or a loaded key, after which a full node ends a restore.
-ROOM_INTERVAL: Final = 5.0  # Seconds between two attempts.
+SPACE_TIMEOUT: Final = 30.0  # Seconds without a move or a loaded key, after which a full node ends a restore.
+SPACE_RETRY_INTERVAL: Final = 5.0  # Seconds between two attempts.
 
 
 def saved_data_nodes(client: Client) -> SavedDataNodes | UnsetType:
@@ -76,10 +76,10 @@ def load_with_moves(client: Client, load: Callable[[], Iterator[int]]) -> Iterat
         except NoSpace:
             listed = _list(client)
             can_move = any(each.wanted < len(listed.nodes) for each in listed.groups)
-            if not can_move or time.monotonic() > progress_at + ROOM_TIMEOUT:
+            if not can_move or time.monotonic() > progress_at + SPACE_TIMEOUT:
                 raise
         while True:
-            time.sleep(ROOM_INTERVAL)
+            time.sleep(SPACE_RETRY_INTERVAL)
             is_moving = any(each.joining or each.leaving for each in _list(client).groups)
             yield 0  # The caller checks that no other restore has taken over.
             if not is_moving:

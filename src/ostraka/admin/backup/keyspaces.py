@@ -16,7 +16,7 @@ from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
 from ostraka.backup.etcd_file.bbolt import BboltFile
-from ostraka.backup.etcd_file.contents import by_creation, lease_ttls, newest_pairs, open_backup, present_pairs, summary
+from ostraka.backup.etcd_file.contents import by_creation, current_pairs, lease_ttls, newest_pairs, open_backup, summary
 from ostraka.backup.restoring.revisions import next_revision
 from ostraka.client import Client, Transaction
 from ostraka.client.access import another_client, calls_of, wait_for
@@ -32,7 +32,7 @@ CLOSED_CLUSTER_SCALE: Final = 8  # No client waits while the default keyspace is
 def load_keys(client: Client, target: Target, file: BboltFile, ttls: Iterable[tuple[int, int]]) -> Iterator[int]:
     """Send the leases, and the keys that a claimed mirror lacks. Yields the number of keys after each step."""
     wait_for(client, send_leases(target, list(ttls), []))
-    for pairs in batches(present_pairs(file), target, 1 if target.keyspace else CLOSED_CLUSTER_SCALE):
+    for pairs in batches(current_pairs(file), target, 1 if target.keyspace else CLOSED_CLUSTER_SCALE):
         loaded = target.revision
         if missing := [pair for pair in pairs if pair.mod_revision > loaded]:
             wait_for(client, target.send(Load(missing, missing[-1].mod_revision)))

@@ -42,8 +42,8 @@ from ostraka.backup.complete.schedule import (
 from ostraka.backup.complete.series_time import next_schedule_state
 from ostraka.backup.complete.survey import Survey, survey_of
 from ostraka.backup.keeping.retention import Retention
-from ostraka.backup.keeping.room import reports_same_space
 from ostraka.backup.keeping.rules import Rule
+from ostraka.backup.keeping.space import reports_same_space
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
 from ostraka.client import Client

@@ -242,7 +242,7 @@ class Restore:
     def _load_keyspace(self, part: Part, path: Path) -> Iterator[int]:
         file, revision = BboltFile(path), self._contents.revisions[part.title]
         part = with_saved_settings(part, file)
-        groups = self._fitted(part, "groups", part.groups, room_for_groups(part, self._parts, len(self._nodes())))
+        groups = self._fitted(part, "groups", part.groups, group_capacity(part, self._parts, len(self._nodes())))
         request = etcd.KeyspaceCreateRequest(
             name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits
         )
@@ -274,10 +274,10 @@ class Restore:
         create_bucket(self._client, part.name, settings)
         yield from put_values(self._client, part.name, self._confirmed(pairs), is_root=True)
 
-    def _fitted(self, part: Part, what: str, saved: int, room: int) -> int:
-        if saved > room:
-            self._reporter.warn(f"the {part.title} had {saved} {what}, but this cluster has room for {room}")
-        return min(saved, room)
+    def _fitted(self, part: Part, what: str, saved: int, capacity: int) -> int:
+        if saved > capacity:
+            self._reporter.warn(f"the {part.title} had {saved} {what}, but this cluster has room for {capacity}")
+        return min(saved, capacity)
 
     def _confirmed(self, items: Iterable[Any]) -> Iterator[Any]:
         for item in items:
@@ -292,7 +292,7 @@ def _with_login(saved: actions.SetUsers) -> actions.SetUsers:
     return replace(saved, users=users, roles=roles, enabled=True)
 
 
-def room_for_groups(part: Part, parts: list[Part], nodes: int) -> int:
+def group_capacity(part: Part, parts: list[Part], nodes: int) -> int:
     """The groups that a keyspace can have on these nodes. Each keyspace gets one, and its share of the other room."""
     keyspaces = [(each.groups, min(each.replicas or DEFAULT_REPLICAS, nodes)) for each in parts if each.groups]
     free = (MAX_GROUPS - 1) * nodes - sum(replicas for _, replicas in keyspaces)

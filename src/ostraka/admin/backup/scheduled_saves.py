@@ -26,7 +26,7 @@ from ostraka.backup.complete.names import file_name
 from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.etcd_file.contents import lease_row
 from ostraka.backup.keeping.retention import Retention
-from ostraka.backup.keeping.room import BackupRoom, free_space
+from ostraka.backup.keeping.space import BackupSpace, free_space
 from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup
@@ -59,20 +59,20 @@ class ScheduledSave(ClusterSave):
         super().__init__(client, location, partial(file_name, name), reporter)
         self._retention: Final = retention if isinstance(location, Directory) else None
         self._space: Final = space
-        self._room: BackupRoom | None = None
+        self._room: BackupSpace | None = None
 
-    def _room_in(self, directory: Path) -> BackupRoom:
+    def _backup_space_in(self, directory: Path) -> BackupSpace:
         """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
         if self._room is None:
             storage = directory if self._retention else directory.parent
-            self._room = BackupRoom(storage, self._space, self._retention, self._is_whole)
+            self._room = BackupSpace(storage, self._space, self._retention, self._is_whole)
         return self._room
 
     def _has_space(self, directory: Path, size: int) -> bool:
-        return self._room_in(directory).fits(size)
+        return self._backup_space_in(directory).fits(size)
 
     def _require_space(self, directory: Path, size: int) -> None:
-        room = self._room_in(directory)
+        room = self._backup_space_in(directory)
         if missing := room.make(size):
             reason = "deleting old backups would not help, since the newest and the daily ones stay"
             if room.is_paused:
@@ -171,39 +171,39 @@ class IncrementalSave(ScheduledSave):
         self._reporter.say(f"saving the {part.title}")
         advance = self._reporter.progress("stored", 0, "bytes")
 
-        def meter(pieces: Iterator[bytes]) -> Iterator[bytes]:
+        def meter(chunks: Iterator[bytes]) -> Iterator[bytes]:
             if isinstance(self._location, Directory):
-                pieces = self._with_room(self._location.path, pieces, is_measured)
-            for piece in pieces:
-                advance(len(piece))
-                yield piece
+                chunks = self._with_room(self._location.path, chunks, is_measured)
+            for chunk in chunks:
+                advance(len(chunk))
+                yield chunk
 
         return meter
 
-    def _with_room(self, directory: Path, pieces: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
+    def _with_room(self, directory: Path, chunks: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
         """Yield each piece once it has room. Raises OSError or _MeasuredError."""
-        for piece in pieces:
-            if self._has_space(directory, len(piece)):
-                yield piece
+        for chunk in chunks:
+            if self._has_space(directory, len(chunk)):
+                yield chunk
             elif is_measured:  # It has only grown by the writes since then.
-                self._require_space(directory, len(piece))
-                yield piece
+                self._require_space(directory, len(chunk))
+                yield chunk
             else:
-                yield from self._make_room_for_all(directory, chain([piece], pieces))
+                yield from self._free_space_for_all(directory, chain([chunk], chunks))
 
-    def _make_room_for_all(self, directory: Path, pieces: Iterator[bytes]) -> list[bytes]:
+    def _free_space_for_all(self, directory: Path, chunks: Iterator[bytes]) -> list[bytes]:
         """Make room for the rest of a file, and return it. Raises OSError or _MeasuredError.
 
         The size of a compressed stream is known only at its end. If each piece made its own room, an import that is
         too large for the disk would delete one backup after the other, and its save would still fail.
         """
-        most = free_space(directory) + self._room_in(directory).spare_size()
+        most = free_space(directory) + self._backup_space_in(directory).spare_size()
         held = []
         size = 0
-        for piece in pieces:
-            size += len(piece)
+        for chunk in chunks:
+            size += len(chunk)
             if size <= READ_AHEAD_BYTES:
-                held.append(piece)
+                held.append(chunk)
             elif size > most:
                 break
         self._require_space(directory, size)

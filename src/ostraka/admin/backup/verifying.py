@@ -11,7 +11,7 @@ from ostraka.admin.reporter import Reporter
 from ostraka.backup import bucket_file
 from ostraka.backup.complete.manifest import Manifest, Part
 from ostraka.backup.etcd_file.bbolt import BboltFile
-from ostraka.backup.etcd_file.contents import open_backup, present_pairs, revision_of
+from ostraka.backup.etcd_file.contents import current_pairs, open_backup, revision_of
 from ostraka.backup.etcd_file.key_rows import census
 from ostraka.backup.etcd_file.own_buckets import restored_objects
 from ostraka.database.commands import encode
@@ -65,7 +65,7 @@ def _count_keys(file: BboltFile, advance: Callable[[int], None]) -> int:
     if not found.has_history and found.largest_revision_bytes < MAX_ACTION_BYTES // 2:  # It fits in any encoding.
         return found.changes
     count = 0
-    for pairs in batches(present_pairs(file)):
+    for pairs in batches(current_pairs(file)):
         _require_size(Load(pairs, pairs[-1].mod_revision), "the keys of one revision")
         count += len(pairs)
     return count

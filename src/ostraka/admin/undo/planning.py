@@ -120,7 +120,7 @@ def plan_undo(
             saved = SavedKeys(str(backup), arguments_of(client)["keyspace"], reporter)
             for pair in saved.pairs(undo._cluster, from_cluster, series, to):
                 difference.add_earlier(pair)
-        wait_for(client, difference.subtract_present(only_deleted))
+        wait_for(client, difference.subtract_current(only_deleted))
         if saved is not None:
             saved.check_choice(start, only_deleted, sum(1 for _ in undo.changes()))
         unless_planned.pop_all()
@@ -159,7 +159,7 @@ class _Difference:
         else:
             self._plan.add(PlannedWrite(pair.key, pair.value, digest(None)))
 
-    async def subtract_present(self, only_deleted: bool) -> None:
+    async def subtract_current(self, only_deleted: bool) -> None:
         plan = self._plan
         async for pair in self._client.scan(prefix=self._prefix, page=PAGE):
             wanted = plan.get(pair.key)

@@ -95,16 +95,16 @@ async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
     """Write one key. Raises AlreadyExists or ValueError if it must stay as it is."""
     kind = kind_of(write.key)
     name = write.key.partition(key_layouts.COLLECTION)[0]
-    present = await t._value(write.key)
+    current = await t._value(write.key)
     schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + key_layouts.SCHEMA))
-    if (schema is None or kind is Kind.ROW) and not write.may_replace(present):
+    if (schema is None or kind is Kind.ROW) and not write.may_replace(current):
         raise ValueError(_CHANGED)
-    if schema is None or (kind is Kind.SCHEMA and present is None):
+    if schema is None or (kind is Kind.SCHEMA and current is None):
         t._set(write.key, write.value)
     elif kind is Kind.ROW:
         await _Collection(t, name, schema).write_row(write, plan)
     elif kind is Kind.ENTRY:
-        await _Collection(t, name, schema).repair_entry(write.key, (present, write.value))
+        await _Collection(t, name, schema).repair_entry(write.key, (current, write.value))
     elif write.key.endswith(key_layouts.SCHEMA) and (_schema_in(name, write.value) or schema).key != schema.key:
         raise Refused(f"the collection {name.decode()} now has other fields as its key, so the old rows don't fit")
 

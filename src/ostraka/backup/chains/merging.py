@@ -11,14 +11,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.chains.checks import pieces_of, require_digest
+from ostraka.backup.chains.checks import chunks_of, require_digest
 from ostraka.backup.chains.compression import checked_digest, open_compressed
 from ostraka.backup.chains.stream import KEYS, SPLITS, Page, decode_page, read_frames
 from ostraka.backup.complete.links import Chains
 from ostraka.backup.complete.locations import Location, OnBytes, in_parallel
 from ostraka.backup.complete.manifest import Part
 from ostraka.backup.etcd_file.bbolt import BboltFile, Buckets, Row, with_digest
-from ostraka.backup.etcd_file.contents import at_positions, lease_ttls, present_positions, with_only
+from ostraka.backup.etcd_file.contents import at_positions, current_positions, lease_ttls, with_only
 from ostraka.backup.scratch import scratch_directory
 
 _ETCD_BUCKETS: Final = b"alarm auth authRoles authUsers cluster key lease members members_removed".split()
@@ -59,7 +59,7 @@ def with_saved_settings(part: Part, file: BboltFile) -> Part:
 def copy_link(location: Location, path: Path, on_bytes: OnBytes) -> str:
     """Download the link with the name of this path, and return its SHA-256. Raises Corruption, OSError."""
     with path.open("wb") as file:
-        return checked_digest(path.name, pieces_of(location, path.name), lambda piece: on_bytes(file.write(piece)))
+        return checked_digest(path.name, chunks_of(location, path.name), lambda chunk: on_bytes(file.write(chunk)))
 
 
 def pages_in(paths: Iterable[Path], on_bytes: OnBytes = lambda size: None) -> Iterator[Page]:
@@ -80,7 +80,7 @@ def _snapshot(paths: list[Path], revision: int, on_bytes: OnBytes) -> Iterator[b
     for name in _ETCD_BUCKETS:
         unversioned.setdefault(name, {})
     others = [(name, sorted(unversioned[name].items())) for name in sorted(unversioned)]
-    positions = array("Q", present_positions(history())) if len(paths) > 1 else None
+    positions = array("Q", current_positions(history())) if len(paths) > 1 else None
 
     def buckets() -> Buckets:
         return with_only(others, history() if positions is None else at_positions(history(), iter(positions)), revision)

@@ -123,8 +123,8 @@ class ChainWriter:
     def _scrub(self) -> None:
         """Read the next links of the present chains again, since bit rot changes no listing."""
         memory = self._memory
-        present = {chain_of(each.part.file) for each in self._bases.values()}
-        names = [name for each in present for name in self.checks.chains.files.get(each, ())]
+        current = {chain_of(each.part.file) for each in self._bases.values()}
+        names = [name for each in current for name in self.checks.chains.files.get(each, ())]
         memory.scrub_debt = max(memory.scrub_debt, 0) - SCRUB_BYTES
         for name in sorted(names, key=lambda name: (name <= memory.scrubbed, name)):
             if memory.scrub_debt >= 0:
@@ -237,17 +237,17 @@ class ChainWriter:
             raise _UnchangedError
         digest = sha256()
 
-        def pieces() -> Iterator[bytes]:
-            for piece in compressed(chain([first], content)):
-                digest.update(piece)
-                part.size += len(piece)
-                yield piece
+        def chunks() -> Iterator[bytes]:
+            for chunk in compressed(chain([first], content)):
+                digest.update(chunk)
+                part.size += len(chunk)
+                yield chunk
             if unless(digest.hexdigest()):
                 raise _UnchangedError
 
         part.file = next_name(stem_of(self.backup, part), base.file if base else "")
         part.size = base.size if base else 0
-        self._location.upload(part.file, meter(pieces()))
+        self._location.upload(part.file, meter(chunks()))
         stamp = self._location.stamps(part.file).get(part.file, "")
         self.checks.files[part.file] = CheckedFile(stamp, digest.hexdigest())
         part.sha256 = chain_digest(base.sha256 if base else "", digest.hexdigest())

@@ -25,7 +25,7 @@ class ClusterFlags(msgspec.Struct, frozen=True):
 
 
 class MemberSpace(msgspec.Struct, frozen=True):
-    """The free bytes that a member needs on its own disks: see `server.monitoring.needed_room`."""
+    """The free bytes that a member needs on its own disks: see `server.monitoring.needed_space`."""
 
     directories: tuple[str, ...] = ()  # Of its data and its log.
     margin: int = 0  # With less free space, it could refuse writes.

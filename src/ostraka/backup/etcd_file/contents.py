@@ -70,7 +70,7 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
     yield from (change.pair for change in changes(file, _newest_rows(file)) if change.pair.key)
 
 
-def present_pairs(file: BboltFile) -> Iterator[KeyValue]:
+def current_pairs(file: BboltFile) -> Iterator[KeyValue]:
     """The same keys, as the history stores them."""
     return read_pairs(file, _newest_rows(file))
 
@@ -83,28 +83,28 @@ def _newest_rows(file: BboltFile) -> Iterator[Row]:
 
 def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
     """The buckets of a backup with this revision, as after a compaction at it. Raises StorageError."""
-    positions = present_positions(dict(buckets())[b"key"])
+    positions = current_positions(dict(buckets())[b"key"])
     return with_only(buckets(), at_positions(dict(buckets())[b"key"], positions), revision)
 
 
-def with_only(buckets: Buckets, present: Iterable[Row], revision: int) -> Buckets:
+def with_only(buckets: Buckets, current: Iterable[Row], revision: int) -> Buckets:
     """Like `without_history`, if the rows of the present keys are known."""
     found, compacted = dict(buckets), revision.to_bytes(8, "big") + b"_" + bytes(8)
     meta = dict(found[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
-    found[b"key"], found[b"meta"] = present, sorted(meta.items())
+    found[b"key"], found[b"meta"] = current, sorted(meta.items())
     return list(found.items())
 
 
 def without_obsolete(buckets: Callable[[], Buckets], compacted: int) -> Buckets:
     """The buckets of a backup without the rows that a compaction at this revision removes. Raises StorageError."""
     later = (compacted + 1).to_bytes(8, "big")
-    positions = present_positions(takewhile(lambda row: row[0] < later, dict(buckets())[b"key"]))
+    positions = current_positions(takewhile(lambda row: row[0] < later, dict(buckets())[b"key"]))
     found = dict(buckets())
     found[b"key"] = at_positions(found[b"key"], positions, compacted.to_bytes(8, "big"))
     return list(found.items())
 
 
-def present_positions(rows: Iterable[Row]) -> Iterator[int]:
+def current_positions(rows: Iterable[Row]) -> Iterator[int]:
     """The position of each existing key's last change among rows that Ostraka has made. Raises StorageError."""
     return _newest_positions(KeyChange(0, 0, len(name) == 18, etcd.KeyValue.FromString(pair)) for name, pair in rows)
 

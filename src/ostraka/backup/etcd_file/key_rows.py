@@ -98,7 +98,7 @@ def whole_revisions(
     A list ends once it has `max_changes`, or before a revision whose keys and values would exceed `max_bytes`.
     """
     batch: list[KeyValue] = []
-    room = max_bytes()
+    byte_limit = max_bytes()
     revision = size = 0
     earlier = earlier_size = 0  # The part of the batch that is before the present revision.
     for pair in pairs:
@@ -108,12 +108,12 @@ def whole_revisions(
             earlier_size = size
         batch.append(pair)
         size += len(pair.key) + len(pair.value)
-        if earlier and (earlier >= max_changes or size > room):
+        if earlier and (earlier >= max_changes or size > byte_limit):
             yield batch[:earlier]
             batch = batch[earlier:]
             size -= earlier_size
             earlier = 0
-            room = max_bytes()
+            byte_limit = max_bytes()
     if batch:
         yield batch
 

@@ -86,7 +86,7 @@ def continue_all(survivors: Sequence[Survivor]) -> list[Continued]:
                 state = _continue(each, log)
                 found.append(Continued(each, state, *_digests(state)))
         except (StorageError, msgspec.DecodeError) as error:
-            each.table_damage = str(error)
+            each.store_damage = str(error)
     return found
 
 

@@ -116,12 +116,12 @@ class SurvivingKeyspace:
         """
         revision = self._newest if is_newest else self.revision
         state = KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges)
-        present = partial(without_history, partial(_without_repeats, state), revision)
+        current = partial(without_history, partial(_without_repeats, state), revision)
         has_parts_of_transactions = is_newest or self.has_gaps or self.lost_groups
-        structures = Structures(Losses([*ALL_KEYS]) if has_parts_of_transactions else self.losses, pairs_in(present))
+        structures = Structures(Losses([*ALL_KEYS]) if has_parts_of_transactions else self.losses, pairs_in(current))
         if structures.collections:
-            return with_digest(lambda: structures.reset_in_backup(present())), structures
-        return with_digest(present if self.losses.history else state.with_history), structures
+            return with_digest(lambda: structures.reset_in_backup(current())), structures
+        return with_digest(current if self.losses.history else state.with_history), structures
 
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.sources_of(group), self._recovered.placements.groups.get(group)

@@ -77,7 +77,7 @@ from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_
 from ostraka.storage.salvage.manifest import has_unlisted_files
 from ostraka.storage.table.backing import Pair
 from ostraka.storage.table.damage import ASIDE, is_damage_of_files, marked_damage, require_no_fault_of_the_process
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _ROWS_OF_THE_OLD_CLUSTER: Final = tuple(b"m n zb zd zi zk zn zo zp zq zr zs zt zv".split())  # See `database.machine`.
@@ -96,10 +96,10 @@ class Survivor(msgspec.Struct):
     set_aside: list[list[Record]]  # The same for a damaged log that the node has replaced.
     own_log: SurvivingLog  # Without the log that was set aside.
     has_log_end: bool  # True if the file `log-end` would show that the log was shortened.
-    table_name: str = TABLE_DIRECTORY  # The directory of its table, within `path`.
+    table_name: str = STORE_DIRECTORY  # The directory of its table, within `path`.
     store: ReadOnlyStore | None = None
     table: Table | None = None
-    table_damage: str = ""
+    store_damage: str = ""
     applied: SnapshotMeta | None = None  # None: the table is empty or damaged.
     salvaged: Salvaged | None = None  # If set, `store` has the readable part of a damaged table.
     lost_writes: str = ""  # The result of `find_lost_writes`, after any salvage.
@@ -110,7 +110,7 @@ class Survivor(msgspec.Struct):
         return self.birth.consensus.partition(":")[0]
 
     @property
-    def table_path(self) -> Path:
+    def store_path(self) -> Path:
         return self.path / self.table_name
 
     @property
@@ -234,24 +234,24 @@ def read_survivor(path: Path) -> Survivor:
 
 def _awaits_refill(survivor: Survivor) -> bool:
     """True if a start has set a damaged table aside, and neither the new table nor the log has its data."""
-    if survivor.applied is not None or not (survivor.path / (TABLE_DIRECTORY + ASIDE)).is_dir():
+    if survivor.applied is not None or not (survivor.path / (STORE_DIRECTORY + ASIDE)).is_dir():
         return False
-    path = survivor.table_path
+    path = survivor.store_path
     # A damaged table may only look empty. Its files are newer than those that were set aside.
-    is_empty = not (any(path.glob("*.sst")) if survivor.table_damage else has_unlisted_files(path))
+    is_empty = not (any(path.glob("*.sst")) if survivor.store_damage else has_unlisted_files(path))
     return is_empty and not _log_of(survivor).continues({})
 
 
 def _open_table(survivor: Survivor) -> None:
-    survivor.table_damage = marked_damage(survivor.table_path)
-    if survivor.table_damage:
+    survivor.store_damage = marked_damage(survivor.store_path)
+    if survivor.store_damage:
         return
     with naming_full_tmpdir():
         try:
-            _use_store(survivor, open_without_writing(survivor.table_path))
+            _use_store(survivor, open_without_writing(survivor.store_path))
         except StorageError as error:
             require_no_fault_of_the_process(error)
-            survivor.table_damage = str(error)
+            survivor.store_damage = str(error)
 
 
 def _use_store(survivor: Survivor, store: ReadOnlyStore) -> None:
@@ -266,13 +266,13 @@ def _salvage_unless_whole(survivors: Sequence[Survivor]) -> None:
     """Salvage the tables of these survivors if all are damaged. Raises StorageError, OSError."""
     damage = []
     for each in survivors:
-        damage.append(each.table_damage or _hidden_damage(each))
+        damage.append(each.store_damage or _hidden_damage(each))
         if not damage[-1]:
             return
     for each, reason in zip(survivors, damage, strict=True):
-        path = each.table_path
+        path = each.store_path
         marked = marked_damage(path)
-        each.table_damage = reason
+        each.store_damage = reason
         each.salvaged = salvage(path, _log_of(each), is_distrusted=bool(marked) and not is_damage_of_files(marked))
         _use_store(each, each.salvaged.store)
 
@@ -280,7 +280,7 @@ def _salvage_unless_whole(survivors: Sequence[Survivor]) -> None:
 def _hidden_damage(survivor: Survivor) -> str:
     """The damage of a table that could be opened; "" if there is none. All its rows are read."""
     assert survivor.store is not None, "it is open"
-    path, rows = survivor.table_path, survivor.store.table(GROUPS)
+    path, rows = survivor.store_path, survivor.store.table(GROUPS)
     try:
         for _ in rows.scan(b"", None):
             pass
@@ -315,8 +315,8 @@ def _most_advanced_table(survivors: Sequence[Survivor]) -> tuple[Survivor, Table
                     pass
                 return each, each.table
             except StorageError as error:
-                each.table, each.applied, each.table_damage = None, None, str(error)
-    damage = "; ".join(each.table_damage for each in survivors)
+                each.table, each.applied, each.store_damage = None, None, str(error)
+    damage = "; ".join(each.store_damage for each in survivors)
     raise Corruption(f"{damage}. No survivor has a readable table: restore a backup with `ostraka snapshot restore`")
 
 
@@ -432,7 +432,7 @@ class Recovered:
         """True if this survivor still has all entries that it has acknowledged."""
         disks = {each.member.id: each.disk for each in self.known.registrations}
         own = survivor.identity
-        if not survivor.has_whole_log or (survivor.table_damage and self.log.lost):
+        if not survivor.has_whole_log or (survivor.store_damage and self.log.lost):
             return False
         return disks.get(own.member, own.disk) == own.disk
 

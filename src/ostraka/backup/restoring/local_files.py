@@ -60,12 +60,12 @@ class LocalFiles:
                 self.close()  # The copies may have taken the room of this part, whose merged size is not known.
                 path = stack.enter_context(self._fetching(part, progress))
             is_copy = part.chain or not isinstance(self._location, Directory)
-            if self._keeps and is_copy and self._has_room_for(path):
+            if self._keeps and is_copy and self._has_space_for(path):
                 self._kept[part.file] = path
                 self._copies.push(stack.pop_all())
             yield path
 
-    def _has_room_for(self, path: Path) -> bool:
+    def _has_space_for(self, path: Path) -> bool:
         size = sum(each.stat().st_size for each in [path, *self._kept.values()])
         return len(self._kept) < MAX_KEPT_FILES and shutil.disk_usage(path).free >= MIN_FREE_PER_KEPT_BYTE * size
 

@@ -29,7 +29,7 @@ from ostraka.storage.identity import Identity
 from ostraka.storage.log.log_directory import SplitDisk, remember_log_directory
 from ostraka.storage.log.wal import Wal
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY, Table
+from ostraka.storage.table.table import STORE_DIRECTORY, Table
 
 FIRST_INDEX: Final = 1
 """The log position of the state. It is not 0, so that a member with an empty log can't continue from there."""
@@ -86,12 +86,12 @@ def write_directory(
         try:
             _remove_written(directory)
             members = Members(birth.voters, keys=birth.first_keys())
-            _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, members), version)
+            _write_store(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, members), version)
             write_birth(disk, msgspec.structs.replace(birth, index=index))
             remember_log_directory(disk, directory, wal_dir)
             files = disk if wal_dir == directory else SplitDisk(disk, disks[wal_dir])
             Wal.open(files, identity, lambda group: ())[0].close()
-            disk.rename(_UNFINISHED, TABLE_DIRECTORY)
+            disk.rename(_UNFINISHED, STORE_DIRECTORY)
             disk.flush_dir("restore")
         except BaseException:
             for path in flags:
@@ -121,7 +121,7 @@ def require_finished(directory: Path) -> None:
         )
 
 
-def _write_table(path: Path, fill: Fill, meta: SnapshotMeta, version: int) -> None:
+def _write_store(path: Path, fill: Fill, meta: SnapshotMeta, version: int) -> None:
     failures: list[StorageError | None] = []
     store = RocksStore(path, lambda callback: callback())
     try:

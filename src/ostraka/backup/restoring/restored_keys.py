@@ -48,24 +48,24 @@ class RestoredKeys:
 
     def _append(self, pair: KeyValue, sub: int) -> None:
         table, key = self._table, pair.key
-        present = deletion = None
+        current_row = deletion = None
         if self._seen.add(key):
-            present = self._without_values.get(b"c" + key)
-            if present is None and self._keeps_history:
+            current_row = self._without_values.get(b"c" + key)
+            if current_row is None and self._keeps_history:
                 deletion = table.get(b"d" + key)
-        owner = 0 if present is None else stored_lease(present, mvcc.pair_offset(present))
+        owner = 0 if current_row is None else stored_lease(current_row, mvcc.pair_offset(current_row))
         if owner != pair.lease:
             lease.move_key(table, key, owner, pair.lease)
-        if present is not None:
+        if current_row is not None:
             self.count -= 1
             table.delete(b"c" + key)
             if not self._keeps_history:
-                table.delete(mvcc.history_key(present))
+                table.delete(mvcc.history_key(current_row))
         elif deletion is not None:
             table.delete(b"d" + key)
         exists = pair.version != 0
         self.count += exists
         if exists or self._keeps_history:
-            row = mvcc.restored_row(present or deletion, pair, sub)
+            row = mvcc.restored_row(current_row or deletion, pair, sub)
             table.put(mvcc.history_key(row), row)
             table.put((b"c" if exists else b"d") + key, row)

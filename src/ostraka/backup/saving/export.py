@@ -33,7 +33,7 @@ from ostraka.backup.etcd_file.own_buckets import OBJECTS, own_buckets
 from ostraka.backup.etcd_file.users import auth_rows, role_rows, user_rows
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
-from ostraka.backup.saving.present_keys import PresentKeys
+from ostraka.backup.saving.current_keys import CurrentKeys
 from ostraka.database import lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.deletions.steps import Deletions
@@ -70,21 +70,21 @@ class MemberState(NamedTuple):
     applied: SnapshotMeta
     database: DatabaseState
     table: Table
-    has_present_rows: bool = True  # If false, the rows `c` may be stubs or outdated.
+    has_current_rows: bool = True  # If false, the rows `c` may be stubs or outdated.
 
 
-def read_state(directory: Path, wants_present_rows: bool = False) -> MemberState:
+def read_state(directory: Path, wants_current_rows: bool = False) -> MemberState:
     """The flushed state in the directory of a table. The server may be running. Raises StorageError."""
     store = ReadOnlyStore(directory, cache_size=BLOCK_CACHE_BYTES)
     descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
     table = store.table(descriptor.prefix(DEFAULT_GROUP))
-    has_present_rows = bool(Deletions(TrackedTable(table)).pending) or (wants_present_rows and _has_small_index(table))
-    if has_present_rows:
+    has_current_rows = bool(Deletions(TrackedTable(table)).pending) or (wants_current_rows and _has_small_index(table))
+    if has_current_rows:
         table = MvccTable(store, descriptor.prefix(DEFAULT_GROUP))
     applied = table.get(APPLIED)
     if applied is None:
         raise StorageError(f"the table in {directory} is empty: this member has no data yet; ask another member")
-    return state_at(decode_meta(applied), table)._replace(has_present_rows=has_present_rows)
+    return state_at(decode_meta(applied), table)._replace(has_current_rows=has_current_rows)
 
 
 def _has_small_index(table: TableView) -> bool:
@@ -127,28 +127,28 @@ def _require_loaded(state: MemberState) -> None:
 
 
 def _without_history(state: MemberState, buckets: Callable[[], Buckets], write: Write) -> Iterator[bytes]:
-    if not state.has_present_rows:
+    if not state.has_current_rows:
         return write(partial(without_history, buckets, state.database.revision))
     visible = without_hidden(mvcc.without_values(state.table), Deletions(TrackedTable(state.table)).pending)
-    return of_present_keys(buckets, [(state.table, visible.scan(b"c", b"d"))], state.database.revision, write)
+    return of_current_keys(buckets, [(state.table, visible.scan(b"c", b"d"))], state.database.revision, write)
 
 
-def of_present_keys(
-    buckets: Callable[[], Buckets], present: Iterable[tuple[TableView, Iterable[Row]]], revision: int, write: Write
+def of_current_keys(
+    buckets: Callable[[], Buckets], current: Iterable[tuple[TableView, Iterable[Row]]], revision: int, write: Write
 ) -> Iterator[bytes]:
     """A backup without history. `present`: tables, each with the rows of its keys at this revision."""
-    with closing(PresentKeys()) as keys:
-        for table, rows in present:
+    with closing(CurrentKeys()) as keys:
+        for table, rows in current:
             keys.add(table, rows)
         yield from write(lambda: with_only(buckets(), keys, revision))
 
 
-def _state_with_moment(directory: Path, wants_present_rows: bool) -> tuple[MemberState, bytes]:
+def _state_with_moment(directory: Path, wants_current_rows: bool) -> tuple[MemberState, bytes]:
     """Ask the server for moments until it has not flushed again before the table is open. Raises StorageError."""
     pages = received_pages(sys.stdin.buffer, sys.stdout.buffer, "moment")
     while True:
         page = next(pages)
-        state = read_state(directory, wants_present_rows)
+        state = read_state(directory, wants_current_rows)
         limit = msgspec.msgpack.decode(page, type=Moment).applied
         if limit is None or state.applied.index <= limit:
             return state, page
@@ -204,11 +204,11 @@ def main() -> int:
 
 def _export(directory: Path, flags: list[str]) -> Iterator[bytes]:
     has_history, since = "--without-history" not in flags, since_in(flags)
-    wants_present_rows = not has_history and not since
+    wants_current_rows = not has_history and not since
     if "--with-moment" in flags:
-        state, moment = _state_with_moment(directory, wants_present_rows)
+        state, moment = _state_with_moment(directory, wants_current_rows)
     else:
-        state, moment = read_state(directory, wants_present_rows), b""
+        state, moment = read_state(directory, wants_current_rows), b""
     return backup(state, moment, has_history) if since is None else changes_since(state, since, moment)
 
 
@@ -224,8 +224,8 @@ def write_out(content: Callable[[], Iterator[bytes]]) -> int:
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     try:
         with open(1, "wb", buffering=0, closefd=False) as out:
-            for piece in content():
-                view = memoryview(piece)
+            for chunk in content():
+                view = memoryview(chunk)
                 while view:
                     view = view[out.write(view) :]
             if os.path.isfile("/dev/fd/1"):

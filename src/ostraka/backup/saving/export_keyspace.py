@@ -29,8 +29,8 @@ from ostraka.backup.etcd_file.contents import lease_row, without_history, withou
 from ostraka.backup.etcd_file.history import History, change_row, last_changes, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
-from ostraka.backup.saving.export import BLOCK_CACHE_BYTES, Write, of_present_keys, since_in, write_out
-from ostraka.backup.saving.present_keys import rows_at
+from ostraka.backup.saving.current_keys import rows_at
+from ostraka.backup.saving.export import BLOCK_CACHE_BYTES, Write, of_current_keys, since_in, write_out
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError
@@ -87,7 +87,7 @@ class KeyspaceState:
         return keyspace_buckets(self._compacted, history, self._ttls)
 
     def file_without_history(self, write: Write = with_digest) -> Iterator[bytes]:
-        return of_present_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp, write)
+        return of_current_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp, write)
 
     def header(self) -> Header:
         return Header(self._timestamp, self._compacted)

@@ -305,9 +305,9 @@ def _differences(
             nodes.append(NodeSummary(node.node, tree.sum(node.node)))
         elif node.rows is not None and tree.count(node.node) <= MAX_REPLY_ROWS:
             theirs = _split(node.rows)
-            present = {_digest(*row): row for row in data.below(message.bucket, node.node)}
-            wanted |= theirs - present.keys()
-            for stored_key, value in (row for each, row in present.items() if each not in theirs):
+            current = {_digest(*row): row for row in data.below(message.bucket, node.node)}
+            wanted |= theirs - current.keys()
+            for stored_key, value in (row for each, row in current.items() if each not in theirs):
                 if _is_full(len(rows), size, max_bytes):
                     nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next answer has the other rows.
                     break

@@ -43,13 +43,13 @@ class OwnWrite:
 
 def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int) -> OwnWrite:
     """Change the replica's own row, under a new number. Raises a subclass of NotExecuted if that is not possible."""
-    present = replica.buckets.get(bucket.number, bucket)  # The TTL may have changed since the request began.
+    current = replica.buckets.get(bucket.number, bucket)  # The TTL may have changed since the request began.
     data, partition = replica.data, partition_of(request.key)
     known, old = data.knowledge(bucket.number, partition), data.row(bucket.number, request.key)
-    actor, count = _next_dot(replica, present, partition, wall_clock)
+    actor, count = _next_dot(replica, current, partition, wall_clock)
     cell = None if old is None else old.cell
     time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
-    lifetimes = next_lifetimes(replica, present, old, request, count)
+    lifetimes = next_lifetimes(replica, current, old, request, count)
     has_purged = actor in known.purged
     delta = change(
         bucket.type, cell, request.operation, (actor, count), request.seen, time, factor, has_purged, lifetimes

@@ -341,8 +341,8 @@ class Writing(Task):
         """
         replica, number, dot = self._replica, self._bucket.number, self._dot
         row = replica.data.row(number, self.request.key)
-        present = {} if row is None else row.cell.context
-        has_write = Seen(present).contains(dot) or replica.knowledge(number, self._partition).is_purged(dot, present)
+        current = {} if row is None else row.cell.context
+        has_write = Seen(current).contains(dot) or replica.knowledge(number, self._partition).is_purged(dot, current)
         if has_write and replica.id in replica.owners(self._bucket, self._partition).everyone:
             return False
         replica.tasks.end(self)

@@ -81,13 +81,13 @@ class Knowledge(msgspec.Struct, array_like=True):
             self.seen[actor] = max(self.seen.get(actor, 0), gaps[actor])
             self._close_gaps(actor)
 
-    def is_purged(self, dot: Dot, present: Context) -> bool:
+    def is_purged(self, dot: Dot, current: Context) -> bool:
         """True if the replica has had this write, and has removed its key with a tombstone. `present`: see below."""
-        return self.whole and seen(self.seen, dot) and self.may_be_purged([dot], present)
+        return self.whole and seen(self.seen, dot) and self.may_be_purged([dot], current)
 
-    def may_be_purged(self, dots: Iterable[Dot], present: Context) -> bool:
+    def may_be_purged(self, dots: Iterable[Dot], current: Context) -> bool:
         """True if one of these writes may belong to a key whose tombstone was removed. The key may exist again.
 
         `present`: the context of the key's row. The row has these writes, or has removed them.
         """
-        return any(seen(self.purged, dot) and not seen(present, dot) for dot in dots)
+        return any(seen(self.purged, dot) and not seen(current, dot) for dot in dots)

@@ -51,10 +51,10 @@ class Handover:
         self._missing.clear()
         self._epoch_began = now
 
-    def set_members(self, ring: set[NodeId], present: set[NodeId]) -> None:
+    def set_members(self, ring: set[NodeId], current: set[NodeId]) -> None:
         """Note members of the ring that are not present. Nobody waits for their data, unless they join again."""
         self.gone.update(ring)
-        self.gone.difference_update(present)
+        self.gone.difference_update(current)
         self._missing.clear()
 
     def _needed(self, owners: Owners) -> set[NodeId]:

@@ -229,13 +229,13 @@ class Data:
             return False
         partition = partition_of(key)
         old, known = self.row(bucket, key), self.knowledge(bucket, partition)
-        present, entries = {} if old is None else old.cell.context, row.cell.entries
-        if known.purged and known.may_be_purged((dot for _, dot, _ in entries), present):
+        current, entries = {} if old is None else old.cell.context, row.cell.entries
+        if known.purged and known.may_be_purged((dot for _, dot, _ in entries), current):
             if purges != known.purges:
                 return False
             keeps_marks = self.keeps_purged_marks
             entries = tuple(
-                [each for each in entries if (keeps_marks and each[2] is None) or not known.is_purged(each[1], present)]
+                [each for each in entries if (keeps_marks and each[2] is None) or not known.is_purged(each[1], current)]
             )
             row = Row(Cell(row.cell.context, entries), row.after, row.deferred, row.lifetimes)
         self.put(bucket, key, merged(old, row))

@@ -178,24 +178,24 @@ class GeneralSearch:
                         pending |= bits[number]
                     waiting = self._open_calls[index]
             configuration = ((index << 32 | state) << width | pending) << width | hidden
-            further = None
+            successor = None
             if configuration not in seen:
                 seen.add(configuration)
-                further = self._choose(index, state, pending, hidden, 0)
-            while further is None:
+                successor = self._choose(index, state, pending, hidden, 0)
+            while successor is None:
                 if not stack:
                     yield steps
                     return
                 index, state, pending, hidden, choice = stack.pop()
-                further = self._choose(index, state, pending, hidden, choice)
+                successor = self._choose(index, state, pending, hidden, choice)
                 begun, waiting = self._calls[index], self._open_calls[index]
                 steps += 1
             steps += 1
             if steps >= YIELD_EVERY:
                 yield steps
                 steps = 0
-            stack.append((index, state, pending, hidden, further[0]))
-            _, state, pending, hidden = further
+            stack.append((index, state, pending, hidden, successor[0]))
+            _, state, pending, hidden = successor
 
     def _choose(
         self, index: int, state: int, pending: int, hidden: int, first: int

@@ -139,10 +139,10 @@ def _new_key() -> ec.EllipticCurvePrivateKey:
 
 
 def _subject(name: str, generation: int = 0, minimum: int | None = None) -> x509.Name:
-    further = [x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))] if generation else []
+    additional = [x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))] if generation else []
     if minimum not in (None, generation):
-        further.append(x509.NameAttribute(NameOID.DN_QUALIFIER, str(minimum)))
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name), *further])
+        additional.append(x509.NameAttribute(NameOID.DN_QUALIFIER, str(minimum)))
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name), *additional])
 
 
 def _draft(subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, days: int) -> x509.CertificateBuilder:

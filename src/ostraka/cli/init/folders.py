@@ -156,11 +156,11 @@ class Issuer(NamedTuple):
         files[NODE_FILE] = merged(files[NODE_FILE], self.member_settings)
         return files
 
-    def _node(self, name: str, address: Address, further: Mapping[str, object]) -> Files:
+    def _node(self, name: str, address: Address, additional: Mapping[str, object]) -> Files:
         files = self._server(
             name, [address.host], [], {"name": name, "data-dir": f"{CONFIG_DIR}/data", **_urls(address)}
         )
-        files[NODE_FILE] += _as_yaml(further)
+        files[NODE_FILE] += _as_yaml(additional)
         return files
 
     def _server(self, name: str, hosts: list[str], services: list[str], member_settings: Mapping[str, object]) -> Files:

@@ -95,15 +95,15 @@ def merged(own: bytes, shared: bytes) -> bytes:
     Values are copied as the parser's nodes. As Python's values, the token 0123 would become the number 83.
     """
     document = yaml.compose(own, yaml.SafeLoader)
-    further = yaml.compose(decode_text(shared), yaml.SafeLoader)
-    if isinstance(further, yaml.MappingNode):
-        _update(document, further)
+    additional = yaml.compose(decode_text(shared), yaml.SafeLoader)
+    if isinstance(additional, yaml.MappingNode):
+        _update(document, additional)
     return str(yaml.serialize(document, allow_unicode=True)).encode()
 
 
-def _update(mapping: Any, further: Any) -> None:
+def _update(mapping: Any, additional: Any) -> None:
     entries = {key.value: (key, value) for key, value in mapping.value}
-    for key, value in further.value:
+    for key, value in additional.value:
         if not value.value or (value.tag == NULL and key.value not in FREE_TEXTS):  # It counts as not given.
             continue
         if key.value in entries and isinstance(value, yaml.MappingNode):

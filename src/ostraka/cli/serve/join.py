@@ -94,14 +94,14 @@ def _own_address(data_dir: Path, urls: Sequence[str]) -> str:
 
 async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstrap.JoinInfo:
     """Add this node to the cluster, once it is certain that it can take part. Raises OstrakaError, OSError."""
-    further = [process_config(config, number) for number in range(2, config.processes + 1)]
+    additional = [process_config(config, number) for number in range(2, config.processes + 1)]
     require_free_ports(
         ("--listen-client-urls", config.listen_client_urls),
         ("--listen-client-http-urls", config.listen_client_http_urls),
         *[("--listen-keyspace-urls", urls) for urls in config.listen_keyspace_urls.values()],
         ("--listen-metrics-urls", config.listen_metrics_urls),
         ("--listen-peer-urls", config.listen_peer_urls),
-        *[("--process-peer-port", each.listen_peer_urls) for each in further],
+        *[("--process-peer-port", each.listen_peer_urls) for each in additional],
     )
     bootstrap.load_client_credentials(config)
     text = {name: setting.text for name, setting in settings.items() if setting.text}

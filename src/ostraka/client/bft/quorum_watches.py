@@ -202,10 +202,10 @@ class QuorumWatch:
             text = f"no {calls.faulty + 1} members have begun the watch ({reasons})"
             self.end(Outcome(Status.UNIMPLEMENTED if unsupported else Status.UNAVAILABLE, text, answered=unsupported))
         else:
-            present = highest_confirmed(
+            current = highest_confirmed(
                 ((each.unconfirmed.key, each.unconfirmed.begun_at) for each in self._members), calls.faulty
             )
-            self._deliver(present if request.start_revision else self.confirmed_to, CREATED)
+            self._deliver(current if request.start_revision else self.confirmed_to, CREATED)
             self._created = True
             self.deliver_confirmed()
 

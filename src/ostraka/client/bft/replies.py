@@ -120,9 +120,9 @@ class Answers:
     def agreed(self) -> tuple[bytes, list[Endpoint]] | None:
         voters = self._members.voters
         for reply, signers in self.replies.items():
-            present = [endpoint for key, endpoint in signers.items() if key in voters.keys]
-            if len(present) > voters.faulty:
-                return reply, present[: voters.faulty + 1]
+            current = [endpoint for key, endpoint in signers.items() if key in voters.keys]
+            if len(current) > voters.faulty:
+                return reply, current[: voters.faulty + 1]
         return None
 
     def refusal(self) -> Outcome | None:

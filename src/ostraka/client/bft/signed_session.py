@@ -66,7 +66,7 @@ class _Session(ClusterSession):
         self.is_current: Final = is_current  # False for a session from before command version 13.
         self.is_confirmed = is_current  # False while only one member has named its id.
 
-    async def wait_for_room_until(self, deadline: float) -> None:
+    async def wait_for_capacity_until(self, deadline: float) -> None:
         """Wait for room in the window. Raises NotExecuted at the deadline."""
         async with _before_sending(deadline):
             await self.wait_for_room()
@@ -96,7 +96,7 @@ class SignedSession:
             # A batch outlives its callers. So a write waits here, where it ends with its caller.
             if batches is self._writes:
                 await self._calls.endpoints.next(self._calls.loop, deadline)
-                await session.wait_for_room_until(deadline)
+                await session.wait_for_capacity_until(deadline)
             reply = await batches.execute(payload, deadline)
         while reply is None or (only_reads and reply in (*_NO_SESSION, error_messages.REPLY_DISCARDED)):
             reply = await self._execute_alone(payload, deadline)
@@ -112,7 +112,7 @@ class SignedSession:
     async def _execute_alone(self, payload: bytes, deadline: float) -> Reply | Outcome:
         while True:
             session = await self._present(deadline)
-            await session.wait_for_room_until(deadline)
+            await session.wait_for_capacity_until(deadline)
             with session.request() as (number, acked):
                 reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
             is_outdated = not session.is_current and _lacks_user(reply)
@@ -164,7 +164,7 @@ class SignedSession:
             reply = await self._try_to_open(reply.index, deadline)
         return reply.client if isinstance(reply, SessionBegun) else 0
 
-    async def present_index(self, deadline: float) -> int:
+    async def current_index(self, deadline: float) -> int:
         """A log index after all completed requests. Raises NotExecuted."""
         reply = await self._try_to_open(1 << 62, deadline)  # The refusal names the index.
         if not isinstance(reply, SessionOutdated):

@@ -121,8 +121,8 @@ class ExactCodec(Codec):
         for record in _outer_records(Node(stored.value, without_corrections(stored.json))):
             own = node_of(record.value).json
             for name, part in record.parts.items():
-                present = own if record.is_root_model else own.get(part.slot)
-                if plain.encode(present) != plain.encode(part.json):
+                current = own if record.is_root_model else own.get(part.slot)
+                if plain.encode(current) != plain.encode(part.json):
                     self._restore(record, str(name), part)
         return stored.value, False
 

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from ostraka.consensus.multipaxos.messages import Ballot, Slot
 from ostraka.consensus.multipaxos.replica import Replica
-from ostraka.consensus.shared.per_life import PerLife
+from ostraka.consensus.shared.per_incarnation import PerIncarnation
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry
 
@@ -31,7 +31,7 @@ class NothingGoesBack:
     """Until a restart, the promise and the chosen, delivered and applied slots never decrease. (PMMC, A1)"""
 
     def __init__(self) -> None:
-        self.seen: PerLife[tuple[Ballot, Slot, Slot, Slot]] = PerLife()
+        self.seen: PerIncarnation[tuple[Ballot, Slot, Slot, Slot]] = PerIncarnation()
 
     def observe(self, replica: Replica) -> None:
         now = (replica.promised, replica.chosen, replica.delivered, replica.applied)
@@ -45,7 +45,7 @@ class NothingGoesBack:
         self.seen[replica] = now
 
 
-class OnePromiseOfALife:
+class OnePromisePerIncarnation:
     """After a restart, a replica's promise is no lower than before. (PMS §2.5)"""
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ class OneValueChosen:
 
     def __init__(self) -> None:
         self.chosen: dict[Slot, tuple[NodeId, Entry]] = {}
-        self.upto: PerLife[Slot] = PerLife()
+        self.upto: PerIncarnation[Slot] = PerIncarnation()
 
     def observe(self, replica: Replica) -> None:
         done = self.upto.get(replica, replica.log.base)
@@ -96,7 +96,7 @@ class Invariants:
     def __init__(self) -> None:
         self.all: tuple[Invariant, ...] = (
             NothingGoesBack(),
-            OnePromiseOfALife(),
+            OnePromisePerIncarnation(),
             OneValueOfABallot(),
             OneValueChosen(),
         )

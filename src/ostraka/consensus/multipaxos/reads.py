@@ -35,10 +35,10 @@ def on_read_index_request(replica: Replica, sender: NodeId, message: ReadIndexRe
     if not isinstance(replica.role, Leader):
         replica.discard(sender, "a read request, but this replica does not lead")
         return
-    life, number = replica.role.waiting_reads.get(sender, (message.life, 0))
+    incarnation, number = replica.role.waiting_reads.get(sender, (message.life, 0))
     replica.role.waiting_reads[sender] = (
         message.life,
-        max(number, message.number) if life == message.life else message.number,
+        max(number, message.number) if incarnation == message.life else message.number,
     )
 
 
@@ -83,11 +83,11 @@ def _have_voters_changed(replica: Replica, role: Leader) -> bool:
 
 def reply(replica: Replica, role: Leader, asks: Mapping[NodeId, tuple[int, int]], index: Slot) -> None:
     """Answer these reads with this read index."""
-    for node, (life, number) in asks.items():
+    for node, (incarnation, number) in asks.items():
         if node == replica.id:
             replica.pending.reads_answered(number, index)
         else:
-            replica.send_now((node,), ReadIndexResponse(role.ballot, life, number, index))
+            replica.send_now((node,), ReadIndexResponse(role.ballot, incarnation, number, index))
 
 
 def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexResponse) -> None:

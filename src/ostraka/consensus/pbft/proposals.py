@@ -32,10 +32,10 @@ def propose_batches(replica: Replica, role: Primary) -> None:
     """Propose one entry with as many batches as fit."""
     batches: list[Batch] = []
     seals: list[tuple[NodeId, bytes]] = []
-    room = replica.settings.max_entry
-    while role.batches and (not batches or len(role.batches[0][0].requests) <= room):
+    bytes_left = replica.settings.max_entry
+    while role.batches and (not batches or len(role.batches[0][0].requests) <= bytes_left):
         batch, seal = role.batches.popleft()
-        room -= len(batch.requests)
+        bytes_left -= len(batch.requests)
         batches.append(batch)
         seals.append((batch.origin, seal))
     entry = Entry(role.next, replica.view, agreement.stamp(replica, role), Kind.REQUESTS, tuple(batches))

@@ -30,7 +30,7 @@ from ostraka.model.events import Withdraw
 from ostraka.model.ids import Instant, NodeId, Token
 from ostraka.model.requests import Batch, Entry, Request, pack, request_count
 
-LIFE_STEP_BITS: Final = 24
+INCARNATION_STEP_BITS: Final = 24
 """The number of a life exceeds that of the previous one by a random number with this many bits."""
 
 REPLY_TIMEOUTS: Final = 5
@@ -105,8 +105,8 @@ def is_due(replica: Replica) -> bool:
 def submit(replica: Replica) -> None:
     """Send new batches to the primary. Send batches that are not executed in time to all members. (§4.1)"""
     callers = replica.own_requests
-    if replica.executed_batches.life_of(replica.id) > replica.life:
-        begin_later_life(replica, callers)
+    if replica.executed_batches.incarnation_of(replica.id) > replica.life:
+        begin_later_incarnation(replica, callers)
     while needs_batch(replica) and is_due(replica):
         seal(replica, callers)
     for each in callers.open.values():
@@ -117,14 +117,14 @@ def submit(replica: Replica) -> None:
     expire(replica, callers)
 
 
-def begin_later_life(replica: Replica, callers: OwnRequests) -> None:
+def begin_later_incarnation(replica: Replica, callers: OwnRequests) -> None:
     """Continue after the last executed life, which an older copy of the disk lacks. Else no batch would be executed."""
     for each in callers.open.values():
         callers.size -= len(each.forward.batch.requests)
         give_up(replica, each)
     callers.open.clear()
-    step = 1 + replica.life % (1 << LIFE_STEP_BITS)  # These bits are random.
-    replica.life, callers.numbers = replica.executed_batches.life_of(replica.id) + step, 0
+    step = 1 + replica.life % (1 << INCARNATION_STEP_BITS)  # These bits are random.
+    replica.life, callers.numbers = replica.executed_batches.incarnation_of(replica.id) + step, 0
     replica.save_state()
 
 

@@ -36,7 +36,7 @@ from ostraka.consensus.pbft.messages import (
     Stable,
 )
 from ostraka.consensus.pbft.replica import Replica
-from ostraka.consensus.pbft.requests import LIFE_STEP_BITS
+from ostraka.consensus.pbft.requests import INCARNATION_STEP_BITS
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.errors import Corruption
 from ostraka.model.effects import Record, TakeSnapshot
@@ -48,7 +48,7 @@ from ostraka.model.requests import SnapshotMeta
 def restore(
     own_id: NodeId,
     settings: Settings,
-    dice: Dice,
+    rng: Dice,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,
@@ -57,20 +57,20 @@ def restore(
 ) -> PbftEngine:
     """Restore a replica. Raises `Corruption` if the records don't fit the state."""
     state = next((record for record in reversed(records) if isinstance(record, HardState)), None)
-    first_life = state is None
+    is_first_start = state is None
     if state is None:
         stable = Stable(applied.index, digest_of(applied), ())
         state = HardState(0, True, None, 0, (Certified(applied, stable),), stable)
     # Two starts from the same copy of a disk must not get the same life: their batches would have the same numbers.
-    life = state.life + 1 + (0 if first_life else dice.getrandbits(LIFE_STEP_BITS))
-    state = HardState(state.view, state.active, state.change, life, state.states, state.stable)
+    incarnation = state.life + 1 + (0 if is_first_start else rng.getrandbits(INCARNATION_STEP_BITS))
+    state = HardState(state.view, state.active, state.change, incarnation, state.states, state.stable)
     log, own = replay(records, min(applied.index, state.stable.index))
     replica = PbftEngine(own_id, settings, sign, applied, state, log, now)
     replica.states.own = own
     if recovering_log:
         log_recovery.begin(replica)
     replica.save_state()
-    if first_life and replica.leader == own_id:
+    if is_first_start and replica.leader == own_id:
         replica.role = Primary(replica.executed + 1, now, replica.last_stamp)
     resume(replica, applied)
     return replica

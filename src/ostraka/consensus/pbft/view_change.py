@@ -196,9 +196,9 @@ def on_view_change(replica: Replica, sender: NodeId, change: ViewChange) -> None
 
 def follow_later_views(replica: Replica) -> None:
     """Request a later view if f + 1 replicas are in later views, because one of them is correct. (§4.5.2)"""
-    further = {node: view for node, view in reached(replica).items() if view > replica.view}
-    if replica.votes and replica.configuration.weak(further.keys()):
-        request_view(replica, min(further.values()))
+    later_views = {node: view for node, view in reached(replica).items() if view > replica.view}
+    if replica.votes and replica.configuration.weak(later_views.keys()):
+        request_view(replica, min(later_views.values()))
     else:
         open_view_if_ready(replica)
 

@@ -22,7 +22,7 @@ from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Term
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
-from ostraka.consensus.shared.per_life import PerLife
+from ostraka.consensus.shared.per_incarnation import PerIncarnation
 from ostraka.model.ids import Index, NodeId, Position
 from ostraka.model.requests import Entry, Members
 
@@ -37,7 +37,7 @@ class TermsAndCommitNeverGoBack:
     """Until a restart, the term and the commit, delivered and applied indexes never decrease. (Raft §5.1, §5.3)"""
 
     def __init__(self) -> None:
-        self.seen: PerLife[tuple[Term, Index, Index, Index]] = PerLife()
+        self.seen: PerIncarnation[tuple[Term, Index, Index, Index]] = PerIncarnation()
 
     def observe(self, replica: Replica) -> None:
         now = (replica.term, replica.commit, replica.delivered, replica.applied)
@@ -89,7 +89,7 @@ class LeaderAppendOnly:
     """A leader never overwrites or deletes entries in its log; it only appends new entries. (Raft, Figure 3)"""
 
     def __init__(self) -> None:
-        self.last: PerLife[tuple[Term, Position]] = PerLife()
+        self.last: PerIncarnation[tuple[Term, Position]] = PerIncarnation()
 
     def observe(self, replica: Replica) -> None:
         if not isinstance(replica.role, Leader):
@@ -111,7 +111,9 @@ class LogMatching:
 
     def __init__(self) -> None:
         self.entry_at: dict[Position, tuple[NodeId, Position, Entry]] = {}
-        self.looked_at: PerLife[list[Position]] = PerLife()  # The checked positions: without gaps, in ascending order.
+        self.looked_at: PerIncarnation[list[Position]] = (
+            PerIncarnation()
+        )  # The checked positions: without gaps, in ascending order.
 
     def observe(self, replica: Replica) -> None:
         log = replica.log
@@ -141,7 +143,7 @@ class StateMachineSafety:
 
     def __init__(self) -> None:
         self.decided: dict[Index, tuple[NodeId, Position]] = {}
-        self.upto: PerLife[Index] = PerLife()
+        self.upto: PerIncarnation[Index] = PerIncarnation()
 
     def observe(self, replica: Replica) -> None:
         done = self.upto.get(replica, replica.log.base.index)

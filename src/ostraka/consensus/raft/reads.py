@@ -49,10 +49,10 @@ def on_read_index_request(replica: Replica, sender: NodeId, request: ReadIndexRe
     ):
         replica.send_now((sender,), ReadIndexResponse(replica.term, request.life, request.number, replica.commit))
         return
-    life, number = replica.role.waiting_reads.get(sender, (request.life, 0))
+    incarnation, number = replica.role.waiting_reads.get(sender, (request.life, 0))
     replica.role.waiting_reads[sender] = (
         request.life,
-        max(number, request.number) if life == request.life else request.number,
+        max(number, request.number) if incarnation == request.life else request.number,
     )
 
 
@@ -88,11 +88,11 @@ def confirm(replica: Replica, role: Leader) -> None:
 
 def reply(replica: Replica, asks: Mapping[NodeId, tuple[int, int]], index: Index) -> None:
     """Answer these reads with this read index."""
-    for node, (life, number) in asks.items():
+    for node, (incarnation, number) in asks.items():
         if node == replica.id:
             replica.pending.reads_answered(number, index)
         else:
-            replica.send_now((node,), ReadIndexResponse(replica.term, life, number, index))
+            replica.send_now((node,), ReadIndexResponse(replica.term, incarnation, number, index))
 
 
 def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexResponse) -> None:

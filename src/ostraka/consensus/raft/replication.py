@@ -254,12 +254,12 @@ def on_append(replica: Replica, sender: NodeId, message: Append) -> None:
     follower = replica.follow_leader(sender)
     leadership_transfer.claim_priority(replica, follower)
     leader_lease.adopt(replica, message.lease)
-    life = log_recovery.life(replica)
+    incarnation = log_recovery.life(replica)
     if prev.index < replica.commit:
         entries = entries[replica.commit - prev.index :]  # The leader has all entries that are committed here.
     elif replica.log.position_at(prev.index) != prev:
         conflict = conflict_at(replica.log, prev.index, replica.commit)
-        replica.send_now((sender,), Appended(replica.term, False, prev.index, message.round, conflict, life))
+        replica.send_now((sender,), Appended(replica.term, False, prev.index, message.round, conflict, incarnation))
         return
     verified = max(prev.index + len(message.entries), replica.commit)
     if replica.recovery is not None:
@@ -270,11 +270,11 @@ def on_append(replica: Replica, sender: NodeId, message: Append) -> None:
             # A busy leader sends no heartbeats, so it also needs this answer to keep its quorum on slow disks.
             follower.round = max(follower.round, message.round)
             replica.send_now((sender,), Appended(replica.term, True, min(prev.index, replica.saved), message.round))
-        replica.send(sender, Appended(replica.term, True, verified, message.round, life=life))
+        replica.send(sender, Appended(replica.term, True, verified, message.round, life=incarnation))
     else:
         # The answer promises nothing new, so it (and the read round in it) need not wait for the disk.
         replica.send_now(
-            (sender,), Appended(replica.term, True, min(verified, replica.saved), message.round, life=life)
+            (sender,), Appended(replica.term, True, min(verified, replica.saved), message.round, life=incarnation)
         )
     follower.verified = max(follower.verified, verified)
     learn_commit(replica, follower, message.commit)

@@ -431,9 +431,9 @@ class AuthState:
         role = self._roles.get(command.role)
         if role is None:
             return error_messages.ROLE_NOT_FOUND
-        present = role.permissions_in(keyspace)
-        others = _without(present, command.key, command.range_end)
-        if len(others) == len(present):
+        current = role.permissions_in(keyspace)
+        others = _without(current, command.key, command.range_end)
+        if len(others) == len(current):
             return error_messages.PERMISSION_NOT_GRANTED
         self._put_role(role.with_permissions(keyspace, others))
         return None

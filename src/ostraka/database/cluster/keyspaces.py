@@ -188,17 +188,17 @@ def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) 
 
 def deleted_groups(table: Table) -> tuple[GroupId, ...]:
     """The ids of all retired groups, and of those of deleted keyspaces."""
-    present = {group for each in known(table) for group in each.groups}
-    return tuple([group for group in range(DEFAULT_GROUP + 1, _last_ids(table)[1] + 1) if group not in present])
+    current = {group for each in known(table) for group in each.groups}
+    return tuple([group for group in range(DEFAULT_GROUP + 1, _last_ids(table)[1] + 1) if group not in current])
 
 
 def _last_ids(table: Table) -> tuple[int, GroupId]:
     """The highest number of a keyspace, and the highest id of a group, that were ever used."""
     row = table.get(_LAST_IDS)
     number, group = (0, DEFAULT_GROUP) if row is None else _decode_ids(row)
-    present = known(table)
-    groups = [each for keyspace in present for each in keyspace.groups]
-    return max([number, *[each.number for each in present]]), max([group, *groups])
+    current = known(table)
+    groups = [each for keyspace in current for each in keyspace.groups]
+    return max([number, *[each.number for each in current]]), max([group, *groups])
 
 
 def _members(table: Table) -> list[NodeId]:
@@ -214,9 +214,9 @@ def _group_counts(table: Table) -> Counter[NodeId]:
 
 def _fit(table: Table, groups: Sequence[Sequence[NodeId]]) -> bool:
     """True if new groups can be placed on these nodes."""
-    added, present = Counter(node for each in groups for node in each), _group_counts(table)
+    added, current = Counter(node for each in groups for node in each), _group_counts(table)
     are_valid = bool(groups) and all(map(placement.are_distinct, groups)) and placement.are_active(table, list(added))
-    return are_valid and all(present[node] + added[node] < MAX_GROUPS for node in added)
+    return are_valid and all(current[node] + added[node] < MAX_GROUPS for node in added)
 
 
 def _error(table: Table, command: CreateKeyspace) -> Failure | None:

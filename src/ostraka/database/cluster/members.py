@@ -186,8 +186,8 @@ def update(table: TrackedTable, command: UpdateMember) -> Done | Failure:
 
 def apply_configuration(table: TrackedTable, configuration: Configuration) -> None:
     """Update the addresses after a change of the configuration. Former members stay recorded as removed."""
-    present = configuration.everyone()
-    for member_id in present:
+    current = configuration.everyone()
+    for member_id in current:
         address = address_of(table.table, member_id)
         if address is None or address.status is not MembershipStatus.MEMBER:
             _put_address(
@@ -198,7 +198,7 @@ def apply_configuration(table: TrackedTable, configuration: Configuration) -> No
     known = known_members(table.table)
     recorded = {member_id for member_id, address in known.addresses if address.status is MembershipStatus.MEMBER}
     recorded |= {registration.member.id for registration in known.registrations}
-    for member_id in sorted(recorded.difference(present)):
+    for member_id in sorted(recorded.difference(current)):
         _put_address(table, member_id, MemberAddress((), MembershipStatus.REMOVED))
         for key in (registration_key(member_id), version_key(member_id)):
             if table.get(key) is not None:

@@ -62,8 +62,8 @@ def is_removed(table: Table, node_id: NodeId) -> bool:
 def add(table: TrackedTable, command: AddNode) -> Done | Failure:
     """Add a data node. Repeating the command has no further effect."""
     node = command.node
-    if (present := find(table.table, node.id)) is not None:
-        return _identity_error(present, node) or Done()
+    if (current := find(table.table, node.id)) is not None:
+        return _identity_error(current, node) or Done()
     if sum(each.state is not NodeState.REMOVED for each in known(table.table)) >= MAX_NODES:
         return _refusal(f"a cluster has at most {MAX_NODES} nodes: remove one first", Code.RESOURCE_EXHAUSTED)
     return _conflict(table.table, node) or _put(table, replace(node, state=NodeState.ACTIVE, is_member=False))
@@ -72,13 +72,13 @@ def add(table: TrackedTable, command: AddNode) -> Done | Failure:
 def update(table: TrackedTable, command: UpdateNode) -> Done | Failure:
     """Record the attributes with which a node was started. Its state stays."""
     node = command.node
-    present = find(table.table, node.id)
-    if present is None:
+    current = find(table.table, node.id)
+    if current is None:
         return unknown(f"{node.id:x}")
     # Members choose their names freely, as in etcd. A data node keeps its own even if a member has taken it since.
-    is_checked = not present.is_member and (node.name, node.peer_urls) != (present.name, present.peer_urls)
-    refused = _identity_error(present, node) or (_conflict(table.table, node) if is_checked else None)
-    return refused or _put(table, replace(node, state=present.state, is_member=present.is_member))
+    is_checked = not current.is_member and (node.name, node.peer_urls) != (current.name, current.peer_urls)
+    refused = _identity_error(current, node) or (_conflict(table.table, node) if is_checked else None)
+    return refused or _put(table, replace(node, state=current.state, is_member=current.is_member))
 
 
 def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
@@ -133,11 +133,11 @@ def _members(table: Table) -> dict[NodeId, Node]:
     return nodes
 
 
-def _identity_error(present: Node, node: Node) -> Failure | None:
+def _identity_error(current: Node, node: Node) -> Failure | None:
     """The reason why this process is not the node that the cluster knows under its id, or None."""
-    if present.state is NodeState.REMOVED:
-        return _removed(present)
-    if present.disk != node.disk:
+    if current.state is NodeState.REMOVED:
+        return _removed(current)
+    if current.disk != node.disk:
         return _refusal(f"another disk is registered for node {node.id:x}: start it with its own data directory")
     return None
 

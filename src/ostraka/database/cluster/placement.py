@@ -104,10 +104,10 @@ def forget_group(table: TrackedTable, group: GroupId) -> None:
 
 def begin(table: TrackedTable, command: BeginPlacement) -> Done | Failure:
     """Give a group other nodes. This replaces a change in progress, and deletes no replica."""
-    present = _at_version(table, command.group, command.version)
-    if present is None or not are_distinct(command.nodes):
+    current = _at_version(table, command.group, command.version)
+    if current is None or not are_distinct(command.nodes):
         return OUTDATED
-    old = {each.node: each for each in present.replicas}
+    old = {each.node: each for each in current.replicas}
     if not are_active(table.table, [node for node in command.nodes if node not in old]):
         return OUTDATED
     since = _version(table.table) + 1
@@ -115,17 +115,17 @@ def begin(table: TrackedTable, command: BeginPlacement) -> Done | Failure:
     # The group may have removed a leaving replica already.
     replicas = [replace(each, state=min(each.state, ReplicaState.JOINING)) for each in replicas]
     replicas += [replace(each, state=ReplicaState.LEAVING) for each in old.values()]
-    changed = replace(present, replicas=tuple(replicas))
+    changed = replace(current, replicas=tuple(replicas))
     return _put(table, replace(changed, reason=command.reason if changed.is_changing else ""))
 
 
 def end(table: TrackedTable, command: EndPlacement) -> Done | Failure:
     """Record that a group has completed its change. Now the nodes of the leaving replicas delete them."""
-    present = _at_version(table, command.group, command.version)
-    if present is None:
+    current = _at_version(table, command.group, command.version)
+    if current is None:
         return OUTDATED
-    staying = [PlacedReplica(each.node, each.since) for each in present.replicas if each.node in present.target]
-    return _put(table, replace(present, replicas=tuple(staying), reason=""))
+    staying = [PlacedReplica(each.node, each.since) for each in current.replicas if each.node in current.target]
+    return _put(table, replace(current, replicas=tuple(staying), reason=""))
 
 
 def set_full_nodes(table: TrackedTable, command: SetFullNodes) -> Done:

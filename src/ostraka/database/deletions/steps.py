@@ -137,9 +137,9 @@ class Deletions:
         for key in lease.attached_keys(self._rows, deletion.lease, deletion.start):
             if key >= deletion.stop:
                 return
-            present = self._rows.peek(b"c" + key)
-            assert present is not None, "a key is attached to a lease, and does not exist"
-            yield key, present
+            current_row = self._rows.peek(b"c" + key)
+            assert current_row is not None, "a key is attached to a lease, and does not exist"
+            yield key, current_row
 
     def _remove(self, deletion: Deletion, rows: list[bytes], rest: bytes) -> None:
         """Remove the hidden keys with these present rows. The deletion then continues at `rest`."""

@@ -54,8 +54,8 @@ class VisibleRows:
         row, kind, name = self._rows.get(key), key[:1], key[1:]
         if kind == b"c" and row is not None and hidden_by(self._deletions, name, row) is not None:
             return None
-        if kind == b"d" and row is None and (present := self._rows.get(b"c" + name)) is not None:
-            return self._deletion_row(name, present)
+        if kind == b"d" and row is None and (current_row := self._rows.get(b"c" + name)) is not None:
+            return self._deletion_row(name, current_row)
         return row
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> _Rows:
@@ -91,16 +91,16 @@ class VisibleRows:
             elif self._with_gaps:
                 yield b"c" + key[1:], mvcc.GAP
 
-    def _deletion_rows(self, present: _Rows) -> _Rows:
-        for key, row in present:
+    def _deletion_rows(self, current: _Rows) -> _Rows:
+        for key, row in current:
             if (deleted := self._deletion_row(key[1:], row)) is not None:
                 yield b"d" + key[1:], deleted
             elif self._with_gaps:
                 yield b"d" + key[1:], mvcc.GAP
 
-    def _deletion_row(self, key: bytes, present: bytes) -> bytes | None:
-        deletion = hidden_by(self._deletions, key, present)
-        return None if deletion is None else mvcc.deletion_row(key, present, deletion.revision, _LAST_CHANGE)
+    def _deletion_row(self, key: bytes, current_row: bytes) -> bytes | None:
+        deletion = hidden_by(self._deletions, key, current_row)
+        return None if deletion is None else mvcc.deletion_row(key, current_row, deletion.revision, _LAST_CHANGE)
 
     def _attached(self, rows: _Rows) -> _Rows:
         for key, row in rows:

@@ -101,13 +101,13 @@ def set_alarm(context: Context, command: commands.SetAlarm) -> Reply:
 
 def describe(context: Context) -> Reply:
     """The members of a PBFT cluster, and the alarms that have an effect."""
-    known, present = members.known_members(context.table), context.consent.members
+    known, current = members.known_members(context.table), context.consent.members
     addresses, claims = dict(known.addresses), {each.member.id: each.member for each in known.registrations}
     infos = []
-    for node in present.everyone():
+    for node in current.everyone():
         claim = claims.get(node, MemberInfo(node, "", (), ()))
         urls = addresses[node].peer_urls if node in addresses else ()
-        infos.append(MemberInfo(node, claim.name, urls or claim.peer_urls, claim.client_urls, node in present.learners))
+        infos.append(MemberInfo(node, claim.name, urls or claim.peer_urls, claim.client_urls, node in current.learners))
     full = context.state.full_members if context.is_full() else ()
     alarms = sorted({*context.alarms.raised, *[(int(AlarmKind.NOSPACE), each) for each in full]})
     return commands.ClusterDescription(

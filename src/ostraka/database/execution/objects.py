@@ -172,13 +172,13 @@ def transfer(context: Context, command: commands.Command) -> Reply:
     codes = _codes(context)
     active = codes.active()
     if active is not None and active.step == command.step:
-        present = codes.transfer(active)
+        current = codes.transfer(active)
         if isinstance(command, commands.OfferObjects):
-            present.add_offer(command)
+            current.add_offer(command)
         else:
-            present.add_part(command.part)
-        if active.is_saving and (offer := present.complete_offer()) is not None:
-            codes.end_checkpoint(active, present.parts(offer))
+            current.add_part(command.part)
+        if active.is_saving and (offer := current.complete_offer()) is not None:
+            codes.end_checkpoint(active, current.parts(offer))
             if offer.hashes:
                 _application(context).note_checkpoint()
     return context.notify(command)
@@ -188,9 +188,9 @@ def adopt(context: Context, command: commands.AdoptObjects) -> Reply:
     codes = _codes(context)
     active = codes.active()
     if active is not None and active.next_code is not None and active.step == command.step:
-        present = codes.transfer(active)
-        if (offer := present.complete_offer()) is not None and present.vote(command.member):
-            codes.adopt(active, present.parts(offer))
+        current = codes.transfer(active)
+        if (offer := current.complete_offer()) is not None and current.vote(command.member):
+            codes.adopt(active, current.parts(offer))
             _reload(context)
     return context.notify(command)
 

@@ -32,12 +32,12 @@ def compact(context: Context, command: Compact) -> Reply:
 
 def _read_previous_values(context: Context) -> None:
     """Complete this entry's changes, as far as memory allows: after a compaction, the history lacks the values."""
-    room = results.MAX_RESULT_BYTES
+    bytes_left = results.MAX_RESULT_BYTES
     for at, change in enumerate(context.changes):
-        if change.old is mvcc.UNREAD and room > 0:
+        if change.old is mvcc.UNREAD and bytes_left > 0:
             for row in mvcc.rows_at_revision(context.deletions.table, change.key, b"", change.revision - 1):
                 context.changes[at] = change = Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
-        room -= 0 if change.old is None else len(change.old.value)
+        bytes_left -= 0 if change.old is None else len(change.old.value)
 
 
 def sweep_on_demand(context: Context, command: Sweep) -> Reply:

@@ -29,11 +29,11 @@ def skips_revisions(pairs: list[KeyValue], revision: int) -> bool:
     return bool(pairs) and pairs[-1].mod_revision - revision != len({pair.mod_revision for pair in pairs})
 
 
-def continues_versions(pairs: list[KeyValue], present: Callable[[bytes], KeyValue | None]) -> bool:
+def continues_versions(pairs: list[KeyValue], current_pair: Callable[[bytes], KeyValue | None]) -> bool:
     """True if these changes skip no version of a key. `present` returns a key's pair before them."""
     latest: dict[bytes, KeyValue | None] = {}
     for pair in pairs:
-        old = latest[pair.key] if pair.key in latest else present(pair.key)
+        old = latest[pair.key] if pair.key in latest else current_pair(pair.key)
         expected = (pair.mod_revision, 1) if old is None else (old.create_revision, old.version + 1)
         if not ((pair.create_revision, pair.version) == expected if pair.version else old is not None):
             return False
@@ -51,14 +51,14 @@ def append_changes(deletions: Deletions, leases: Leases, pairs: list[KeyValue], 
         revision = pair.mod_revision
         key = pair.key
         deletions.prepare_put(key)
-        present = deletion = None
+        current_row = deletion = None
         if seen is None or seen.add(key):
-            present = table.peek(b"c" + key)
-            deletion = table.peek(b"d" + key) if present is None else None
-        mvcc.append_after(table, present, deletion, pair, sub)
+            current_row = table.peek(b"c" + key)
+            deletion = table.peek(b"d" + key) if current_row is None else None
+        mvcc.append_after(table, current_row, deletion, pair, sub)
         if pair.lease and leases.get(pair.lease) is None:
             leases.hold(pair.lease, 1)  # It has ended in the source. A later change detaches its keys.
-        old = None if present is None else mvcc.kept(mvcc.decode_pair(present))
+        old = None if current_row is None else mvcc.kept(mvcc.decode_pair(current_row))
         new = pair if pair.version else None
         if old is not None or new is not None:
             changes.append(Change(revision, key, old, new))

@@ -196,8 +196,8 @@ class DefaultMirror(MirrorSteps):
 
     def _continues(self, pairs: list[KeyValue]) -> bool:
         """True if these changes skip no revision, and no version of a key."""
-        present = partial(mvcc.current, self._deletions.table)
-        return not skips_revisions(pairs, self.revision) and continues_versions(pairs, present)
+        current_pair = partial(mvcc.current, self._deletions.table)
+        return not skips_revisions(pairs, self.revision) and continues_versions(pairs, current_pair)
 
     def _append(self, pairs: list[KeyValue]) -> list[Change]:
         changes = append_changes(self._deletions, self._leases, pairs, self._seen if self.state.restores else None)

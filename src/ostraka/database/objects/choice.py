@@ -115,9 +115,9 @@ class CodeChoice:
         is_last_chance = self._liars > 0 and self._members - len(runners) <= self._liars + 1
         return is_last_chance and any(each.member in former for each in runners)
 
-    def _candidates(self, present_excluded: tuple[str, ...]) -> list[CodeVersion]:
+    def _candidates(self, current_excluded: tuple[str, ...]) -> list[CodeVersion]:
         """The codes that could become active, the most frequent first."""
-        excluded = self._excluded(set(present_excluded))
+        excluded = self._excluded(set(current_excluded))
         running = [each.fingerprint for each in self._running]
         if len([each for each in self._announced if each.fingerprint.former_name]) > self._liars:
             # The upgrade has ended. A former fingerprint must not return, since members with any values match it.
@@ -126,14 +126,14 @@ class CodeChoice:
         counts = Counter([version_of(each, excluded) for each in running])
         return [code for code, count in counts.most_common() if count > self._liars and not self._is_refused(code)]
 
-    def _excluded(self, present: set[str]) -> tuple[str, ...]:
+    def _excluded(self, current: set[str]) -> tuple[str, ...]:
         fingerprints = [each.fingerprint for each in self._announced]
-        parts = present.union(*[each.parts for each in fingerprints])
-        excluded = tuple([part for part in sorted(parts) if self._is_excluded(part, part in present)])
+        parts = current.union(*[each.parts for each in fingerprints])
+        excluded = tuple([part for part in sorted(parts) if self._is_excluded(part, part in current)])
         programs: dict[tuple[tuple[str, str], ...], list[Fingerprint]] = {}
         for each in fingerprints:
             programs.setdefault(counted_parts(Fingerprint("", each.parts), excluded), []).append(each)
-        own = own_values(list(programs.values()), present, self._members, self._liars)
+        own = own_values(list(programs.values()), current, self._members, self._liars)
         return tuple(sorted({*excluded, *own}))
 
     def _is_excluded(self, part: str, was_excluded: bool) -> bool:

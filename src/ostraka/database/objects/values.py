@@ -23,14 +23,14 @@ def agreed_values(
 ) -> list[Agreement]:
     """The agreements after an announcement. Each announcement repeats them, so they outlast a member."""
     others = [each.fingerprint for each in announced.values() if each.member != new.member]
-    present = [new.fingerprint, *others]
-    owners = Counter([item for each in present for item in each.values.items()])
+    current = [new.fingerprint, *others]
+    owners = Counter([item for each in current for item in each.values.items()])
     agreed = {item for each in announced.values() for item in each.fingerprint.agreed}
     agreed.update([item for item, count in owners.items() if count >= max(2, members // 2 + 1)])
     if new.member in announced:
         agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, liars))
     used = {name for name, _ in owners}
-    return sorted([(name, digest) for name, digest in agreed if name in used and _is_held((name, digest), present)])
+    return sorted([(name, digest) for name, digest in agreed if name in used and _is_held((name, digest), current)])
 
 
 def agreed_names(members: list[Fingerprint]) -> set[str]:

@@ -90,15 +90,15 @@ class Listing:
         """Read all remaining keys and sort them, since an older node can't read backwards."""
         self.backwards = False
 
-    def _collect(self, page: Page, room: int) -> None:
+    def _collect(self, page: Page, keys_left: int) -> None:
         """Keep the keys of a page that may be in the result. `room`: the number of keys up to the limit."""
         if self.packs:
             self.found += page.count
-            if room > 0 and page.count:
-                self._packed.append(page.packed or pack_more_keys(page.pairs[:room]))  # Older nodes don't pack.
-                self.size += len(self._packed[-1]) + mvcc.PAIR_BYTES * min(page.count, room)
+            if keys_left > 0 and page.count:
+                self._packed.append(page.packed or pack_more_keys(page.pairs[:keys_left]))  # Older nodes don't pack.
+                self.size += len(self._packed[-1]) + mvcc.PAIR_BYTES * min(page.count, keys_left)
             return
-        pairs = page.pairs[: room + 1]
+        pairs = page.pairs[: keys_left + 1]
         self._pairs.extend(pairs)
         self.found += len(pairs)
         self.size += size_of(pairs)

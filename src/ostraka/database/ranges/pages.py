@@ -43,7 +43,7 @@ LOOKUP_COST: Final = 3
 MIN_CACHED_KEYS = 16
 """Number of keys from which a page is cached. Locks and queues read a few keys, and change them soon."""
 
-_PRESENT: Final = ord("c")
+_CURRENT: Final = ord("c")
 _Rows = Iterator[tuple[bytes, bytes]]
 
 
@@ -163,7 +163,7 @@ class PageReader:
                 self._is_outdated = True
                 row = existing_row_upto(self._table, row, last) or b""
                 left -= LOOKUP_COST + read_cost(row)
-            elif is_past and name[0] != _PRESENT:
+            elif is_past and name[0] != _CURRENT:
                 row = b""
             if len(row) == 0:
                 skipped += 1

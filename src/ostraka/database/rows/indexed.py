@@ -139,7 +139,7 @@ class IndexedRows(PlainRows):
         self._is_filling = False
         if self._unindexed is None:
             return
-        if not self._store.has_spare_room():
+        if not self._store.has_spare_space():
             rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
             return
         # Puts never need the blocks that this scan reads.
@@ -167,7 +167,7 @@ class IndexedRows(PlainRows):
     def _take_refreshed(self) -> Batch:
         """The refreshed copies to write, except for keys that have changed or left the index since the scan."""
         refreshed, self._refreshed, self._refreshed_bytes = self._refreshed, {}, 0
-        if refreshed and not self._store.has_spare_room():
+        if refreshed and not self._store.has_spare_space():
             return {}
         return {key: row for key, row in refreshed.items() if self.summary(key) == summarize(row)}
 
@@ -186,7 +186,7 @@ class IndexedRows(PlainRows):
 
     def refresh(self) -> Iterator[None]:
         start = self._first
-        while start < self._end and self._store.has_spare_room():
+        while start < self._end and self._store.has_spare_space():
             rows, start = self.items(start, self._end, False), self._end
             for count, (key, _) in enumerate(rows, 1):
                 if count == ROWS_PER_REFRESH or self._refreshed_bytes >= MAX_REFRESHED_BYTES:

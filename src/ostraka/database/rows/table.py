@@ -118,7 +118,7 @@ class MvccTable(Table):
         """
         yield from self._strategy.refresh()
         for rows in scan_in_slices(self.with_stubs(), b"c", b"d"):
-            if not (self._store.allows_stubs() and self._store.has_spare_room()):
+            if not (self._store.allows_stubs() and self._store.has_spare_space()):
                 return
             for key, row in rows:
                 if len(row) >= self._strategy.large_bytes and not is_stub(row):

@@ -304,7 +304,7 @@ class Watchers:
                 self.revision = changes[-1].revision
             return False
         ranges_containing, needs_previous = self._index.containing, False
-        room = self._limits.pending_bytes - self._held_by_others()
+        capacity = self._limits.pending_bytes - self._held_by_others()
         for change in changes:
             self.revision = change.revision
             for watched in ranges_containing(change.key):
@@ -316,7 +316,7 @@ class Watchers:
                 size = memory_size(change)
                 watched.pending_bytes += size
                 self.pending_bytes += size
-                if self.pending_bytes > room:
+                if self.pending_bytes > capacity:
                     needs_previous |= watched.prev_kv
                     for watcher in self._detach_watchers(watched):
                         self._assign(watcher)
@@ -430,14 +430,14 @@ class Watchers:
 
     def _overtake(self) -> None:
         """Put new changes of other ranges before a range whose watchers take many turns. It keeps half of each turn."""
-        first, room = self._round[0].watched_range, self._limits.deliveries_per_turn // 2
+        first, budget = self._round[0].watched_range, self._limits.deliveries_per_turn // 2
         # Progress is known only if all watchers end a round at the same revision.
         if first is None or not self._is_crowded(first) or self._progress_requests:
             return
-        for watched in list(islice(self._changed, room)):
+        for watched in list(islice(self._changed, budget)):
             cost = len(watched.watchers) * (1 + (watched.pending_bytes >> 12))
-            if not watched.sending and cost <= room:
-                room -= cost
+            if not watched.sending and cost <= budget:
+                budget -= cost
                 del self._changed[watched]
                 self._round.extendleft(reversed(self._take_batches(watched)))
 
@@ -558,13 +558,13 @@ class Watchers:
     def _read_in_parts(self, index: WatchIndex, page: RevisionInParts) -> Iterator[int]:
         """Read one revision for the watchers of this index, and queue it. Yields the number of changes of each part."""
         ranges = {watched: LongRevision(watched.watchers) for watched in index}
-        room, size = self._limits.previous_bytes, 0
+        budget, size = self._limits.previous_bytes, 0
         for part in page.parts:
             if all(watcher.ended for watched in ranges for watcher in watched.watchers):
                 return
-            found, _ = self._changes_by_range(index, HistoryPage(part, page.upto, page.compact_revision), room)
+            found, _ = self._changes_by_range(index, HistoryPage(part, page.upto, page.compact_revision), budget)
             previous = {each.key: len(each.old.value) for changes in found.values() for each in changes if each.old}
-            room -= sum(previous.values())
+            budget -= sum(previous.values())
             packed = 0
             for watched, changes in found.items():
                 if packed >= len(part):  # Ranges overlap, and each packs the same changes.

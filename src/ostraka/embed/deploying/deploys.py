@@ -47,7 +47,7 @@ class Deploys:
         self._host: Final = host
         self._group: Final = group
         self._member: Final = host.identity.member
-        self._run: Final = host.dice.getrandbits(62) + 1
+        self._run: Final = host.rng.getrandbits(62) + 1
         self._is_on = False
         self._has_values = False
         self._is_leaving = False
@@ -105,7 +105,7 @@ class Deploys:
     def liars(self) -> int:
         return self._context.liars
 
-    def obstacle(self) -> str:
+    def blocker(self) -> str:
         """The reason why calls wait, with the way out; "" if it is not the code."""
         if failure := self.failure or self.objects.executor.failure:
             return str(failure)
@@ -252,8 +252,8 @@ class Deploys:
 
     def _must_announce(self, active: ActiveCode | None) -> bool:
         own = self.objects.codes.announcement(self._member)
-        present = self._run, self._fingerprint().name, self._change.objection, self._is_leaving
-        if own is None or (own.run, own.fingerprint.name, own.objection, own.is_leaving) != present:
+        current = self._run, self._fingerprint().name, self._change.objection, self._is_leaving
+        if own is None or (own.run, own.fingerprint.name, own.objection, own.is_leaving) != current:
             return True
         # A restore brings another active code, and a removal another majority.
         return active is not None and not self.objects.codes.is_current(active, own)

@@ -19,12 +19,12 @@ class Offer:
         self._parts: Final = parts_of(checkpoint)
         self.command: Final = OfferObjects(member, step, position, tuple(map(hash_of, self._parts)), outcome)
 
-    def send(self, present: Callable[[], ObjectTransfer], propose: Callable[[Command], Wait]) -> Waits[None]:
+    def send(self, current: Callable[[], ObjectTransfer], propose: Callable[[Command], Wait]) -> Waits[None]:
         """Make the offer, and send the missing parts if it is confirmed. `present` reads the table again."""
         own = self.command
-        if own not in present().offers():
+        if own not in current().offers():
             yield propose(own)
-        while own in (offers := (transfer := present()).offers()) and transfer.is_confirmed(own):
+        while own in (offers := (transfer := current()).offers()) and transfer.is_confirmed(own):
             if transfer.complete_offer() is not None:
                 return
             missing = transfer.missing(own)

@@ -109,24 +109,24 @@ class Instances:
                         each.add(len(results) - 1, method, result, results[-1])
         return Replies(results, failures)
 
-    def _roll_back(self, target: ReplicatedObject, present: list[Any], failed: int, is_exact: bool) -> list[Any]:
+    def _roll_back(self, target: ReplicatedObject, current: list[Any], failed: int, is_exact: bool) -> list[Any]:
         """See `_undo`. Returns `present` if the next failure can use it, too."""
-        is_undone = self._try_undo(target, present, failed)
+        is_undone = self._try_undo(target, current, failed)
         is_due = not (is_undone and is_exact) or target.repeated > MAX_REPEATED_CALLS
         if is_due and (stored := target.stored(is_exact)) is not None:
             target.continue_with(stored, (len(self._executed) - 1, failed + 1))
-            return present
+            return current
         target.failed.add((len(self._executed) - 1, failed))
         return []  # The next failure repeats the same calls.
 
-    def _try_undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> bool:
+    def _try_undo(self, target: ReplicatedObject, current: list[Any], failed: int) -> bool:
         """False if the class refuses its own past, as after a deadline. Then the object stays as it is.
 
         Stopping would take the keys down on all members at once, and skipping a call would lose its answered effect.
         """
         value = target.value
         try:
-            self._undo(target, present, failed)
+            self._undo(target, current, failed)
         except BaseException as error:
             if isinstance(error, MemoryError) or is_from_signal(error):
                 raise
@@ -135,13 +135,13 @@ class Instances:
             return False
         return True
 
-    def _undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> None:
+    def _undo(self, target: ReplicatedObject, current: list[Any], failed: int) -> None:
         """Restore the state of an object before a failed call: its position in the `present` list of calls."""
         target.value = target.definition.restore(target.saved)
         number, start = target.saved_at
         while number < len(self._executed):
             is_present = number == len(self._executed) - 1
-            calls = present if is_present else self._decoder.decode(self._executed[number])
+            calls = current if is_present else self._decoder.decode(self._executed[number])
             target.repeated += len(calls)
             for position, call in enumerate(calls[start : failed if is_present else None], start):
                 if type(call) is Unfit or (number, position) in target.failed:

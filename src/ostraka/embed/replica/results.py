@@ -67,9 +67,9 @@ class LocalResults:
             self._present[position] = unfitting(method, error)
 
     def end_execution(self, replies: bytes) -> None:
-        present, self._present = self._present, {}
-        if present and (first := self._by_replies.setdefault(replies, present)) is not present:
-            for position, result in present.items():
+        current, self._present = self._present, {}
+        if current and (first := self._by_replies.setdefault(replies, current)) is not current:
+            for position, result in current.items():
                 if not isinstance(result, Exception) and any(differences(result, first.get(position), (Any,))):
                     first[position] = TypeError(
                         "the call was executed, but its result can't be told from that of an equal concurrent call: "
@@ -162,12 +162,12 @@ class KeptResults:
 
     def newest(self) -> list[tuple[int, int, Results]]:
         """The results for a checkpoint."""
-        found, room = [], MAX_STORED_BYTES
+        found, bytes_left = [], MAX_STORED_BYTES
         for client, kept in reversed(self._by_client.items()):
             for number, results in reversed(kept.items()):
-                if results.size() <= room:
-                    room -= results.size()
+                if results.size() <= bytes_left:
+                    bytes_left -= results.size()
                     found.append((client, number, results))
-            if room < 2 * RESULTS_OVERHEAD_BYTES:
+            if bytes_left < 2 * RESULTS_OVERHEAD_BYTES:
                 break
         return found[::-1]

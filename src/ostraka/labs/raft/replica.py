@@ -239,12 +239,12 @@ class Replica:
         return max(self.member.commit_index, self._delivered)
 
     def _announce_role(self) -> None:
-        present = effects.RoleChanged(self.member.role, self.member.current_term, self._leader)
-        if present == self._announced:
+        current = effects.RoleChanged(self.member.role, self.member.current_term, self._leader)
+        if current == self._announced:
             return
-        self._announced = present
-        self._effects.append(present)
-        self.pending.follow(present.leader)
+        self._announced = current
+        self._effects.append(current)
+        self.pending.follow(current.leader)
         if self._leads:  # Cluster time continues from the last command in the log.
             last = next((entry.command for entry in reversed(self.member.log) if entry.command), None)
             self._clock_offset = max(self._stamp, decode_command(last)[0] if last else 0) - self._now

@@ -57,8 +57,8 @@ class CatalogFollower:
         self.deadline: Instant = host.clock.now()
         self.source: NodeId = 0
         self._host: Final = host
-        self._life: Final = host.dice.getrandbits(62) + 1
-        self._source_life = 0  # 0: the source has not answered yet, or knows no leader.
+        self._life: Final = host.rng.getrandbits(62) + 1
+        self._source_incarnation = 0  # 0: the source has not answered yet, or knows no leader.
         self._source_until: Instant = 0  # The source is replaced then, unless it names a leader before.
         self._epoch: Epoch = 0
         self._leader: NodeId = 0
@@ -85,7 +85,7 @@ class CatalogFollower:
         self,
         own_id: NodeId,
         settings: Settings,
-        dice: Dice,
+        rng: Dice,
         sign: Sign,
         records: Sequence[Record],
         applied: SnapshotMeta,
@@ -141,7 +141,7 @@ class CatalogFollower:
         if now >= self.deadline:
             self._tick(now)
         for token, pending in self._pending.items():
-            if self._source_life and not pending.is_sent:
+            if self._source_incarnation and not pending.is_sent:
                 pending.is_sent = True
                 self._ask(self.source, token, pending.request)
         wanted, self._effects = self._effects, []
@@ -151,7 +151,7 @@ class CatalogFollower:
         timeout = self.settings.election_timeout
         self.deadline = now + timeout // QUESTIONS_PER_TIMEOUT
         if now >= self._source_until:
-            self.source, self._source_life = self._next_source(), 0
+            self.source, self._source_incarnation = self._next_source(), 0
             self._source_until = now + timeout if self.source in self._host.connected else self.deadline
         if now >= self._leader_until:
             self._follow(self._epoch, 0)
@@ -174,13 +174,15 @@ class CatalogFollower:
         voters = sorted({*members.voters, *unknown})
         start = voters.index(self.source) + 1 if self.source in voters else host.identity.member % len(voters)
         in_turn = voters[start:] + voters[:start]
-        if self.source in host.connected and not self._source_life:
+        if self.source in host.connected and not self._source_incarnation:
             return in_turn[0]  # A link may work although the network has not reported it.
         return next((each for each in in_turn if each in host.connected), in_turn[0])
 
     def _ask(self, member: NodeId, token: Token = 0, request: Request | None = None) -> None:
         checked = self._checked.get(member, 0) if lineage.present(self.group.table).identity else None
-        frame = AskCatalog(DEFAULT_GROUP, self._life, self._source_life, self._meta.index, token, request, checked)
+        frame = AskCatalog(
+            DEFAULT_GROUP, self._life, self._source_incarnation, self._meta.index, token, request, checked
+        )
         self._host.network.send(member, encode(frame))
 
     def _received(self, member: NodeId, frame: CatalogRows) -> None:
@@ -188,21 +190,21 @@ class CatalogFollower:
             return  # An earlier process may have had a newer version, so this one would miss rows.
         if self._checked.get(member) != frame.member_life and not self._check(member, frame):
             if member == self.source:
-                self._source_life = self._source_until = 0
+                self._source_incarnation = self._source_until = 0
             return
         if frame.meta.index > self._meta.index and frame.meta.members.voters:
             self._copy(frame)
             if frame.rows:
                 self._ask(self.source)
-        is_wanted = not self._source_life and member not in self._meta.members.learners
+        is_wanted = not self._source_incarnation and member not in self._meta.members.learners
         if frame.leader and (member == self.source or is_wanted) and not self._has_better_source(member):
-            self.source, self._source_life = member, frame.member_life
+            self.source, self._source_incarnation = member, frame.member_life
             self._leader_until = self._host.clock.now() + 2 * self.settings.election_timeout
             if member in self._meta.members.voters:
                 self._source_until = self._leader_until - self.settings.election_timeout
             self._follow(frame.epoch, frame.leader)
         elif member == self.source:
-            self._source_life = self._source_until = 0
+            self._source_incarnation = self._source_until = 0
         if frame.ended is not None and frame.ended.token in self._pending:
             self._end(frame.ended)
         if self._effects or self._pending:

@@ -35,15 +35,15 @@ class _Linked(msgspec.Struct):
     life: int
     started_at: Instant  # By this node's clock.
     probed_at: dict[int, Instant] = {}  # The unanswered probes, by the life of the process that waits.
-    rival: int = 0  # The last process during whose life this one has answered.
+    contender: int = 0  # The last process during whose life this one has answered.
     is_at_url: bool | None = None
 
 
 class Clones:
     """Admits one process of each node."""
 
-    def __init__(self, host: Host, life: int) -> None:
-        self.life: Final = life
+    def __init__(self, host: Host, incarnation: int) -> None:
+        self.life: Final = incarnation
         self.is_at_url: bool | None = None  # See `Greeting`.
         self._has_called_itself = False
         self._host: Final = host
@@ -63,7 +63,7 @@ class Clones:
         host, linked, now = self._host, self._linked.get(peer), self._host.clock.now()
         if linked is None or peer not in host.connected or linked.life == greeting.life:
             return Rejection.NONE
-        if linked.rival == greeting.life and None not in (linked.is_at_url, greeting.is_at_url):
+        if linked.contender == greeting.life and None not in (linked.is_at_url, greeting.is_at_url):
             if (not greeting.is_at_url, now - greeting.age) < (not linked.is_at_url, linked.started_at):
                 return Rejection.NONE  # The clone was here first. It loses its link, and is told when it calls again.
             self._report(peer, f"{peer:x}" if host.peers_may_lie else greeting.name)
@@ -102,7 +102,7 @@ class Clones:
             response = msgspec.structs.replace(probe, is_answer=True, is_at_url=self.is_at_url)
             self._host.network.send(peer, encode(response))
         elif probe.is_answer and linked is not None and linked.life == probe.life:
-            linked.rival, linked.is_at_url = probe.caller, probe.is_at_url
+            linked.contender, linked.is_at_url = probe.caller, probe.is_at_url
             linked.probed_at.clear()
 
     def _report(self, peer: NodeId, name: str) -> None:

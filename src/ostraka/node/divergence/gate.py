@@ -33,13 +33,13 @@ from ostraka.transport.peers.wire import MAX_NAME_LENGTH, Greeting, Rejection
 class PeerGate:
     """Decides which peers get a link. Implements `transport.peers.network.Gate`."""
 
-    def __init__(self, host: Host, catalog: Group, name: str, life: int) -> None:
+    def __init__(self, host: Host, catalog: Group, name: str, incarnation: int) -> None:
         """Call this before `host.start`. `life` tells this process from all others of its node. Raises StorageError."""
         self._host: Final = host
         self._catalog: Final = catalog
         self._name: Final = name[:MAX_NAME_LENGTH]
         self._strangers: Final = Strangers(host, catalog)
-        self._clones: Final = Clones(host, life)
+        self._clones: Final = Clones(host, incarnation)
         self._lineage = lineage.present(catalog.table)
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
         self._ahead: Final[dict[NodeId, Greeting]] = {}  # The peers that wait for a read index.
@@ -53,24 +53,24 @@ class PeerGate:
             self._name, self._lineage, self._is_registered, leads, clones.life, clones.age(), clones.is_at_url
         )
 
-    def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
+    def rejection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         if self._host.stopped:
             return Rejection.NONE
         try:
             if disk == self._disk_of(peer):  # A clone must stop, even if it has begun a lineage of its own.
-                return self._clones.objection(peer, greeting) or self._compare(peer, disk, greeting)
-            return self._compare(peer, disk, greeting) or self._clones.objection(peer, greeting)
+                return self._clones.rejection(peer, greeting) or self._compare(peer, disk, greeting)
+            return self._compare(peer, disk, greeting) or self._clones.rejection(peer, greeting)
         except StorageError as failure:
             self._host.fail(failure)
             return Rejection.NONE
 
-    def refused(self, peer: NodeId, greeting: Greeting, objection: Rejection) -> None:
-        if objection is Rejection.PROBING:
+    def refused(self, peer: NodeId, greeting: Greeting, rejection: Rejection) -> None:
+        if rejection is Rejection.PROBING:
             self._clones.call_itself()
-        elif objection is Rejection.CLONE:
+        elif rejection is Rejection.CLONE:
             self._clones.give_way(greeting.name)
-        elif objection in (Rejection.FORKED, Rejection.FOREIGN, Rejection.OTHER_CLUSTER):
-            self._strangers.add(peer, greeting, objection)
+        elif rejection in (Rejection.FORKED, Rejection.FOREIGN, Rejection.OTHER_CLUSTER):
+            self._strangers.add(peer, greeting, rejection)
 
     def distrusted(self, peer: NodeId, address: str) -> None:
         self._strangers.add_distrusted(peer, address)
@@ -82,16 +82,16 @@ class PeerGate:
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
         if relation is Relation.FOREIGN or self._is_registered_elsewhere(peer, greeting, disk, registered):
-            objection = Rejection.FOREIGN
+            rejection = Rejection.FOREIGN
         elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):
-            objection = Rejection.FORKED if self._lineage.identity or registered else Rejection.FOREIGN
+            rejection = Rejection.FORKED if self._lineage.identity or registered else Rejection.FOREIGN
         else:
             if relation is Relation.AHEAD and not self._catalog.byzantine:
                 self._ahead[peer] = greeting
                 spawn(self._host, self._catch_up(), key=self)
             return Rejection.NONE
-        self._strangers.add(peer, greeting, objection)
-        return objection
+        self._strangers.add(peer, greeting, rejection)
+        return rejection
 
     def _is_registered_elsewhere(self, peer: NodeId, greeting: Greeting, disk: int, registered: int) -> bool:
         """True if the peer's disk is registered in another lineage. `registered`: its disk in this catalog, or 0.

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.model.ids import DEFAULT_GROUP, NodeId
-from ostraka.transport.peers.wire import ConsensusMessage, Witnessed
+from ostraka.transport.peers.wire import ConsensusMessage, RollbackReport
 
 OLDER_COPY: Final = "the data directory is an older copy"
 """The beginning of `Driver.log_damage` after a rollback."""
@@ -28,18 +28,18 @@ MAX_GENERATION_STEP: Final = 1000
 class OwnLog:
     """The description of this process's log, which its messages carry."""
 
-    def __init__(self, life: int, generation: int, began: int) -> None:
-        self.life = life  # Differs between all processes of this member, and between generations. Never 0.
+    def __init__(self, incarnation: int, generation: int, began: int) -> None:
+        self.life = incarnation  # Differs between all processes of this member, and between generations. Never 0.
         self.generation = generation
         self.began: Final = began  # Sequence number of the last record at the start of this process.
         self.was_told = False  # True once a rollback was reported to this process.
         self.loss = ""  # The damage after a rollback, until all groups that the lost log may have had are open again.
 
-    def lacks(self, report: Witnessed) -> bool:
+    def lacks(self, report: RollbackReport) -> bool:
         """True if an earlier process had durable records that this one has not found."""
         return report.life != self.life and (report.generation, report.durable) > (self.generation, self.began)
 
-    def generation_after(self, report: Witnessed) -> int:
+    def generation_after(self, report: RollbackReport) -> int:
         """The generation in which the log continues after this loss."""
         return min(report.generation, self.generation + MAX_GENERATION_STEP) + 1
 
@@ -49,11 +49,11 @@ class OwnLog:
             self.life, self.generation = self.life + 1, generation
 
 
-class Witness:
+class RollbackDetector:
     """The longest logs that the other members have shown to this process."""
 
     def __init__(self) -> None:
-        self.reports: Final[dict[NodeId, Witnessed]] = {}
+        self.reports: Final[dict[NodeId, RollbackReport]] = {}
 
     def admits(self, sender: NodeId, message: ConsensusMessage) -> bool:
         """Note the sender's log. Returns False if another process of the sender has shown a longer one.
@@ -67,7 +67,7 @@ class Witness:
         elif not message.life:
             pass  # The sender has an older version of Ostraka.
         elif known is None or (message.generation, message.began) >= (known.generation, known.durable):
-            self.reports[sender] = Witnessed(DEFAULT_GROUP, message.life, message.generation, message.durable)
+            self.reports[sender] = RollbackReport(DEFAULT_GROUP, message.life, message.generation, message.durable)
         else:
             return False
         return True

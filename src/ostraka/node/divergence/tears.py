@@ -99,10 +99,10 @@ class GroupChecks:
             self.passed.discard(group)
             self.begin(group)
 
-    def note_ledger(self, node: NodeId, life: int) -> None:
+    def note_ledger(self, node: NodeId, incarnation: int) -> None:
         """Note the process that answers for the ledger. A new one may have an older disk."""
-        if self._lives.get(node) != life:
-            self._lives[node] = life
+        if self._lives.get(node) != incarnation:
+            self._lives[node] = incarnation
             self._outdated.update(self._tasks)
             for group in sorted(self.passed):
                 self.doubt(group)

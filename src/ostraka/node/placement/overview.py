@@ -14,10 +14,10 @@ from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.placement import Placement, Placements
 
-UNKNOWN_ROOM: Final = 1 << 60  # The room of a node that has not reported it.
+UNKNOWN_FREE_BYTES: Final = 1 << 60  # The room of a node that has not reported it.
 FULL_SHARE: Final = 0.1
 """A node gives replicas away if less than this part of its capacity is free."""
-ROOMY_SHARE: Final = 0.2
+AMPLE_SHARE: Final = 0.2
 """A node gets a replica for the sake of balance only if this part of its capacity stays free."""
 NO_RING: Final = Ring(0, ())
 
@@ -37,7 +37,7 @@ class NodeView(msgspec.Struct, frozen=True):
     contact: Contact = Contact.ALIVE
     silence: Duration = 0
     size: int = 0
-    room: int = UNKNOWN_ROOM
+    room: int = UNKNOWN_FREE_BYTES
     is_learner: bool = False
     damaged: tuple[GroupId, ...] = ()
     bucket_size: int = 0
@@ -65,14 +65,14 @@ class NodeView(msgspec.Struct, frozen=True):
 
     def has_room(self, added: int, free_share: float) -> bool:
         """True if this share stays free. Sizes are estimates, so a node that was full takes only necessary data."""
-        return self.free_share(added) >= free_share and not (self.was_full and free_share >= ROOMY_SHARE)
+        return self.free_share(added) >= free_share and not (self.was_full and free_share >= AMPLE_SHARE)
 
 
-def present_nodes(nodes: Sequence[Node]) -> list[Node]:
+def current_nodes(nodes: Sequence[Node]) -> list[Node]:
     """The nodes that were not removed. All processes of a server drain with the first one, also those that are new."""
     draining = {each.id for each in nodes if each.state is NodeState.DRAINING}
-    present = [each for each in nodes if each.state is not NodeState.REMOVED]
-    return [replace(each, state=NodeState.DRAINING) if each.machine in draining else each for each in present]
+    current = [each for each in nodes if each.state is not NodeState.REMOVED]
+    return [replace(each, state=NodeState.DRAINING) if each.machine in draining else each for each in current]
 
 
 class GroupUsage(msgspec.Struct, frozen=True):

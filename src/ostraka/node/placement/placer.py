@@ -29,7 +29,7 @@ from ostraka.model.requests import Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.placement.findings import state_of
-from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview, present_nodes
+from ostraka.node.placement.overview import UNKNOWN_FREE_BYTES, Overview, current_nodes
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.reconfiguration import reconfigure
 from ostraka.node.placement.reports import Reports
@@ -77,7 +77,7 @@ class Placer:
             else:  # If the preferred leader fails, the next best zone takes over without waiting for the planner.
                 group.priority.set(0 if own is None else settings.zone_priority(own.zone))
         self._reconfigure()
-        nodes = present_nodes(self._catalog.query(ListNodes()))
+        nodes = current_nodes(self._catalog.query(ListNodes()))
         self.has_data_nodes = not all(each.is_member for each in nodes)
         self.machines = len({each.machine for each in nodes if each.state is NodeState.ACTIVE})
         was_needed, self._is_needed = (
@@ -107,17 +107,19 @@ class Placer:
         nodes = {node for group in keyspace.groups for node in self.placements.groups[group].target}
         if len(nodes) <= settings.replicas:
             return Spreading.NEVER
-        return Spreading.FOR_ROOM
+        return Spreading.FOR_SPACE
 
-    def least_room(self, group: GroupId) -> int:
+    def min_free_bytes(self, group: GroupId) -> int:
         """The reported room of a group's fullest node, as bytes of files."""
         placement = self.placements.groups.get(group)
         if placement is None:
-            return UNKNOWN_ROOM
-        room = min(map(self.reports.room, placement.target))
+            return UNKNOWN_FREE_BYTES
+        free_bytes = min(map(self.reports.room, placement.target))
         # Under a quota, reports count the data without compression. This node's own figures give the ratio.
         in_files, reported = self._host.room(), self.reports.space()[1]
-        return room * in_files // reported if in_files and in_files < reported < UNKNOWN_ROOM else room
+        return (
+            free_bytes * in_files // reported if in_files and in_files < reported < UNKNOWN_FREE_BYTES else free_bytes
+        )
 
     def surplus(self, keyspace: Keyspace) -> tuple[GroupId, ...]:
         return surplus_groups(keyspace, self.placements, self._catalog.query(ListNodes()))
@@ -214,9 +216,9 @@ class Placer:
                     f"{overview.names(ending.intersection(each.nodes))}; nothing was done; try again when its other "
                     "replicas are complete and running, or first move this one with `ostraka node drain`"
                 )
-        if further := overview.alive(ending - removed):
+        if additional := overview.alive(ending - removed):
             return (
-                f"its further processes {overview.names(further)} would end with this member; nothing was done; first "
+                f"its further processes {overview.names(additional)} would end with this member; nothing was done; first "
                 "remove them with `ostraka node remove`"
             )
         return ""

@@ -21,7 +21,7 @@ from typing import Final
 from ostraka.database.commands import AddDataGroup, BeginPlacement, Command, Keyspace, SetFullNodes
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import MAX_GROUPS, Placement, ReplicaState
-from ostraka.node.placement.overview import FULL_SHARE, ROOMY_SHARE, Contact, Overview
+from ostraka.node.placement.overview import AMPLE_SHARE, FULL_SHARE, Contact, Overview
 from ostraka.node.placement.ring import leave_blocker
 
 MAX_TRANSFERS: Final = 1
@@ -48,12 +48,12 @@ def first_nodes(overview: Overview, groups: int, replicas: int) -> list[tuple[No
     return found
 
 
-def obstacles(overview: Overview, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
+def blockers(overview: Overview, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
     """The reasons why these nodes can give no more data away. Nodes that can, or that are empty, are left out."""
     if not nodes or overview.is_cut_off:
         return dict.fromkeys(nodes, "most nodes don't report")
     planned = _Plan(overview)
-    return {node: reasons[0] for node in nodes if (reasons := planned.obstacles(node)) and all(reasons)}
+    return {node: reasons[0] for node in nodes if (reasons := planned.blockers(node)) and all(reasons)}
 
 
 class _Counts:
@@ -141,9 +141,9 @@ class _Plan:
         full = [node for node, view in self._nodes.items() if not view.room and view.contact is not Contact.DEAD]
         sources = [set(each.source) for each in self._overview.placements.groups.values()]
         needed = {node for each in sources if 2 * len(each.intersection(full)) >= len(each) for node in each}
-        return tuple([node for node in full if node in needed or any(self.obstacles(node))])
+        return tuple([node for node in full if node in needed or any(self.blockers(node))])
 
-    def obstacles(self, node: NodeId) -> list[str]:
+    def blockers(self, node: NodeId) -> list[str]:
         """For each replica of a node, and for its part of the buckets: the reason why it can't leave now, or ""."""
         overview = self._overview
         found = [self._blocker(each, node) for each in overview.placements.groups.values() if node in each.nodes]
@@ -248,7 +248,7 @@ class _Plan:
         if not neighbours and not self._leader_zones(number):
             return
         if any(self._crowding(number, node, others) < neighbours for node in self._targets):
-            targets = self._best_targets(placement, others, ROOMY_SHARE, self._healthy)
+            targets = self._best_targets(placement, others, AMPLE_SHARE, self._healthy)
             better = [node for node in targets if self._crowding(number, node, others) < neighbours]
             reason = "two replicas are in one zone" if neighbours else "no replica is in the zone for leaders"
             self._move(placement, others, better, reason)
@@ -261,7 +261,7 @@ class _Plan:
         )
         if not is_used or self.is_small(wanted):
             return
-        roomy = [node for node in self._healthy if self._nodes[node].has_room(0, ROOMY_SHARE)]
+        roomy = [node for node in self._healthy if self._nodes[node].has_room(0, AMPLE_SHARE)]
         for groups in range(len(keyspace.groups), len(roomy)):
             if not (nodes := self.new_group(keyspace.number, wanted, GROWTH_GROUPS, roomy)):
                 break
@@ -276,7 +276,7 @@ class _Plan:
                     others = [node for node in placement.nodes if node != source]
                     neighbours = self._crowding(number, source, others)
                     allowed = [node for node in emptier if self._crowding(number, node, others) <= neighbours]
-                    targets = self._best_targets(placement, others, ROOMY_SHARE, allowed)
+                    targets = self._best_targets(placement, others, AMPLE_SHARE, allowed)
                     if self._move(placement, others, targets, f"{self._overview.name(source)} has more than its share"):
                         break
 

@@ -46,10 +46,10 @@ def _steps(catalog: Group, group: Group) -> Iterator[Wait]:
     if placement is None or _is_complete(group, placement):
         return
     target = tuple([each.id for each in placement.replicas if each.node in placement.target])
-    present = group.engine.status().members
-    learners = tuple([each for each in target if each not in present.voters])
-    if set(learners) != set(present.learners):
-        yield Wait(partial(group.change_replicas, Members(present.voters, learners)))
+    current = group.engine.status().members
+    learners = tuple([each for each in target if each not in current.voters])
+    if set(learners) != set(current.learners):
+        yield Wait(partial(group.change_replicas, Members(current.voters, learners)))
     yield Wait(partial(group.change_replicas, Members(target)))  # It is refused until the learners have caught up.
     yield Wait(group.read_index)
     yield proposal(catalog, EndPlacement(group.id, placement.version))
@@ -57,6 +57,6 @@ def _steps(catalog: Group, group: Group) -> Iterator[Wait]:
 
 def _is_complete(group: Group, placement: Placement) -> bool:
     """True if nothing is to do. With Multi-Paxos, a new leader may find and choose a change that was canceled."""
-    present = group.engine.status().members
-    is_same = not present.learners and set(present.voters) == {each.id for each in placement.replicas}
+    current = group.engine.status().members
+    is_same = not current.learners and set(current.voters) == {each.id for each in placement.replicas}
     return is_same and not placement.is_changing

@@ -16,12 +16,12 @@ from ostraka.node.host import Host
 from ostraka.node.placement.overview import (
     FULL_SHARE,
     NO_RING,
-    UNKNOWN_ROOM,
+    UNKNOWN_FREE_BYTES,
     Contact,
     GroupUsage,
     NodeView,
     Overview,
-    present_nodes,
+    current_nodes,
 )
 from ostraka.transport.peers import wire
 
@@ -35,7 +35,7 @@ STALLED_TIMEOUTS = 60
 AVOIDED_TIMEOUTS = 300
 """The election timeouts for which that group then avoids the target, and balancing a node that was full."""
 
-_UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
+_UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_FREE_BYTES, {})
 
 
 class Reports:
@@ -44,7 +44,7 @@ class Reports:
     def __init__(self, host: Host, catalog: Group, election_timeout: Duration) -> None:
         # The server and the buckets set these five.
         self.repair_after = REPAIR_AFTER
-        self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
+        self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_FREE_BYTES)  # Size and room: see `wire.Usage`.
         self.shares_room = False
         self.counted_size: Callable[[Callable[[], int]], int] = lambda size: size()  # The room that these files take.
         self.bucket_size: Callable[[], int] = lambda: 0
@@ -107,11 +107,11 @@ class Reports:
     def overview(self) -> Overview:
         """The nodes and groups, as this member sees them now."""
         query = self._catalog.query
-        present, disks = present_nodes(query(ListNodes())), defaultdict[NodeId, dict[NodeId, int]](dict)
-        for each in present:
+        current, disks = current_nodes(query(ListNodes())), defaultdict[NodeId, dict[NodeId, int]](dict)
+        for each in current:
             if each.id in self._last and (last := self._last[each.id][1]).shares_room:
                 disks[each.machine][each.id] = last.size
-        nodes = {each.id: self._view(each, disks[each.machine]) for each in present}
+        nodes = {each.id: self._view(each, disks[each.machine]) for each in current}
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
         long_ago = self._host.clock.now() - SILENT_TIMEOUTS * self._timeout

@@ -17,7 +17,7 @@ from ostraka.buckets.placement import preferences
 from ostraka.buckets.ring_changes import followed
 from ostraka.model.buckets import Ring, RingMember
 from ostraka.model.ids import NodeId
-from ostraka.node.placement.overview import FULL_SHARE, ROOMY_SHARE, Contact, Overview
+from ostraka.node.placement.overview import AMPLE_SHARE, FULL_SHARE, Contact, Overview
 
 
 def next_ring(overview: Overview, candidates: Sequence[RingMember], everyone: Sequence[NodeId]) -> Ring | None:
@@ -62,7 +62,7 @@ def _with_room(overview: Overview, candidates: Sequence[RingMember]) -> list[Rin
     ring = overview.ring
     known = {each.member for each in ring.members}.union(ring.left)
     new = [each for each in candidates if each.member not in known and overview.alive([each.member])]
-    while new and (overfilled := _overfilled(overview, [*ring.members, *new], ROOMY_SHARE) - known):
+    while new and (overfilled := _overfilled(overview, [*ring.members, *new], AMPLE_SHARE) - known):
         new = [each for each in new if each.member not in overfilled]
     return [each for each in candidates if each.member in known or each in new]
 

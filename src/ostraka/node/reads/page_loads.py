@@ -50,10 +50,10 @@ def plan_load(
         return None
     load = PageLoad(prefetcher, table.prefix, revision)
     try:
-        present = table.with_stubs().scan(start, stop, backwards)
+        current = table.with_stubs().scan(start, stop, backwards)
         if ends_at_limit(query, backwards):
-            present = islice(present, min(query.limit, UNLIMITED_ROWS) + 1)  # One more key tells that more exist.
-        return load if load.cover(present) else None
+            current = islice(current, min(query.limit, UNLIMITED_ROWS) + 1)  # One more key tells that more exist.
+        return load if load.cover(current) else None
     except StorageError:  # The page itself reports it.
         return None
 
@@ -74,12 +74,12 @@ class PageLoad:
         """False if both pages seem to be in memory."""
         return bool(self._keys or self._keys_ahead)
 
-    def cover(self, present: Iterator[Pair]) -> bool:
+    def cover(self, current: Iterator[Pair]) -> bool:
         """Cover the first two pages of these present rows. Returns False if the first one needs no load."""
-        keys, self.rows = self._take_page(present)
+        keys, self.rows = self._take_page(current)
         if not keys or self.rows < MIN_LOADED_ROWS:
             return False
-        keys_ahead, _ = self._take_page(present)
+        keys_ahead, _ = self._take_page(current)
         self._keys = self._unless_in_memory(keys)
         self._keys_ahead = self._unless_in_memory(keys_ahead)
         return True
@@ -89,12 +89,12 @@ class PageLoad:
         self._prefetcher.load_all(self._keys, self._earlier_version, done)
         self._prefetcher.load_all(self._keys_ahead, self._earlier_version, lambda: None)
 
-    def _take_page(self, present: Iterator[Pair]) -> tuple[list[bytes], int]:
+    def _take_page(self, current: Iterator[Pair]) -> tuple[list[bytes], int]:
         """Returns the store's keys of the page's large values, and the cost of all its rows."""
         keys: list[bytes] = []
         last_earlier: bytes | None = None
         cost = cost_of_earlier = small_run = 0
-        for _, row in present:
+        for _, row in current:
             if is_stub(row):
                 small_run = 0
                 keys.append(self._history + change_id_of(row))

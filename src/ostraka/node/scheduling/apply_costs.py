@@ -26,14 +26,14 @@ class ApplyCosts:
         """Let the next writes pay for this time. Background work adds to it, too, and must not pile up."""
         self.pool = min(self.pool + took, MAX_POOL_TIME)
 
-    def take_present(self) -> Duration:
+    def take_current(self) -> Duration:
         took, self.present = self.present, 0
         return took
 
     def take_for(self, size: int) -> Duration:
         """The charge for a write of this size that ends now: its own time, or else a part of the pool."""
         if self.present or not self.pool:
-            return self.take_present()
+            return self.take_current()
         part = self.pool * (size + REQUEST_OVERHEAD_BYTES) // (size + POOL_BYTES)
         self.pool -= part
         return part

@@ -311,7 +311,7 @@ class Keyspaces:
                 may_shrink = is_sound and Feature.GROUP_REMOVAL.is_in(self._version())
                 surplus = self.placer.surplus(keyspace.keyspace) if may_shrink else ()
                 keyspace.coordinator.balancer.spreading = self.placer.spreading(keyspace.keyspace)
-                keyspace.coordinator.balancer.reported_room = self.placer.least_room
+                keyspace.coordinator.balancer.reported_free_bytes = self.placer.min_free_bytes
                 keyspace.tidy(auth, has_room, is_sound, surplus)
                 while keyspace.retired:
                     self.placer.remove_group(keyspace.keyspace, keyspace.retired.pop())
@@ -338,8 +338,8 @@ class Keyspaces:
         """
         wanted, placed = self._group.meta.members, self.placer.placements.groups
         for group_id in (each for keyspace in self.known() for each in keyspace.groups if each not in placed):
-            present = self._host.groups[group_id].status().members if group_id in self._host.groups else Members(())
-            if present.outgoing or {*present.voters} != {*wanted.voters} or {*present.learners} != {*wanted.learners}:
+            current = self._host.groups[group_id].status().members if group_id in self._host.groups else Members(())
+            if current.outgoing or {*current.voters} != {*wanted.voters} or {*current.learners} != {*wanted.learners}:
                 return (
                     "the groups of the sharded keyspaces have not completed the last change of members; nothing was "
                     "done; try again in some seconds"
@@ -348,11 +348,11 @@ class Keyspaces:
 
     def _next_members(self, group: Group) -> Members | None:
         """The configuration to which this group must change now; None if it need not, or can't yet."""
-        wanted, present = self._group.meta.members, group.status().members
+        wanted, current = self._group.meta.members, group.status().members
         if (
             wanted.outgoing
-            or present.outgoing
-            or ({*wanted.voters} == {*present.voters} and {*wanted.learners} == {*present.learners})
+            or current.outgoing
+            or ({*wanted.voters} == {*current.voters} and {*wanted.learners} == {*current.learners})
         ):
             return None
         return wanted

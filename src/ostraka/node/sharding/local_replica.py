@@ -222,7 +222,7 @@ class LocalReplica:
                 self.prepare(step.seen, query, step.wait, ready)
 
     def _on_applied(self, step: RemoteStep, respond: Respond, reply: bytes | None, error: OstrakaError | None) -> None:
-        cost = self._host.apply_costs.take_present()
+        cost = self._host.apply_costs.take_current()
         respond(partial(self._result, step, reply or b"", error, cost))
 
     def _schedule_page(self, step: RemoteStep, respond: Respond, query: ReadAt) -> None:
@@ -265,7 +265,7 @@ class LocalReplica:
         if error is not None:
             text = str(error).encode()
             return encode(RemoteResult(_fate_of(error), text, 0, group.epoch, group.leader, suspect=suspect))
-        life = self._host.log.own.life if self._is_ledger else 0
+        incarnation = self._host.log.own.life if self._is_ledger else 0
         snapshot = self._snapshot_for(step) if self._is_ledger and not self.has_ended else b""
         clock = 0 if self._snapshot is None else self._snapshot.timestamp
         return encode(
@@ -278,7 +278,7 @@ class LocalReplica:
                 snapshot,
                 self._digest,
                 clock,
-                life,
+                incarnation,
                 suspect,
                 cost,
             )

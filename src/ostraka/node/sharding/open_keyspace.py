@@ -69,9 +69,9 @@ class OpenKeyspace:
         # The last known state of a closed mirror. Once this is None, it stays so.
         self.mirror: MirrorState | None = MirrorState(Phase.LOADING) if first_revision == MIRRORED else None
         self.mirror_loaded = 0  # The last known `MirrorProgress.loaded`.
-        life = host.dice.getrandbits(62)
+        incarnation = host.rng.getrandbits(62)
         self.coordinator: Final = Coordinator(
-            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory, host.clock.now
+            keyspace.ledger, keyspace.data, host.identity.member, incarnation, version, host.read_memory, host.clock.now
         )
         self.version: Final = version
         self.checks: Final = GroupChecks(host, keyspace, version, self.run_even_if_torn)

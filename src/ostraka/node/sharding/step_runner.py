@@ -356,7 +356,7 @@ class _Run(Resumable):
 
     def _on_reply(self, number: int, reply: bytes | None, error: OstrakaError | None) -> None:
         host = self._runner.host
-        applied = host.apply_costs.take_present()
+        applied = host.apply_costs.take_current()
         if self._payer is None:
             host.apply_costs.share(applied)
         else:

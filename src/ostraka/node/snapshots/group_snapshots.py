@@ -91,7 +91,7 @@ class GroupSnapshots:
             case wire.Chunk() | wire.NoChunk():
                 if self._pull is None or self._pull.complete:
                     return
-                if needed := self.guard.missing_room(sender, frame):
+                if needed := self.guard.missing_space(sender, frame):
                     self.stop_pull()
                     self._pulling = Task(self._host, partial(self._abandon, self._pull.meta, needed))
                     self._pull = None
@@ -162,7 +162,7 @@ class GroupSnapshots:
     # A snapshot from another member.
 
     def fetch(
-        self, effect: effects.FetchSnapshot, present: TableView, make_machine: Callable[[Table], Machine]
+        self, effect: effects.FetchSnapshot, current: TableView, make_machine: Callable[[Table], Machine]
     ) -> None:
         """Pull a snapshot into the next generation, instead of any earlier one."""
         self.stop_pull()
@@ -174,7 +174,7 @@ class GroupSnapshots:
         self.guard.begin(effect.sources, store.live_size(self.prefix))
         wanted = self._host, self._group.id, effect, table
         if effect.meta.digest:  # Before the pull, since that starts a machine on this table.
-            for key, row in list(present.scan(*OWN_ROWS)):
+            for key, row in list(current.scan(*OWN_ROWS)):
                 table.put(key, row)
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pull.room = None if self.guard.is_trial else self.guard.room()

@@ -102,16 +102,16 @@ class LogRetention:
         """True while a member pulls a snapshot from this replica."""
         return bool(self._snapshots.in_use())
 
-    def lacks_room(self) -> bool:
+    def lacks_space(self) -> bool:
         """True if this replica needs a snapshot that does not fit."""
-        return self._snapshots.guard.lacks_room
+        return self._snapshots.guard.lacks_space
 
     def live_size(self) -> int:
         """The approximate bytes of the group's files. The log is compared with their size without compression."""
         return self._host.store.live_size(self._snapshots.prefix)
 
     def _first_worth_sending(self) -> Index:
-        max_size = int(self._host.store.uncompressed_size(self.live_size) * self._host.upkeep.log_per_snapshot)
+        max_size = int(self._host.store.uncompressed_size(self.live_size) * self._host.flush_policy.log_per_snapshot)
         # The entries after a snapshot that is being pulled stay at any size. Otherwise each pull could be outrun.
         first = min([self._first_on_disk(max_size), *self._snapshots.in_use()])
         return max(first, self._first_on_disk(None))
@@ -142,11 +142,11 @@ class LogRetention:
 def limit_retained(host: HostCore, wal: Wal, groups: Collection[LogRetention]) -> None:
     """Let the retained segments take at most half of the disk's room, so that they yield to growing data."""
     size = wal.retained_size()
-    limit = (host.disk_room() + size) // 2
+    limit = (host.free_disk_bytes() + size) // 2
     if size and not any(each.is_pulled() for each in groups):
         # The groups share the segments. A group with few writes must not keep all that the others write.
         data = host.store.uncompressed_size(lambda: sum([each.live_size() for each in groups]))
-        limit = min(limit, data + host.upkeep.segment_size)
-        if any(each.lacks_room() for each in groups):
+        limit = min(limit, data + host.flush_policy.segment_size)
+        if any(each.lacks_space() for each in groups):
             limit = 0
     wal.limit_retained(max(limit, 0))

@@ -18,12 +18,12 @@ from ostraka.node.host_core import HostCore, Problem
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport.peers import wire
 
-MIN_ROOM_WAIT: Final[Duration] = 10 * SECOND  # Without room, a replica asks again after this time: data may shrink.
-ROOM_WAIT_FACTOR: Final = 10  # After an abandoned pull, it waits at least this multiple of the pull's time.
-FIRST_TRIAL_WAIT: Final[Duration] = 30 * SECOND  # Each later trial waits `ROOM_WAIT_FACTOR` times as long.
+MIN_SPACE_WAIT: Final[Duration] = 10 * SECOND  # Without room, a replica asks again after this time: data may shrink.
+SPACE_WAIT_FACTOR: Final = 10  # After an abandoned pull, it waits at least this multiple of the pull's time.
+FIRST_TRIAL_WAIT: Final[Duration] = 30 * SECOND  # Each later trial waits `SPACE_WAIT_FACTOR` times as long.
 MAX_FUTILE_PULLS: Final = 3  # Pulls in a row that no applied entry has followed, until that is reported.
 
-ROOM_ADVICE: Final = (
+SPACE_ADVICE: Final = (
     "enlarge its disk, which must hold the old and the new data at once; or replace the node by an empty one"
 )
 _OUTRUN_ADVICE: Final = "give the other nodes more disk space for their logs, or reduce the writes"
@@ -33,7 +33,7 @@ class PullGuard:
     """Watches the pulls of one replica."""
 
     def __init__(self, host: HostCore, group: Driver) -> None:
-        self.lacks_room = False  # True from a pull that did not fit until the replica makes progress.
+        self.lacks_space = False  # True from a pull that did not fit until the replica makes progress.
         self._host: Final = host
         self._group: Final = group
         self._applied: Index = 0  # The applied index when the last pull began or was installed.
@@ -50,28 +50,28 @@ class PullGuard:
 
     def begin(self, sources: tuple[NodeId, ...], old_size: int) -> None:
         self.check_progress()
-        if self._received and not self.lacks_room:
+        if self._received and not self.lacks_space:
             self._futile += 1
         self._applied = self._group.applied
         self._sources = sources
         self._began = self._host.clock.now()
-        self.is_trial = self.lacks_room and self._began >= self._lacks_since + self._trial_wait
+        self.is_trial = self.lacks_space and self._began >= self._lacks_since + self._trial_wait
         self._old_size = old_size
         self._received = 0
         self._refusals.clear()
-        if self._futile >= MAX_FUTILE_PULLS and not self.lacks_room:
+        if self._futile >= MAX_FUTILE_PULLS and not self.lacks_space:
             self._report("each snapshot is outdated or withdrawn before it has arrived", _OUTRUN_ADVICE)
 
     def room(self) -> int:
         """The bytes that the pull may still take."""
-        free = self._host.table_free()
-        room = free - self._host.disk_margin
+        free = self._host.store_free()
+        usable = free - self._host.disk_margin
         if self.is_trial:
-            return room - self._received
+            return usable - self._received
         # A snapshot that is smaller than the old state frees space, so it may use a part of the margin.
-        return max(room, min((free + self._received) // 3, self._old_size) - self._received)
+        return max(usable, min((free + self._received) // 3, self._old_size) - self._received)
 
-    def missing_room(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> int:
+    def missing_space(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> int:
         """Note an answer. Returns the free bytes that the pull needs if it must end now, and otherwise 0."""
         if sender not in self._sources:
             return 0
@@ -84,7 +84,7 @@ class PullGuard:
         self._received += len(frame.pairs)
         if self.room() < len(frame.pairs):
             return 2 * self._received
-        if self.lacks_room and not self.is_trial:
+        if self.lacks_space and not self.is_trial:
             self.withdraw()
         return 0
 
@@ -93,21 +93,21 @@ class PullGuard:
         host = self._host
         now = host.clock.now()
         if self.is_trial:
-            self._trial_wait *= ROOM_WAIT_FACTOR
-        if not self.lacks_room:
-            self.lacks_room = True
+            self._trial_wait *= SPACE_WAIT_FACTOR
+        if not self.lacks_space:
+            self.lacks_space = True
             self._lacks_since = now
             self._trial_wait = FIRST_TRIAL_WAIT
-            self._report(f"its disk has no room for a snapshot of about {(needed >> 20) + 1} MiB", ROOM_ADVICE)
-        deadline = now + max(MIN_ROOM_WAIT, ROOM_WAIT_FACTOR * (now - self._began))
+            self._report(f"its disk has no room for a snapshot of about {(needed >> 20) + 1} MiB", SPACE_ADVICE)
+        deadline = now + max(MIN_SPACE_WAIT, SPACE_WAIT_FACTOR * (now - self._began))
         while True:
-            yield Pause(host.upkeep.check_interval)
-            if host.table_free() - host.disk_margin >= needed or host.clock.now() >= deadline:
+            yield Pause(host.flush_policy.check_interval)
+            if host.store_free() - host.disk_margin >= needed or host.clock.now() >= deadline:
                 return
 
     def installed(self) -> None:
         self._applied = self._group.applied
-        if self.lacks_room:
+        if self.lacks_space:
             self.withdraw()
 
     def check_progress(self) -> None:
@@ -118,7 +118,7 @@ class PullGuard:
             self.withdraw()
 
     def withdraw(self) -> None:
-        self.lacks_room = False
+        self.lacks_space = False
         self._host.report(f"lag {self._group.id}", None)
 
     def _report(self, reason: str, advice: str) -> None:

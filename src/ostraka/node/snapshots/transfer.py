@@ -193,8 +193,10 @@ class SnapshotPull:
         """Request the next pieces, from the present source or from all."""
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
-        room = self.room if self._after is None else None
-        request = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, room)
+        free_bytes = self.room if self._after is None else None
+        request = wire.AskChunk(
+            self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, free_bytes
+        )
         for source in self._sources if everybody else self._sources[:1]:
             self._host.network.send(source, wire.encode(request), Channel.BULK)
 

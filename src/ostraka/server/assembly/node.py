@@ -118,7 +118,7 @@ class ServerNode:
             disk=disk,
             store=store,
             network=network,
-            dice=platform.dice,
+            rng=platform.rng,
             addresses=bootstrap.initial_addresses(birth),
             metrics=platform.metrics,
             flush_policy=platform.flush_policy,
@@ -347,15 +347,15 @@ class ServerNode:
 
     def _watch_space(self, compaction: AutoCompaction) -> None:
         member, platform, short = self.member, self._platform, compaction.short_history
-        self.host.table_free = platform.free_table_bytes
+        self.host.store_free = platform.free_store_bytes
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
         early = EarlyCompaction(
-            member, disk, compaction.yields_to_space, compaction.keeps_snapshot_room, short.note_dropped
+            member, disk, compaction.yields_to_space, compaction.keeps_snapshot_headroom, short.note_dropped
         )
         if self._backups is not None and platform.backup_pruner is not None:
-            thinning = BackupPruning(member, disk, self._backups.series, platform.backup_pruner)
-            early.prune_backups = thinning.prune_now
-            disk.on_checked.append(thinning.check)
+            pruning = BackupPruning(member, disk, self._backups.series, platform.backup_pruner)
+            early.prune_backups = pruning.prune_now
+            disk.on_checked.append(pruning.check)
         disk.on_checked.extend([early.check, lambda is_full: short.check()])
         disk.start()
 

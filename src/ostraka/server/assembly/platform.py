@@ -34,9 +34,9 @@ log = logging.getLogger("ostraka.server")
 class Platform:
     """A platform without files, threads and other processes. `ServerPlatform` adds them."""
 
-    def __init__(self, clock: Clock, dice: random.Random) -> None:
-        self.dice = dice  # Clients see some of its numbers.
-        self.secrets = dice  # The source of tokens and keys.
+    def __init__(self, clock: Clock, rng: random.Random) -> None:
+        self.rng = rng  # Clients see some of its numbers.
+        self.secrets = rng  # The source of tokens and keys.
         self.wall_clock: Callable[[], int] = clock.now  # Nanoseconds since 1970.
         self.call_last: Callable[[Callable[[], None]], object] = clock.call_soon  # See `LoopClock`.
         self.jitter: Callable[[], float] = lambda: 1.0  # A factor for the interval of a timer that takes samples.
@@ -84,7 +84,7 @@ class Platform:
         """Free bytes for the table and the log, without those that compactions need."""
         return 1 << 40
 
-    def free_table_bytes(self) -> int:
+    def free_store_bytes(self) -> int:
         """The same for the table alone. The log may have a smaller volume."""
         return self.free_bytes()
 

@@ -68,11 +68,11 @@ def encode_lines(line: Line) -> list[bytes]:
 
 def _split(keys: list[Fields], rest: Line) -> Iterator[list[Fields]]:
     """The keys in lists that fit into a line beside the `rest`. Each list has at least one key."""
-    room = MAX_LINE_BYTES - len(_as_json(rest)) - len("\n")
+    capacity = MAX_LINE_BYTES - len(_as_json(rest)) - len("\n")
     start = used = 0
     for position, key in enumerate(keys):
         size = len(_as_json(key)) + len(",")
-        if used and used + size > room:
+        if used and used + size > capacity:
             yield keys[start:position]
             start, used = position, 0
         used += size

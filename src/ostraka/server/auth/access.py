@@ -78,7 +78,7 @@ class AccessControl:
         self.on_change: Final[list[Callable[[], None]]] = []  # Called after users, roles or permissions have changed.
         self._host: Final = host
         self._group: Final = group
-        self._version = self.present_version()  # The one that `on_change` has seen.
+        self._version = self.current_version()  # The one that `on_change` has seen.
         group.observers.append(self._applied)
         group.on_installed.append(self._installed)
 
@@ -273,7 +273,7 @@ class AccessControl:
     # Changes of the state.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if self.present_version() != self._version:
+        if self.current_version() != self._version:
             # After a crash, buckets and eventual reads use the permissions of the last flush.
             self._host.flusher.flush_soon()
             self._changed()
@@ -287,12 +287,12 @@ class AccessControl:
             self._changed()
 
     def _changed(self) -> None:
-        self.enabled, self._version = self.state.enabled, self.present_version()
+        self.enabled, self._version = self.state.enabled, self.current_version()
         self.merge_revocations()
         for look in self.on_change:
             look()
 
-    def present_version(self) -> tuple[int, bool]:
+    def current_version(self) -> tuple[int, bool]:
         """A value that changes with each change of users, roles or permissions."""
         return self.state.revision, self.state.enabled
 

@@ -14,8 +14,8 @@ from ostraka.backup.complete.locations import Directory
 from ostraka.backup.complete.schedule import SeenBackups
 from ostraka.backup.complete.survey import Survey
 from ostraka.backup.keeping.retention import Retention
-from ostraka.backup.keeping.room import BackupRoom, reports_same_space
 from ostraka.backup.keeping.rules import Rule
+from ostraka.backup.keeping.space import BackupSpace, reports_same_space
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
@@ -41,7 +41,7 @@ class DirectoryPruner:
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         self._in_thread(partial(reports_same_space, self._location.path, self._backups.space()), done)
 
-    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
+    def prune(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
         space = self._backups.space(for_history)
 
         def delete() -> Pruned:
@@ -49,7 +49,7 @@ class DirectoryPruner:
             self._checked = checks.files
             retention = Retention(self._location, series, "", found, self._rule)
             before = retention.coverage(seen).seen()
-            BackupRoom(self._location.path, space, retention, checks.is_whole).yield_to_member()
+            BackupSpace(self._location.path, space, retention, checks.is_whole).yield_to_member()
             return Pruned(retention.evicted, retention.coverage(before).shortfall(), before)
 
         self._in_thread(delete, done)

@@ -19,7 +19,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits, within
 from ostraka.server.backup.series_writer import SeriesWriter
-from ostraka.server.monitoring.needed_room import needed_room
+from ostraka.server.monitoring.needed_space import needed_space
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.short_history import REPORT_INTERVAL
@@ -46,42 +46,42 @@ class BackupPruner(Protocol):
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         """Find out whether the location reports the same free space as the member's disk."""
 
-    def thin(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
-        """Delete backups until the member has its `needed_room`."""
+    def prune(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
+        """Delete backups until the member has its `needed_space`."""
 
 
 class BackupPruning:
-    """Decides when a member thins backups. `backup.keeping.room` decides how many go."""
+    """Decides when a member thins backups. `backup.keeping.space` decides how many go."""
 
-    def __init__(self, member: Member, disk: DiskSpaceMonitor, series: SeriesWriter, thinner: BackupPruner) -> None:
+    def __init__(self, member: Member, disk: DiskSpaceMonitor, series: SeriesWriter, pruner: BackupPruner) -> None:
         self._member: Final = member
         self._disk: Final = disk
         self._series: Final = series
-        self._thinner: Final = thinner
+        self._pruner: Final = pruner
         self._task: Final = Task(member.host, self._attempt)
         self._retry_at: Instant = 0
         self._next_report: Instant = 0
-        self._had_room_at: Instant = member.host.clock.now()
+        self._had_space_at: Instant = member.host.clock.now()
         self._was_full = False
         self._for_history = 0  # The aim of the running attempt.
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
-        now, room = self._member.host.clock.now(), self._disk.room_beyond_puts()
+        now, room = self._member.host.clock.now(), self._disk.headroom_beyond_puts()
         may_retry = now >= self._retry_at or (is_full and not self._was_full)
         self._was_full = is_full
-        if room >= needed_room(self._member):
-            self._had_room_at = now
+        if room >= needed_space(self._member):
+            self._had_space_at = now
             return
         self._member.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
-        if (room < 0 or now - self._had_room_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
+        if (room < 0 or now - self._had_space_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
             self._for_history = 0
             self._task.start()
 
     def prune_now(self, for_history: int) -> Waits[None]:
         """Return once the backups have given the room that they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
-        if self._disk.room_beyond_puts() < needed_room(self._member, for_history):
+        if self._disk.headroom_beyond_puts() < needed_space(self._member, for_history):
             self._for_history = for_history
             self._task.start()
             yield from self._await_end()
@@ -93,28 +93,28 @@ class BackupPruning:
     def _attempt(self) -> Waits[None]:
         deleted = 0
         try:
-            deleted = yield from self._thin()
+            deleted = yield from self._prune()
         finally:  # The pause counts from the end, or slow attempts would leave `_await_end` no gap.
             self._retry_at = 0 if deleted else self._member.host.clock.now() + RETRY_INTERVAL
 
-    def _thin(self) -> Waits[int]:
+    def _prune(self) -> Waits[int]:
         """Returns the number of deleted backups."""
         clock = self._member.host.clock
         if self._series.stored() is None:  # Until the cluster is upgraded, only a save knows its backups.
             return 0
-        if not (yield within(clock, COMPARISON_TIMEOUT, Wait(self._thinner.compare_space))):
+        if not (yield within(clock, COMPARISON_TIMEOUT, Wait(self._pruner.compare_space))):
             return 0
         yield from self._disk.free_obsolete_rows()
         series, found = yield from self._series.preview()
         if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
             return 0
-        thin = partial(self._thinner.thin, self._for_history, series, found, self._series.record.seen)
-        thinned: Pruned = yield within(clock, PRUNING_TIMEOUT, Wait(thin))
-        if thinned.deleted:
+        prune = partial(self._pruner.prune, self._for_history, series, found, self._series.record.seen)
+        pruned: Pruned = yield within(clock, PRUNING_TIMEOUT, Wait(prune))
+        if pruned.deleted:
             record = self._series.record
-            record.shortfall, record.seen = thinned.shortfall, thinned.seen  # With `seen`, the schedule reviews them.
-            self._report(thinned.deleted)
-        return thinned.deleted
+            record.shortfall, record.seen = pruned.shortfall, pruned.seen  # With `seen`, the schedule reviews them.
+            self._report(pruned.deleted)
+        return pruned.deleted
 
     def _report(self, count: int) -> None:
         host = self._member.host

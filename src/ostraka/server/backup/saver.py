@@ -40,7 +40,7 @@ from ostraka.server.backup.process import BackupProcess
 from ostraka.server.backup.surveys import Surveyor
 from ostraka.server.connections.detector import ProtocolDetector
 from ostraka.server.connections.listener import Listener
-from ostraka.server.monitoring.needed_room import needed_room
+from ostraka.server.monitoring.needed_space import needed_space
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import backup_search
 from ostraka.server.services.cluster.service import known_members
@@ -92,9 +92,9 @@ class ScheduledBackups:
 
     def space(self, for_history: int = 0) -> MemberSpace:
         member, config = self._listener.member, self._config
-        for_merges = max(free_bytes(config.data_dir) - member.host.table_free(), 0)
+        for_merges = max(free_bytes(config.data_dir) - member.host.store_free(), 0)
         margin = member.free_for_puts + for_merges
-        room = needed_room(member, for_history, after_rewrite=True)
+        room = needed_space(member, for_history, after_rewrite=True)
         return MemberSpace(tuple([str(each.absolute()) for each in config.directories]), margin, margin + room)
 
     def checked_files(self) -> dict[str, CheckedFile]:

@@ -56,7 +56,7 @@ _DAMAGE_ADVICE: Final = (
     "find out what changes the files in --backup-dir, and put this one back if you have a copy; newer backups don't "
     "need it"
 )
-_MORE_ROOM: Final = (
+_SPACE_ADVICE: Final = (
     "give --backup-dir more room, and let only the members change its files; or ask for fewer backups, with "
     "--backup-interval, and --backup-retention or --backup-keep. This finding ends when the missing backups "
     "would have expired"
@@ -147,7 +147,7 @@ class BackupSchedule:
             self._next_review = host.clock.now() + REVIEW_INTERVAL
             spawn(host, self._review(), key="review of backups")
         shortfall = record.shortfall if is_last_saver else self._reviewed_shortfall
-        problem = Problem(shortfall, _MORE_ROOM) if shortfall else None
+        problem = Problem(shortfall, _SPACE_ADVICE) if shortfall else None
         if is_last_saver and record.undeleted:
             problem = Problem(f"old backups can't be deleted: {record.undeleted}", _ALLOW_DELETIONS)
         host.report("backup_retention", problem)

@@ -21,7 +21,7 @@ from ostraka.model.placement import Placement, Placements, ReplicaState
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.placement.overview import present_nodes
+from ostraka.node.placement.overview import current_nodes
 from ostraka.node.sharding.keyspaces import Keyspaces
 from ostraka.node.tasks.steps import Pause, Waits
 
@@ -69,8 +69,8 @@ class AwaitedCopies:
 
     def _nodes(self) -> dict[NodeId, Node]:
         """The nodes whose copies count. The further processes of a removed member have ended with it."""
-        present = {each.id: each for each in present_nodes(self._catalog.query(ListNodes()))}
-        return {node: each for node, each in present.items() if each.machine in present}
+        current = {each.id: each for each in current_nodes(self._catalog.query(ListNodes()))}
+        return {node: each for node, each in current.items() if each.machine in current}
 
     def _is_learner(self) -> bool:
         return self._keyspaces.is_member and self._id not in self._catalog.meta.members.voters

@@ -223,7 +223,7 @@ class DefaultKV(KeyspaceKV):
         for index, rpc in enumerate(rpcs):
             call, key = rpc.call, reads[index].key
             if rpc.level is not None:
-                call.reply_trailers = self._levels.present_trailers
+                call.reply_trailers = self._levels.current_trailers
             if member.access.enabled and (refusal := member.access.read_refusal(call, key)) is not None:
                 rpc.refuse(refusal)
             elif may_refuse and (refused := self._levels.refusal(call.head, Range(key))) is not None:
@@ -241,7 +241,7 @@ class DefaultKV(KeyspaceKV):
                 note_long_reply(call)
 
     def _answer_batch(
-        self, head: RequestHead, messages: Sequence[bytes], room: int, arrived: Instant
+        self, head: RequestHead, messages: Sequence[bytes], max_bytes: int, arrived: Instant
     ) -> BatchReply | None:
         """Answer point reads that arrived together, if none of them needs a check or a wait: see `BatchHandler`."""
         member, tally = self._member, self._tally
@@ -270,12 +270,12 @@ class DefaultKV(KeyspaceKV):
         header, cache = member.packer.header(revision), self._cache
         replies = [header if row is None else header + (cache.get(row) or self._pack(row)) for row in rows]
         sizes = [len(reply) for reply in replies]
-        if len(rows) < len(keys) or sum(sizes) > room or max(sizes) > SMALL_REPLY_BYTES:
+        if len(rows) < len(keys) or sum(sizes) > max_bytes or max(sizes) > SMALL_REPLY_BYTES:
             return None
         took = tally.now() - arrived  # Also for the reads themselves: the clock costs 1 % of a small batch.
         tally.count_batch(len(replies), took)
         member.count_ranges(took, True, len(replies))
-        return BatchReply(replies, b"" if level is None else self._levels.present_trailers())
+        return BatchReply(replies, b"" if level is None else self._levels.current_trailers())
 
     def _pack(self, row: bytes) -> bytes:
         packed = pack_found_key(decode_pair(row))

@@ -29,7 +29,7 @@ from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, LeveledReads
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.kv.keyspace import ReadBatches
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.finished_sources import reads_present
+from ostraka.server.rpc.finished_sources import reads_current
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.steps import Result, Steps, Wait
 from ostraka.server.tasks.member_lifecycle import membership_view
@@ -66,7 +66,7 @@ class Levels:
         self.member: Final = member
         self._reads: Final = LeveledReads(member.host.clock, member.group, self._revision)
         self._linearizable: Final = ReadBatches(_read_each)
-        self._encoded = b""  # The last result of `present_trailers`, with its state, and the end of its validity.
+        self._encoded = b""  # The last result of `current_trailers`, with its state, and the end of its validity.
         self._encoded_for: object = None
         self._encoded_until: Instant = 0
         self._mirror: MirrorState = member.group.query(ReadMirror())
@@ -92,7 +92,7 @@ class Levels:
         """The refusal of a read at any level, or None. During a load, keys would seem deleted, or have old values."""
         if self._mirror.phase is _LOADING and COPIER not in head.metadata:
             return STILL_LOADING
-        return FINISHED if self.is_finished and reads_present(head, query) else None
+        return FINISHED if self.is_finished and reads_current(head, query) else None
 
     def is_recent(self, level: ReadLevel | None, serializable: bool) -> bool:
         """True if a read need not wait."""
@@ -136,7 +136,7 @@ class Levels:
         """The session's new token, for the reply to a write."""
         return _encoded_trailers(self.member.cluster_id, self._revision(), None)
 
-    def present_trailers(self) -> bytes:
+    def current_trailers(self) -> bytes:
         """Token and age, for a reply with the present state. Encoded once per entry and `TRAILERS_LIFETIME`."""
         now, applied = self.member.host.clock.now(), self.member.group.meta
         if applied is not self._encoded_for or now >= self._encoded_until:

@@ -39,11 +39,11 @@ def pack_mapped_keys(rpc: Rpc, response: bytes, revision: int) -> bytes:
     if found is None or found[0] != revision:
         return b""
     pairs: list[KeyValue] = []
-    room = MAX_MAPPED_BYTES
+    bytes_left = MAX_MAPPED_BYTES
     for row in filter(None, found[1]):
         pair = decode_pair(row)
-        room -= len(pair.key) + len(pair.value)
-        if room < 0:
+        bytes_left -= len(pair.key) + len(pair.value)
+        if bytes_left < 0:
             break
         pairs.append(pair)
     return pack_more_keys(pairs, MAPPED_TAG)
@@ -52,10 +52,10 @@ def pack_mapped_keys(rpc: Rpc, response: bytes, revision: int) -> bytes:
 def _readable_keys(rpc: Rpc, response: bytes) -> list[bytes]:
     """The keys that the call asks for, and that its user may read."""
     try:
-        prefix, further_key = parse_mapping(rpc.call.head.metadata[MAPPING])
+        prefix, additional_key = parse_mapping(rpc.call.head.metadata[MAPPING])
     except ValueError:
         raise CallRefused(INVALID_MAPPING) from None
     pairs = etcd.RangeResponse.FromString(response).kvs[: MAX_MAPPED_KEYS - 1]
-    keys = [further_key, *(prefix + pair.value for pair in pairs)]
+    keys = [additional_key, *(prefix + pair.value for pair in pairs)]
     access = rpc.member.access
     return [key for key in keys if access.read_refusal(rpc.call, key) is None]

@@ -15,7 +15,7 @@ from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirr
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
-from ostraka.server.monitoring.needed_room import SLACK, largest_snapshot, room_without_warning, snapshot_room
+from ostraka.server.monitoring.needed_space import SLACK, largest_snapshot, snapshot_headroom, warning_threshold
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
@@ -64,9 +64,9 @@ class Checks:
         advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
         if "backup_disk" in member.host.problems:
             advice = f"give --backup-dir another disk; or {advice}"
-        if self._is_low("space disk", member.disk_headroom, room_without_warning(member, self._vitals.volume)):
+        if self._is_low("space disk", member.disk_headroom, warning_threshold(member, self._vitals.volume)):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
-        elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_room(member), size):
+        elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_headroom(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
             yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")
 
@@ -91,8 +91,8 @@ class Checks:
             advice = "raise --quota-backend-bytes; or delete values or buckets, and run `ostraka defrag`"
         yield "space quota", Problem(what, advice)
 
-    def _is_low(self, key: str, room: int, needed: float) -> bool:
-        return room <= needed * (SLACK if key in self._found else 1)
+    def _is_low(self, key: str, headroom: int, needed: float) -> bool:
+        return headroom <= needed * (SLACK if key in self._found else 1)
 
     def _certificates(self, time: float) -> Problems:
         periods = [each for port in self._vitals.ports for each in port.credentials.validity().items()]

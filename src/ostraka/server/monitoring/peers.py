@@ -77,7 +77,7 @@ class Peers:
             del self._silent[peer]
         for node, record in self._member.records.of.items():
             if node != self._member.id and node not in self._received:  # A report can arrive after a node's removal.
-                record.forget_present()
+                record.forget_current()
         for peer in peers:
             is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
             self._silent[peer] = 0 if is_heard else self._silent[peer] + 1
@@ -101,7 +101,7 @@ class Peers:
             self.changed_at = self._member.host.clock.now()
         self.links.update(links)
         for peer in [peer for peer, works in links.items() if not works]:
-            self._member.records.of[peer].forget_present()
+            self._member.records.of[peer].forget_current()
 
     def send_to(self, nodes: set[NodeId], report: Report) -> None:
         """Send a question or an answer."""

@@ -115,7 +115,7 @@ class NodeRecord:
         self.findings: tuple[Finding, ...] | None = None
         self.clock_offsets: Final[deque[float]] = deque(maxlen=CLOCK_READINGS)  # Its clock minus ours, in seconds.
 
-    def forget_present(self) -> None:
+    def forget_current(self) -> None:
         self.health, self.details, self.findings, self.loads = None, None, None, ()
         self.callers = ()
         self.denials = ()

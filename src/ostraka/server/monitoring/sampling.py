@@ -97,7 +97,7 @@ class Sampler:
         timed = [times for each in tallies if each.path not in UNTIMED for times in (each.successes, each.failures)]
         before, self._calls = self._calls, sum(each.started for each in tallies)
         cpu, self._cpu = self._cpu, self._vitals.cpu_seconds()
-        room = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
+        headroom = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
         sync = self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal."))
         unfinished = host.log.delay(host.clock.now()) / SECOND
         sample = Sample(
@@ -112,7 +112,7 @@ class Sampler:
             p99=self._p99.read(timed),
             cpu=round((self._cpu - cpu) / seconds, 3),
             memory=self._vitals.memory(),
-            free=min(room, member.disk_headroom),
+            free=min(headroom, member.disk_headroom),
         )
         name = host.timeline.name(member.id)
         for threshold, value, kind, subject, measured in (

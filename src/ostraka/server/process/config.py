@@ -239,9 +239,9 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
 
         `scale`: the factor for sizes on a small volume. `log_scale`: that for the log's size.
         """
-        room = max(int(self.settings.max_uncommitted * scale), 2 * self.max_request_bytes)
+        max_uncommitted = max(int(self.settings.max_uncommitted * scale), 2 * self.max_request_bytes)
         tail = int(self.settings.tail_bytes * log_scale)
-        return msgspec.structs.replace(self.settings, max_uncommitted=room, tail_bytes=tail)
+        return msgspec.structs.replace(self.settings, max_uncommitted=max_uncommitted, tail_bytes=tail)
 
     @property
     def grpc_and_http_urls(self) -> tuple[str, ...]:

@@ -43,7 +43,7 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.peers.peer_traffic import PeerTraffic
 
 WAL_SYNC_PREFIX: Final = "wal."  # The names of the write-ahead log's sync points begin with it.
-TABLE_SYNC_PREFIX: Final = "table."  # The names of the table's sync points begin with it.
+STORE_SYNC_PREFIX: Final = "table."  # The names of the table's sync points begin with it.
 WAL_WRITE_POINT: Final = "wal.batch"  # The sync point at which records are written.
 REQUEST_TYPES: Final = {
     **{name: name for name in ("Range", "Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke", "Alarm")},
@@ -261,7 +261,7 @@ class NodeCollector(Collector):
         for name, prefix, text, bounds in (
             ("wal_fsync", WAL_SYNC_PREFIX, "Syncs of the write-ahead log.", both),
             ("wal_write", WAL_WRITE_POINT, "Writes to the write-ahead log, which also sync.", MILLISECOND_BOUNDS),
-            ("backend_commit", TABLE_SYNC_PREFIX, "Flushes of the table.", both),
+            ("backend_commit", STORE_SYNC_PREFIX, "Flushes of the table.", both),
             ("backend_defrag", "defrag", "Defragmentations of the table.", OWN_BOUNDS + DEFRAGMENTATION_BOUNDS),
         ):
             parts = [syncs[point] for point in sorted(syncs) if point.startswith(prefix)]

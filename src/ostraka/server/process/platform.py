@@ -58,7 +58,7 @@ from ostraka.storage.salvage.manifest import has_unlisted_files
 from ostraka.storage.table.damage import mark_damaged, set_aside
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import TABLE_DIRECTORY, Store
+from ostraka.storage.table.table import STORE_DIRECTORY, Store
 from ostraka.transport import clocks
 from ostraka.transport.certificates.revoked_keys import merge_revoked, read_revoked
 
@@ -82,12 +82,12 @@ class ServerPlatform(Platform):
         self._loop: Final = loop
         self._config: Final = config
         self._closers: Final = closers
-        self._table: Final = config.data_dir / TABLE_DIRECTORY
+        self._table: Final = config.data_dir / STORE_DIRECTORY
         self._table_size = 0
         self._store: RocksStore
         self.is_alone = False  # True for a cluster's only member. Set by `open_store`.
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), clocks.time_ns, clock.call_last
-        self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
+        self.jitter = partial(self.rng.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
         self.watchdog: Final = SyncWatchdog()
         self.memory = memory_bytes() // config.processes
         self.page_cache_bytes = block_cache_bytes() // config.processes // 2
@@ -100,7 +100,7 @@ class ServerPlatform(Platform):
         self.scale = min(map(disk_space.volume_scale, config.directories))
         volume = min(map(disk_space.volume_bytes, config.directories))
         self.log_scale = min(1.0, volume / (SEGMENTS_PER_VOLUME * SEGMENT_SIZE))
-        policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
+        policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.rng.random())
         self.flush_policy = replace(policy, segment_size=int(policy.segment_size * self.log_scale))
         self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
         self.vitals = Vitals(time.process_time, resident_bytes, volume)
@@ -221,9 +221,9 @@ class ServerPlatform(Platform):
         return self._table_size
 
     def free_bytes(self) -> int:
-        return min(self.free_table_bytes(), disk_space.free_bytes(self._config.directories[-1]))
+        return min(self.free_store_bytes(), disk_space.free_bytes(self._config.directories[-1]))
 
-    def free_table_bytes(self) -> int:
+    def free_store_bytes(self) -> int:
         return disk_space.free_bytes(self._config.data_dir) - self._store.backlog()
 
     def mark_damaged(self, reason: str) -> StorageError:

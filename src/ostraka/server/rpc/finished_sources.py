@@ -18,7 +18,7 @@ _PROBES: Final = (b"health", b"\0")  # `etcdctl endpoint health` and `ostraka ba
 _WAITING: Final = frozenset(path for path, policy in POLICIES.items() if policy.awaits_changes)
 
 
-def reads_present(head: RequestHead, query: Range | Txn) -> bool:
+def reads_current(head: RequestHead, query: Range | Txn) -> bool:
     """True if the caller would take the result for the present state of its keys."""
     is_exempt = isinstance(query, Range) and (query.revision > 0 or (query.key in _PROBES and not query.range_end))
     return not is_exempt and COPIER not in head.metadata

@@ -123,7 +123,7 @@ class Member:
         self.quota: Final = quota  # Maximum size of the state in bytes; 0: none.
         self.max_learners = max_learners
         self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
-        self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
+        self._quota_headroom = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
         self.is_founding = False  # True until `backup.auto_restore` has ended.
@@ -260,7 +260,7 @@ class Member:
         self.host.flusher.commit_tables()
         used = self.size_in_use()
         self._admitted = [(call, size) for call, size in self._admitted if not call.over]
-        self._quota_room = self.quota - used - sum([size for _, size in self._admitted])
+        self._quota_headroom = self.quota - used - sum([size for _, size in self._admitted])
         return used
 
     def lacks_space(self, call: ServerCall, size: int) -> bool:
@@ -276,12 +276,12 @@ class Member:
     def exceeds_quota(self, call: ServerCall, size: int) -> bool:
         """True if the quota has no room for these bytes. Otherwise they count for it."""
         if self.quota and not self.full_members and self.raises_alarms:
-            if size > self._quota_room:
+            if size > self._quota_headroom:
                 for measure in self.on_quota_reached:
                     measure(size)
-            if size > self._quota_room:
+            if size > self._quota_headroom:
                 return True
-            self._quota_room -= size
+            self._quota_headroom -= size
             self._admitted.append((call, size))
         return False
 
@@ -289,7 +289,7 @@ class Member:
         """True if these bytes would leave less room than other writes may take meanwhile."""
         if not self.quota:
             return self.disk_headroom < min(_SLOWED_WRITES * size, self.capacity() // 8)
-        return self._quota_room - size < min(self.quota // 8, self.host.flush_policy.flush_bytes)
+        return self._quota_headroom - size < min(self.quota // 8, self.host.flush_policy.flush_bytes)
 
     def may_lack_space(self) -> bool:
         """False if `lacks_space` would do nothing."""

@@ -38,7 +38,7 @@ from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import counting_of
 from ostraka.server.rpc.calls import Rpc, abort_all
-from ostraka.server.rpc.finished_sources import reads_present
+from ostraka.server.rpc.finished_sources import reads_current
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
@@ -223,7 +223,7 @@ class ShardedKV(KeyspaceKV):
 def unless_finished(rpc: Rpc, query: Range | Txn, reading: Steps[Any]) -> Steps[Any]:
     """Refuse a read of a finished source. Only the read's snapshot tells a node without the ledger about that."""
     result = yield from reading
-    return FINISHED if rpc.keyspace.is_finished() and reads_present(rpc.call.head, query) else result
+    return FINISHED if rpc.keyspace.is_finished() and reads_current(rpc.call.head, query) else result
 
 
 def _only_point_read(txn: Txn, serializable: bool) -> Read | None:

@@ -81,7 +81,7 @@ class AutoCompaction:
             self._situation = situation
             self._task.start()
 
-    def keeps_snapshot_room(self) -> bool:
+    def keeps_snapshot_headroom(self) -> bool:
         return self._retention.max_age > 0
 
     def yields_to_space(self) -> bool:
@@ -137,12 +137,12 @@ class AutoCompaction:
 
     def _recall(self, ages: RevisionAges, group: Group, history: LocalHistory) -> None:
         member = self._member
-        present = TimeMark(history.revision, group.meta.stamp, self._wall_clock())
-        ages.recall(group.query(ReadTimeMarks(member.id)), present, member.host.clock.now())
+        current = TimeMark(history.revision, group.meta.stamp, self._wall_clock())
+        ages.recall(group.query(ReadTimeMarks(member.id)), current, member.host.clock.now())
         must_expire = self._retention.max_age and history.revision > max(history.compacted, 1)
         if must_expire and history.led is not None and member.group.supports(Feature.TIME_MARKS):
             # A short program ends before the first regular mark, so its revisions would never get an age.
-            group.propose(Request(encode(MarkTime(present.revision, present.time))), lambda reply, error: None)
+            group.propose(Request(encode(MarkTime(current.revision, current.time))), lambda reply, error: None)
 
     def _clocks_agree(self) -> bool:
         """True if the wall clocks of most voters are known, and all of those are close to this node's."""

@@ -124,8 +124,8 @@ class DiskSpaceMonitor:
         """Start the regular checks. They stop when the host stops."""
         self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
         self._member.group.notice_observers.append(self._note_cleared_alarms)
-        self._member.host.room = self._room_in_files
-        self._member.host.disk_room = lambda: self._free() - self._recovered_free
+        self._member.host.room = self._headroom_in_files
+        self._member.host.free_disk_bytes = lambda: self._free() - self._recovered_free
         self._member.host.disk_margin = self._recovered_free
         self._member.on_quota_reached.append(self._check_request)
         self._task.start()
@@ -166,7 +166,7 @@ class DiskSpaceMonitor:
             while self.is_returning_space() and self.headroom() and clock.now() < deadline:
                 yield Pause(MIN_CHECK_INTERVAL)
 
-    def room_beyond_puts(self) -> int:
+    def headroom_beyond_puts(self) -> int:
         """The free bytes beyond the margin that puts need. Negative if puts are refused, or may soon be."""
         return self._free() - self._member.free_for_puts
 
@@ -255,7 +255,7 @@ class DiskSpaceMonitor:
             checked(reason != "")
         if not reason and not is_low:
             self._reserves.keep()
-        if member.group.snapshots.guard.lacks_room:
+        if member.group.snapshots.guard.lacks_space:
             if said or self._has_proposed:
                 spawn(member.host, self._withdraw_alarm(), key="space alarm")
         elif bool(reason) != said:
@@ -291,11 +291,11 @@ class DiskSpaceMonitor:
         size = self._member.capacity_in_use()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
-    def _room_in_files(self) -> int:
+    def _headroom_in_files(self) -> int:
         """This node's room, as bytes of files. They are compressed, and a quota counts the data without compression."""
         member = self._member
-        size, room = self._space(member.disk_headroom)
-        return room * member.live_size() // size if member.quota and size else room
+        size, free_bytes = self._space(member.disk_headroom)
+        return free_bytes * member.live_size() // size if member.quota and size else free_bytes
 
     def _sweep(self) -> Waits[None]:
         """Remove all compacted rows of the history now, without the pauses of `sweeper`."""

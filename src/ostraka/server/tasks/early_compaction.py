@@ -2,7 +2,7 @@
 
 History goes early only if that frees the room that is missing, and only its oldest part. One node's compaction removes
 it for the whole cluster, so the node measures first. It makes no guess whether other programs' files will stay.
-Backups on its disk go before any history, except the daily ones: see `needed_room`.
+Backups on its disk go before any history, except the daily ones: see `needed_space`.
 
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
@@ -29,12 +29,12 @@ from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import DroppableHistory, OnDropped, measure_history
 from ostraka.server.tasks.short_history import REPORT_INTERVAL
-from ostraka.server.tasks.snapshot_room import SnapshotRoom
+from ostraka.server.tasks.snapshot_headroom import SnapshotHeadroom
 
 KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
-ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
+MIN_FILL_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
 REWRITE_FACTOR: Final = 4  # The room must also last this many times as long as the running rewrite has taken.
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
@@ -58,15 +58,15 @@ class EarlyCompaction:
         member: Member,
         disk: DiskSpaceMonitor,
         is_allowed: Callable[[], bool],
-        keeps_snapshot_room: Callable[[], bool] = lambda: False,
+        keeps_snapshot_headroom: Callable[[], bool] = lambda: False,
         on_dropped: OnDropped = lambda keyspace, revision: None,
     ) -> None:
         self.prune_backups: Callable[[int], Waits[None]] | None = None  # See `BackupThinning.thin_now`.
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
-        self._keeps_snapshot_room: Final = keeps_snapshot_room
-        self._snapshot_room: Final = SnapshotRoom(
+        self._keeps_snapshot_headroom: Final = keeps_snapshot_headroom
+        self._snapshot_headroom: Final = SnapshotHeadroom(
             member, disk, FULL_RETENTION, self._report, on_dropped, self._await_backups
         )
         self._on_dropped: Final = on_dropped
@@ -105,16 +105,16 @@ class EarlyCompaction:
 
     def _slow_writers(self) -> None:
         """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
-        member, room, gap = self._member, self._room or 0, 0
+        member, headroom, gap = self._member, self._room or 0, 0
         if self._room is not None and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             # With a fixed time, the room would be gone after two minutes, and a rewrite may wait for a long backup.
-            room_time = max(ROOM_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
-            gap = min(room_time * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
+            fill_time = max(MIN_FILL_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
+            gap = min(fill_time * nodes * self._bytes // max(self._revisions * headroom, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
         pressures = [Pressure("space", name, 1, gap) for name in names]
         if pressures:
-            rate = max(room * SECOND // ROOM_TIME, MIN_COPY_RATE)
+            rate = max(headroom * SECOND // MIN_FILL_TIME, MIN_COPY_RATE)
             pressures.append(Pressure("space", "", 1, 0, dict.fromkeys(member.host.groups, rate)))
         member.host.backlogs.for_space = pressures
 
@@ -127,7 +127,7 @@ class EarlyCompaction:
         member = self._member
         if (compactions := self._disk.compactions()) != self._compactions:
             self._compactions = compactions
-            self._expects_space_until = now + ROOM_TIME
+            self._expects_space_until = now + MIN_FILL_TIME
         self._returned_at = min(self._returned_at, used)
         if self._is_tight and used - self._returned_at > KEEP_FROM * (capacity - self._returned_at):
             self._returned_at = used
@@ -152,10 +152,13 @@ class EarlyCompaction:
         has_two_states = not member.quota and self._has_two_states(now)
         self._is_tight = used > capacity // 2 and not (is_full or is_small or has_two_states)
         self._follow_compactions(used, capacity, now)
-        if self._keeps_snapshot_room() and not self._has_two_states(now) and self._is_allowed():
-            self._snapshot_room.check(may_compact=not is_full)
-        rooms = capacity - used if self._is_tight else None, None if is_full else self._snapshot_room.room_for_writes()
-        self._room = min([each for each in rooms if each is not None], default=None)
+        if self._keeps_snapshot_headroom() and not self._has_two_states(now) and self._is_allowed():
+            self._snapshot_headroom.check(may_compact=not is_full)
+        headrooms = (
+            capacity - used if self._is_tight else None,
+            None if is_full else self._snapshot_headroom.headroom_for_writes(),
+        )
+        self._room = min([each for each in headrooms if each is not None], default=None)
         self._slow_writers()
         if has_two_states:
             self._lowest = used
@@ -190,9 +193,9 @@ class EarlyCompaction:
         if self._is_full:
             yield from self._end_shortage(kept, since)
         else:
-            yield from self._enlarge_room(kept, since)
+            yield from self._enlarge_headroom(kept, since)
 
-    def _enlarge_room(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
+    def _enlarge_headroom(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
         """Compact before the node is full, unless that would gain little room."""
         member = self._member
         history = yield from measure_history(member, kept)
@@ -205,10 +208,10 @@ class EarlyCompaction:
     def _wanted_gain(self, freeable: int) -> float:
         """The bytes of history that should go. 0: the node has room or is full, or the history would gain it little."""
         used = self._member.capacity_in_use()
-        room = max(self._member.capacity() - used, 0)
-        if self._is_full or room >= used or freeable <= MIN_GAIN * room:
+        headroom = max(self._member.capacity() - used, 0)
+        if self._is_full or headroom >= used or freeable <= MIN_GAIN * headroom:
             return 0
-        return max(WANTED_GAIN * room, REWRITE_GAIN * used)
+        return max(WANTED_GAIN * headroom, REWRITE_GAIN * used)
 
     def _end_shortage(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
         """Compact if a full node then accepts puts again."""

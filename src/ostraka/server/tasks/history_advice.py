@@ -68,8 +68,8 @@ class HistoryAdvice:
         """Both scans end once the answer is known, so neither much data nor much history is read to its end."""
         store = self._member.host.store
         total = store.unflushed_size() + sum([store.uncompressed_size(each.live_size) for each in groups])
-        present = yield from self._sum_up_to(total // OUTWEIGHS, _present_sizes(groups))
-        needed = max(OUTWEIGHS * present, MIN_OLD_BYTES)
+        current = yield from self._sum_up_to(total // OUTWEIGHS, _current_sizes(groups))
+        needed = max(OUTWEIGHS * current, MIN_OLD_BYTES)
         if needed > total:
             return False
         sizes = (each.size for group in groups for each in obsolete_rows(group, revisions.start, revisions.stop))
@@ -85,7 +85,7 @@ class HistoryAdvice:
         return total
 
 
-def _present_sizes(groups: list[Group]) -> Iterator[int]:
+def _current_sizes(groups: list[Group]) -> Iterator[int]:
     for group in groups:
         for rows in scan_in_slices(without_values(group.table), b"c", b"d"):
             yield sum([len(name) + full_size(row) for name, row in rows])

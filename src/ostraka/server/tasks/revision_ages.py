@@ -33,11 +33,11 @@ class RevisionAges:
     def has_recalled(self) -> bool:
         return bool(self._marks)
 
-    def recall(self, marks: Sequence[TimeMark], present: TimeMark, now: Instant) -> None:
+    def recall(self, marks: Sequence[TimeMark], current: TimeMark, now: Instant) -> None:
         """Add the stored marks. `present` has the last entry's stamp, which is past, so no age is overestimated."""
-        past = [each for each in marks if each.stamp <= present.stamp]
-        self._seen = deque(sorted([*self._seen, *[(now - present.stamp + each.stamp, each.revision) for each in past]]))
-        self._marks = [*past, present]
+        past = [each for each in marks if each.stamp <= current.stamp]
+        self._seen = deque(sorted([*self._seen, *[(now - current.stamp + each.stamp, each.revision) for each in past]]))
+        self._marks = [*past, current]
         self._recalled_at = now
 
     def measured(self, revision: int, now: Instant) -> int:

@@ -135,10 +135,10 @@ def expected_members(own: Notice, responses: Answers) -> dict[str, Notice | Peer
     while True:
         # Each round begins anew, since a further notice may also show that a listed member was removed.
         expected = {url: by_address.get(endpoint(url), Peer.SILENT) for url in _named_urls(own, notices)}
-        further = [each for each in expected.values() if isinstance(each, Notice) and each not in notices]
-        if not further:
+        additional = [each for each in expected.values() if isinstance(each, Notice) and each not in notices]
+        if not additional:
             return expected
-        notices += further
+        notices += additional
 
 
 def _named_urls(own: Notice, notices: list[Notice]) -> list[str]:

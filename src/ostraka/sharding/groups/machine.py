@@ -33,8 +33,8 @@ _UNKNOWN_COMMAND: Final = encode(error_messages.UNKNOWN_COMMAND)
 
 def encode_txn(txn: TxnId) -> bytes:
     """Encode a transaction id, so that rows are in the order of ids."""
-    start, node, life, number = txn
-    return _pack_txn(start, node, life, number)
+    start, node, incarnation, number = txn
+    return _pack_txn(start, node, incarnation, number)
 
 
 def txn_of(key: bytes) -> TxnId:

@@ -289,14 +289,14 @@ class Shard(GroupMachine):
 
     def _read_keys(self, query: ReadKeys) -> FoundKeys:
         results: FoundKeys = []
-        room, needed = mvcc.MAX_POINT_READ_BYTES, query.needed
+        bytes_left, needed = mvcc.MAX_POINT_READ_BYTES, query.needed
         for key, timestamp in zip(query.keys, query.timestamps, strict=True):
             pairs: tuple[KeyValue, ...] | None = None
-            if room > 0 and not self._may_lack_version(key, needed):
+            if bytes_left > 0 and not self._may_lack_version(key, needed):
                 found = self._unchanged_since(key, timestamp, False) or self._read_at(ReadAt(Range(key), timestamp))
                 if isinstance(found, FoundAt):
                     pairs = found.kvs
-                    room -= len(pairs[0].value) if pairs else 0
+                    bytes_left -= len(pairs[0].value) if pairs else 0
             results.append(pairs)
         return results
 
@@ -396,9 +396,9 @@ class Shard(GroupMachine):
             return found
         if not all(write.key for write in writes):
             return error_messages.EMPTY_KEY
-        rivals = sorted(locks.holders_in(deleted).union(*map(locks.writers, reads)))
+        contenders = sorted(locks.holders_in(deleted).union(*map(locks.writers, reads)))
         changed = next((keys for keys in reads if changed_since(self._table, keys, command.txn.start)), None)
-        reply = LockedFirst(self._index, tuple(map(locks.with_age, rivals)), changed)
+        reply = LockedFirst(self._index, tuple(map(locks.with_age, contenders)), changed)
         return self._lock(command, reads, writes, reply, command.deletions)
 
     def write(self, writes: tuple[Write, ...], timestamp: Timestamp) -> None:
@@ -449,17 +449,17 @@ class Shard(GroupMachine):
         wanting: list[BatchPart] = []
         refused: list[int] = []
         blocked: dict[int, tuple[bytes, Busy]] = {}
-        room = MAX_BATCH_WANTED_BYTES
+        bytes_left = MAX_BATCH_WANTED_BYTES
         for part in command.parts:
             size = sum([len(pair.value) for pair in self._wanted_pairs([part])]) if part.needs_values else 0
-            if size > min(room, MAX_WANTED_BYTES) or not self.may_lock(part, command.txn, is_instant):
+            if size > min(bytes_left, MAX_WANTED_BYTES) or not self.may_lock(part, command.txn, is_instant):
                 refused.append(part.place)
                 lock = self.blocker_of(part, command.txn, is_instant)
                 if lock is not None:
                     blocked[part.place] = lock
             elif part.wanted:
                 wanting.append(part)
-                room -= size
+                bytes_left -= size
         return BatchLocked(0, tuple(refused), blocked, self._wanted_pairs(wanting))
 
     def may_lock(self, part: BatchPart, txn: TxnId, is_instant: bool) -> bool:

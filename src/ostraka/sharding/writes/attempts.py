@@ -83,12 +83,12 @@ class Attempts:
     """The attempts of one coordinator."""
 
     def __init__(
-        self, ledger: GroupId, node: NodeId, life: int, version: Callable[[], int], now: Callable[[], Instant]
+        self, ledger: GroupId, node: NodeId, incarnation: int, version: Callable[[], int], now: Callable[[], Instant]
     ) -> None:
         self._ledger: Final = ledger
         self._version: Final = version
         self._known_version = 0
-        self.queuing: Final = Queuing(ledger, node, life, self.knows)
+        self.queuing: Final = Queuing(ledger, node, incarnation, self.knows)
         self.queues: Final = KeyQueues(self.queuing.is_on)
         self.batches: Final = Batches(ledger, self.queuing, self.knows, now)
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
@@ -368,7 +368,7 @@ class _Attempt:
             yield Start(resolve(group, Resolve(((self._txn, timestamp),)), persistent=True))
 
 
-def with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[T]:
+def with_capacity_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[T]:
     """Run a work that commits these writes. Raises Overloaded if other requests use the memory that they need."""
     share.add(WRITE_MEMORY_FACTOR * sum([overlay.intent_size(write) for write in writes]))
     return (yield from work)

@@ -56,7 +56,7 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.routing import keys_of, parts_of
 from ostraka.sharding.steps import Ask, Work
 from ostraka.sharding.tickets import Ticket, ticket_of
-from ostraka.sharding.writes.attempts import Attempts, with_room_for
+from ostraka.sharding.writes.attempts import Attempts, with_capacity_for
 from ostraka.sharding.writes.evaluation import Evaluation
 from ostraka.sharding.writes.small_ranges import ticket_with_ranges
 
@@ -168,10 +168,10 @@ class Executor:
         txn = self._attempts.queuing.new_txn(snapshot.timestamp, retries.turn)
         locks = footprint._replace(locks_first=locks_first)
         attempt = self._attempts.run(txn, retries, snapshot, locks, terms, b"", reevaluate)
-        reply = yield from with_room_for(footprint.writes, attempt, share)
+        reply = yield from with_capacity_for(footprint.writes, attempt, share)
         if isinstance(reply, Answered):
             return reply.result
-        if reply == LEASE_FULL and (yield from self._leases.find_room(terms)):
+        if reply == LEASE_FULL and (yield from self._leases.find_capacity(terms)):
             return Outcome(ABORTED)
         if reply == LEASE_FULL and session is not None:  # A late repetition could find room.
             return (yield from self._leases.refuse_in_session(session, LEASE_FULL))

@@ -66,7 +66,7 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Ask, ReadIndex, Work, ask
 from ostraka.sharding.tickets import CommitId, Ticket, ticket_of
-from ostraka.sharding.writes.attempts import Attempts, with_room_for
+from ostraka.sharding.writes.attempts import Attempts, with_capacity_for
 
 
 class Committed(NamedTuple):
@@ -159,7 +159,7 @@ class Committer:
             attempt = partial(self._attempt, snapshot, footprint, request)
             commit = self._attempts.repeat(ticket, attempt)
             if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
-                commit = self._memory.run(partial(with_room_for, changes, commit))
+                commit = self._memory.run(partial(with_capacity_for, changes, commit))
             done = yield from commit
             assert isinstance(done, Outcome | TxnDone), f"a commit has ended with {done}"
             timestamp = done.revision if isinstance(done, TxnDone) else done.timestamp
@@ -181,7 +181,7 @@ class Committer:
         reply = yield from self._attempts.run(txn, retries, snapshot, footprint, terms, request.id)
         if isinstance(reply, Busy | NotMine) or (isinstance(reply, Outcome) and reply.timestamp):
             return reply
-        if reply == LEASE_FULL and (yield from self._leases.find_room(terms)):
+        if reply == LEASE_FULL and (yield from self._leases.find_capacity(terms)):
             return Outcome(ABORTED)
         yield from fresh_snapshot(self._ledger)
         if isinstance(reply, TooLate):  # The reason is its age, or another transaction has aborted this attempt.

@@ -58,7 +58,7 @@ class Surroundings(EventQueue, Protocol):
     nodes: list[NodeId]
     make_application: MakeApplication | None
 
-    def dice(self, concern: str) -> Random: ...
+    def rng(self, concern: str) -> Random: ...
     def make_database(self, member: SimulatedMember, table: Table) -> Machine: ...
     def start_node(self, member: SimulatedMember, server: ServerNode) -> None: ...
     def turned(self, member: SimulatedMember) -> None: ...
@@ -77,13 +77,13 @@ class SimulatedMember:
         self.is_reachable = True  # False for a clone: calls to its URL reach the original.
         self.disk_id = FIRST_DISK + self.id
         self.zone = f"z{self.id % zones + 1}" if zones else ""
-        self.computer: Final = Computer(world, node, world.dice(f"loop of n{node}"))
-        self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))
+        self.computer: Final = Computer(world, node, world.rng(f"loop of n{node}"))
+        self.disk = SimulatedDisk(self.computer, world.rng(f"disk of n{node}"))
         self.store = self._new_store()
-        self.table_is_damaged = False  # True: the next process detects the damage, and starts with an empty table.
+        self.store_is_damaged = False  # True: the next process detects the damage, and starts with an empty table.
         self.low_space_until = 0  # Until then, the disk has less free space than the node wants to keep.
-        self.skew = _draw_skew(world.dice(f"time of day of n{node}"))
-        self.backups: Final = SimulatedBackups(self.computer, world.dice(f"backups of n{node}"))
+        self.skew = _draw_skew(world.rng(f"time of day of n{node}"))
+        self.backups: Final = SimulatedBackups(self.computer, world.rng(f"backups of n{node}"))
         self.endpoint: Endpoint  # The network of the last process.
         self.server: ServerNode | None = None  # The node of the running process. The next attributes are its parts.
         self.group: Group | None = None
@@ -98,7 +98,7 @@ class SimulatedMember:
         # The member's original disk and table, while an empty disk replaces them.
         self._original_disk: tuple[SimulatedDisk, MemoryStore] | None = None
         self._disk_refused = False
-        self._flush_dice: Final = world.dice(f"table of n{node}")
+        self._flush_dice: Final = world.rng(f"table of n{node}")
         self.computer.on_death = self._died
         self.computer.on_turn = partial(world.turned, self)
 
@@ -143,9 +143,9 @@ class SimulatedMember:
         endpoint = self.endpoint = self._world.network.endpoint(computer, process, disk)
         endpoint.url = self.url if self.is_reachable else None
         endpoint.has_moved = self.url != peer_url(self.id)
-        if self.table_is_damaged:
+        if self.store_is_damaged:
             self._world.note(f"n{self.node}: the table is damaged")
-            self.table_is_damaged, self.store = False, self._new_store()
+            self.store_is_damaged, self.store = False, self._new_store()
         identity, platform = Identity(CLUSTER, self.id, disk), SimulatedPlatform(self._world, self, process)
         try:
             server = ServerNode(self.flags(), identity, birth, process, self.disk, self.store, endpoint, platform)
@@ -255,10 +255,10 @@ class SimulatedPlatform(Platform):
 
     def __init__(self, world: Surroundings, member: SimulatedMember, clock: Clock) -> None:
         config, process = world.config, f"n{member.node}, life {member.computer.life}"
-        super().__init__(clock, world.dice(f"node {process}"))
+        super().__init__(clock, world.rng(f"node {process}"))
         self._world: Final = world
         self._member: Final = member
-        self.secrets = world.dice(f"secrets of {process}")
+        self.secrets = world.rng(f"secrets of {process}")
         self.wall_clock = lambda: START_TIME_OF_DAY + world.now + member.skew
         self.version, self.make_application = member.version, world.make_application
         self.flush_policy, self.watch_limits = config.flush_policy, config.watch_limits
@@ -278,7 +278,7 @@ class SimulatedPlatform(Platform):
         return 0 if self._world.now < self._member.low_space_until else super().free_bytes()
 
     def mark_damaged(self, reason: str) -> StorageError:
-        self._member.table_is_damaged = True
+        self._member.store_is_damaged = True
         return Corruption(reason)
 
     def record_removal(self, reason: str) -> None:
@@ -299,9 +299,9 @@ class SimulatedPlatform(Platform):
 class SimulatedBackups:
     """Regular backups without contents: each takes some time, and may fail. Implements `BackupSaver`."""
 
-    def __init__(self, computer: Computer, dice: Random) -> None:
+    def __init__(self, computer: Computer, rng: Random) -> None:
         self._computer: Final = computer
-        self._dice: Final = dice
+        self._dice: Final = rng
         self._record = BackupRecord("")
 
     def record(self) -> BackupRecord:
@@ -331,10 +331,10 @@ def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> 
     return Birth("", voters, {each: (peer_url(each),) for each in members}, f"n{node}", keys=dict(first.keys))
 
 
-def _draw_skew(dice: Random) -> Duration:
+def _draw_skew(rng: Random) -> Duration:
     """The error of a computer's time of day. One in four is wrong by up to an hour."""
-    largest = 3_600 * SECOND if not roll(dice, 4) else 100 * MILLISECOND
-    return roll(dice, 2 * largest) - largest
+    largest = 3_600 * SECOND if not roll(rng, 4) else 100 * MILLISECOND
+    return roll(rng, 2 * largest) - largest
 
 
 def _fail_run(path: str, error: Exception) -> None:

@@ -111,12 +111,12 @@ class World(Simulation):
         additions = interventions, data_nodes, zones
         scenario = Scenario(*options, Scenario().minutes, _as_texts(faults), *additions)
         dice_for = partial(dice_of, seed)
-        dice = dice_for("plan")
-        nodes = _cluster_size(dice, consensus, scenario, min_nodes(faults or (), consensus))
-        settings = settings or draw_settings(dice, dice_for, nodes if consensus.name == "multipaxos" else 0)
-        config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, dice_for("pieces")))
+        rng = dice_for("plan")
+        nodes = _cluster_size(rng, consensus, scenario, min_nodes(faults or (), consensus))
+        settings = settings or draw_settings(rng, dice_for, nodes if consensus.name == "multipaxos" else 0)
+        config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(rng, dice_for("pieces")))
         super().__init__(scenario, config, sink)
-        self.workload = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
+        self.workload = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, rng)
         staged = self.workload if isinstance(self.workload, StagedWorkload) else None
         self._staged: Final = staged if staged is not None and staged.min_fault_duration else None
         self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
@@ -125,7 +125,7 @@ class World(Simulation):
         self.on_new_node.append(self._begin_faults_on)
 
     def _create_faults(self, plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:
-        created = create_faults(self.dice, plans)
+        created = create_faults(self.rng, plans)
         require_fitting_faults(self.workload, created)
         return created
 
@@ -145,9 +145,9 @@ class World(Simulation):
             return self.workload.draw_faults()
         kinds = drawable_faults(self.consensus, nodes, self.seed)
         if self.scenario.data_nodes and not isinstance(self.workload, SteadyService | Overload | Contention):
-            further = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
-            return draw_with_data_nodes(self.dice, (*kinds, *further))
-        return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
+            additional = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
+            return draw_with_data_nodes(self.rng, (*kinds, *additional))
+        return draw_faults(self.rng, kinds) if self._staged is None else self._staged.draw_faults(kinds)
 
     def _begin_faults_on(self, node: NodeId) -> None:
         for fault in self.faults:
@@ -302,14 +302,14 @@ class World(Simulation):
         return "the load is too high to catch up"
 
 
-def _cluster_size(dice: Dice, consensus: Consensus, scenario: Scenario, fewest: int) -> int:
+def _cluster_size(rng: Dice, consensus: Consensus, scenario: Scenario, fewest: int) -> int:
     """The wanted number of nodes. If that is 0, a drawn number that is at least `fewest`."""
     wanted = scenario.nodes
     if scenario.workload == "operator":
-        wanted = wanted or OPERATED_CLUSTER_SIZES[roll(dice, len(OPERATED_CLUSTER_SIZES))]
+        wanted = wanted or OPERATED_CLUSTER_SIZES[roll(rng, len(OPERATED_CLUSTER_SIZES))]
     if scenario.workload == "membership":
         wanted = wanted or 4
-    drawn = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(dice, 8)]
+    drawn = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(rng, 8)]
     if wanted == 1 and fewest > 1:
         raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")
     return wanted or max(drawn, fewest)
@@ -323,29 +323,29 @@ def _as_texts(faults: Sequence[type[Fault] | PlannedFault] | None) -> tuple[str,
     return None if faults is None else tuple(str(as_planned(each)) for each in faults)
 
 
-def _registers(world: World, dice: Dice) -> Registers:
-    clients, keys = 2 + roll(dice, 5), 1 + roll(dice, 4)
-    size, pause = (100, 600, 3000)[roll(dice, 3)], world.paced((2, 5, 20)[roll(dice, 3)] * MILLISECOND)
-    return Registers(world, world.dice("workload"), clients, keys, size, pause)
+def _registers(world: World, rng: Dice) -> Registers:
+    clients, keys = 2 + roll(rng, 5), 1 + roll(rng, 4)
+    size, pause = (100, 600, 3000)[roll(rng, 3)], world.paced((2, 5, 20)[roll(rng, 3)] * MILLISECOND)
+    return Registers(world, world.rng("workload"), clients, keys, size, pause)
 
 
-def _locks(world: World, dice: Dice) -> Locks:
-    return Locks(world, world.dice("workload"))
+def _locks(world: World, rng: Dice) -> Locks:
+    return Locks(world, world.rng("workload"))
 
 
-def _watches(world: World, dice: Dice) -> Watches:
-    return Watches(world, world.dice("workload"))
+def _watches(world: World, rng: Dice) -> Watches:
+    return Watches(world, world.rng("workload"))
 
 
-def _transactions(world: World, dice: Dice) -> Transactions:
+def _transactions(world: World, rng: Dice) -> Transactions:
     return Transactions(
-        world, world.dice("workload"), 2 + roll(dice, 5), world.paced((2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+        world, world.rng("workload"), 2 + roll(rng, 5), world.paced((2, 5, 20)[roll(rng, 3)] * MILLISECOND)
     )
 
 
-def _permissions(world: World, dice: Dice) -> Permissions:
+def _permissions(world: World, rng: Dice) -> Permissions:
     return Permissions(
-        world, world.dice("workload"), 3 + roll(dice, 4), world.paced((2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+        world, world.rng("workload"), 3 + roll(rng, 4), world.paced((2, 5, 20)[roll(rng, 3)] * MILLISECOND)
     )
 
 

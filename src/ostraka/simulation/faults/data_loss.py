@@ -65,7 +65,7 @@ class RottenTables(RecurringFault):
         if world.damage_limits.allows(node, Damage.TABLE):
             world.counts["a damaged table"] += 1
             world.damage_limits.record(node, Damage.TABLE)
-            world.members[node].table_is_damaged = True
+            world.members[node].store_is_damaged = True
             world.crash(node)
 
 
@@ -173,8 +173,8 @@ class OlderDisks(RecurringFault):
     name = "a disk goes back to an older copy"
     mean_interval = SECOND
 
-    def __init__(self, strength: int, dice: Dice) -> None:
-        super().__init__(strength, dice)
+    def __init__(self, strength: int, rng: Dice) -> None:
+        super().__init__(strength, rng)
         self._images: Final[dict[NodeId, Image]] = {}
 
     def inject(self, world: Simulation) -> None:

@@ -40,13 +40,13 @@ class Fault:
 
     name: ClassVar[str]
 
-    def __init__(self, strength: int, dice: Dice) -> None:
+    def __init__(self, strength: int, rng: Dice) -> None:
         self.strength: Final = strength
         self.occurrences = 0  # Count of occurrences so far, including those that the plan leaves out.
         # Only these occurrences happen; the first is 1. None: all happen.
         self.selected: tuple[int, ...] | None = None
         self.ended = False
-        self._dice = dice
+        self._dice = rng
 
     def begin(self, world: Simulation) -> None:
         """Start the fault."""
@@ -90,7 +90,7 @@ class RecurringFault(Fault):
         if self.ended:
             return
         happens = self.occurs()
-        self._dice = world.dice(f"{dice_name(type(self))} {self.occurrences}")
+        self._dice = world.rng(f"{dice_name(type(self))} {self.occurrences}")
         self.begin(world)
         if happens:
             world.trace.add(FaultInjected, self.name, self.occurrences)
@@ -426,12 +426,12 @@ class Jumps(RecurringFault):
             world.pause(node, duration)
             world.at(world.now + duration - 1, partial(self._set_clock_back, computer, computer.life, duration))
 
-    def _set_clock_back(self, computer: Computer, life: int, duration: Duration) -> None:
+    def _set_clock_back(self, computer: Computer, incarnation: int, duration: Duration) -> None:
         """Set the clock back after a pause.
 
         If a new process has started, it has already read the clock, so nothing is done.
         """
-        if computer.process is not None and computer.life == life:
+        if computer.process is not None and computer.life == incarnation:
             computer.jump(-duration * 8 // 10)
 
 

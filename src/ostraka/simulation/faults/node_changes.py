@@ -132,7 +132,7 @@ class Replacement:
         """Give the next command, again and again until all is done."""
         world, lost, members = self._world, self._lost, self._world.member_churn.members.everyone()
         is_member, catalog = world.members[lost].is_member, _newest_catalog(world)
-        is_known = lost in members if is_member else catalog is None or lost in _present_nodes(catalog)
+        is_known = lost in members if is_member else catalog is None or lost in _current_nodes(catalog)
         rings = [each.known().ring for node in world.nodes if (each := world.members[node].buckets) is not None]
         is_dropped = any(lost in ring.lost for ring in rings if ring) or (catalog is not None and not any(rings))
         if is_known and not (is_dropped and is_member):
@@ -166,18 +166,18 @@ def _newest_catalog(world: Simulation) -> Group | None:
     return next((each for each in groups if each is not None and each.applied == world.judge.length), None)
 
 
-def _present_nodes(catalog: Group) -> set[NodeId]:
+def _current_nodes(catalog: Group) -> set[NodeId]:
     """The nodes that have been started, and were not removed."""
     return {each.id for each in catalog.query(ListNodes()) if each.disk and each.state is not NodeState.REMOVED}
 
 
 def _members_survive(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
     """True if the default group can go on with these nodes, and its planner does not take itself for cut off."""
-    limits, present, lost = world.damage_limits, _present_nodes(catalog), set(world.nodes) - left
+    limits, current, lost = world.damage_limits, _current_nodes(catalog), set(world.nodes) - left
     if limits.damaged or not limits.max_lost or any(world.members[each].has_lost_its_disk for each in world.nodes):
         return False
-    is_known = present.issuperset(world.nodes) and (present | left).issuperset(world.all_nodes)
-    return is_known and len(lost) <= limits.max_lost and 2 * len(left & present) > len(present)
+    is_known = current.issuperset(world.nodes) and (current | left).issuperset(world.all_nodes)
+    return is_known and len(lost) <= limits.max_lost and 2 * len(left & current) > len(current)
 
 
 def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
@@ -186,7 +186,7 @@ def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool
     if (
         world.judge.placement.newest.groups
         and world.scenario.zones < DEFAULT_REPLICAS
-        and len(lost & _present_nodes(catalog)) > 1
+        and len(lost & _current_nodes(catalog)) > 1
     ):
         return False  # With so few zones, two nodes whose deaths are not known yet could found a group.
     if any(each.sloppy and len(lost) >= each.durable_write for each in catalog.query(ListBuckets()).buckets):

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.consensus.multipaxos import leader_lease
-from ostraka.consensus.multipaxos.invariants import Invariants, OnePromiseOfALife
+from ostraka.consensus.multipaxos.invariants import Invariants, OnePromisePerIncarnation
 from ostraka.consensus.multipaxos.messages import (
     NONE,
     Accept,
@@ -79,7 +79,7 @@ class MultiPaxosJudge:
         for known in (self._promised, self._accepted, self._used):
             known.pop(node, None)
         for invariant in self.invariants:
-            if isinstance(invariant, OnePromiseOfALife):
+            if isinstance(invariant, OnePromisePerIncarnation):
                 invariant.kept.pop(node, None)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:

@@ -27,7 +27,7 @@ PERCENTILE: Final = 90
 MAX_NEW_LEADERS: Final = 2  # For each group: the victim's successor, and one more, since the victim may return.
 BURST_BYTES: Final = 2_400_000
 MAX_RECEIVED_BYTES: Final = 5 * BURST_BYTES // 4 + 1_000_000  # The rest is for the steady calls, with PBFT's votes.
-BYTES_PER_FURTHER_VOTER: Final = 250_000  # Extra bytes allowed per PBFT member beyond four: each sends votes to all.
+BYTES_PER_ADDITIONAL_VOTER: Final = 250_000  # Extra bytes allowed per PBFT member beyond four: each sends votes to all.
 TRANSFER_TIME_FACTOR: Final = 1.5  # The time of a transfer, as a multiple of the shortest possible one.
 
 
@@ -128,8 +128,8 @@ class ServiceJudge:
 
     def _check_received_bytes(self, node: NodeId) -> None:
         world = self._world
-        further_voters = len(world.nodes) - 4 if world.consensus.signs else 0
-        limit = MAX_RECEIVED_BYTES + further_voters * BYTES_PER_FURTHER_VOTER
+        additional_voters = len(world.nodes) - 4 if world.consensus.signs else 0
+        limit = MAX_RECEIVED_BYTES + additional_voters * BYTES_PER_ADDITIONAL_VOTER
         sent = sum(size for (_, to), size in world.network.sent_bytes.items() if to == node)
         assert sent <= limit, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
 

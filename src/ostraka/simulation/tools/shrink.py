@@ -90,8 +90,8 @@ class Shrinker:
         size = len(elements())
         while size:
             at = 0
-            while at < len(present := elements()):
-                if not self._try(**without(set(present[at : at + size]))):
+            while at < len(current := elements()):
+                if not self._try(**without(set(current[at : at + size]))):
                     at += size
             size //= 2
 

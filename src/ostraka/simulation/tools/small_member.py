@@ -166,8 +166,8 @@ class SmallMember:
 class Dice:
     """A deterministic random source. Long random numbers identify the process, and short ones are always 0."""
 
-    def __init__(self, life: int) -> None:
-        self.life: Final = life
+    def __init__(self, incarnation: int) -> None:
+        self.life: Final = incarnation
 
     def getrandbits(self, k: int, /) -> int:
         return self.life if k > 50 else 0

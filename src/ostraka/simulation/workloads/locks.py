@@ -80,12 +80,12 @@ class Locks:
 
     trusts_clocks = True
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
-        self._dice: Final = dice
-        self._workers: Final = 2 + roll(dice, 4)
-        self._locks: Final = 1 + roll(dice, 2)
+        self._dice: Final = rng
+        self._workers: Final = 2 + roll(rng, 4)
+        self._locks: Final = 1 + roll(rng, 2)
         self._resources: Final = [Resource() for _ in range(self._locks)]
         self._services: Final[dict[NodeId, NodeServices]] = {}
         self._leases: Final[dict[int, WorkerLease]] = {}  # All leases, by id.
@@ -240,8 +240,8 @@ class Locks:
 
     def _is_safe(self, lease: WorkerLease) -> bool:
         """True if this lease can't have expired in virtual time."""
-        life = lease.ttl * SECOND * MILLION // (MILLION + self._fastest)
-        return lease.renewed > 0 and self._world.now < lease.renewed + life - MILLISECOND
+        lifetime = lease.ttl * SECOND * MILLION // (MILLION + self._fastest)
+        return lease.renewed > 0 and self._world.now < lease.renewed + lifetime - MILLISECOND
 
     def _keep_alive(self, lease: WorkerLease) -> None:
         """Check that a lease is renewed only while it exists."""
@@ -282,7 +282,7 @@ class Locks:
         self._world.note(f"{lease}: requests the lock at n{node}")
 
         lease.lock_requests += 1
-        lock_request, life = lease.lock_requests, self._world.members[node].computer.life
+        lock_request, incarnation = lease.lock_requests, self._world.members[node].computer.life
 
         def settled(result: commands.Failure | OstrakaError | None) -> None:
             waiter = lease.waiter
@@ -304,18 +304,18 @@ class Locks:
                 lease.waiter.begin()
 
         self._world.members[node].post(send)
-        self._schedule(50, partial(self._check_lock_request, lease, lock_request, node, life))
+        self._schedule(50, partial(self._check_lock_request, lease, lock_request, node, incarnation))
 
-    def _check_lock_request(self, lease: WorkerLease, lock_request: int, node: NodeId, life: int) -> None:
+    def _check_lock_request(self, lease: WorkerLease, lock_request: int, node: NodeId, incarnation: int) -> None:
         """Request the lock again at another node if the process that received the request has crashed."""
         computer = self._world.members[node].computer
         if lease.stopped or lease.token or lock_request != lease.lock_requests:
             return
-        if computer.process is None or computer.life != life:
+        if computer.process is None or computer.life != incarnation:
             lease.waiter = None
             self._request_lock(lease)
         else:
-            self._schedule(50, partial(self._check_lock_request, lease, lock_request, node, life))
+            self._schedule(50, partial(self._check_lock_request, lease, lock_request, node, incarnation))
 
     def _lock_acquired(self, lease: WorkerLease, token: int) -> None:
         """Record that a worker has acquired a lock. Check that no other worker with a valid lease holds it."""

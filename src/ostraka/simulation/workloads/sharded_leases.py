@@ -25,7 +25,7 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import MAX_DRIFT
 from ostraka.simulation.workloads.sharded import Program, ShardedWorkload
 
-SHORTEST_LIFE: Final = SECOND * 1_000_000 // (1_000_000 + MAX_DRIFT)
+MIN_LIFETIME: Final = SECOND * 1_000_000 // (1_000_000 + MAX_DRIFT)
 """The TTL of one second, on the fastest clock."""
 NEVER: Final = 1 << 62
 
@@ -48,8 +48,8 @@ class ShardedLeases(ShardedWorkload):
     CHANGES_USERS = False
     trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, dice)
+    def __init__(self, world: Simulation, rng: Dice) -> None:
+        super().__init__(world, rng)
         self._leases: Final[list[_Lease]] = []
         self._reads: Final[list[tuple[Instant, Instant, RangeDone]]] = []  # With the times of call and answer.
         self._refused: Final[set[bytes]] = set()  # The keys of puts that were certainly not executed.
@@ -73,7 +73,7 @@ class ShardedLeases(ShardedWorkload):
     def _grant(self, coordinator: Coordinator) -> Work[None]:
         if not coordinator.knows(Feature.SHARDED_SESSIONS):
             raise NotExecuted("some members know no leases")
-        lease = _Lease(self._element(), self._world.now + SHORTEST_LIFE)
+        lease = _Lease(self._element(), self._world.now + MIN_LIFETIME)
         done = yield from coordinator.leases.grant(LeaseGrant(lease.id, 1))
         assert isinstance(done, LeaseGranted), f"a new lease got {done}"
         self._leases.append(lease)
@@ -88,7 +88,7 @@ class ShardedLeases(ShardedWorkload):
         called = self._world.now
         done: Any = yield from propose(coordinator.ledger, RenewLeases((lease.id,)))
         if done.ttls[0]:
-            lease.safe_until = max(lease.safe_until, called + SHORTEST_LIFE)
+            lease.safe_until = max(lease.safe_until, called + MIN_LIFETIME)
 
     def _put_many(self, lease: _Lease, coordinator: Coordinator) -> Work[None]:
         """Put keys at the same time. With data nodes, some batches are so large that they wait for their callers."""

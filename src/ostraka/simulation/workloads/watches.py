@@ -37,11 +37,11 @@ KEYS: Final = (b"", b"\0", b"a", b"a\0", b"ab", b"b", b"\xff")
 class WatchCall:
     """A client's stream to the watch service. It replaces `ServerCall`, and buffers the messages to the client."""
 
-    def __init__(self, counts: Counter[str], node: NodeId, life: int, wants_leader: bool) -> None:
+    def __init__(self, counts: Counter[str], node: NodeId, incarnation: int, wants_leader: bool) -> None:
         self.head = RequestHead("/etcdserverpb.Watch/Watch", {"hasleader": "true"} if wants_leader else {})
         self.server: Final = ServerConnection(Router(), lambda: None, 0)  # It only names the account to charge.
         self.node: Final = node
-        self.life: Final = life  # The number of the process that serves the stream.
+        self.life: Final = incarnation  # The number of the process that serves the stream.
         self.buffer: Final[deque[bytes]] = deque()
         self.client_name = ""
         self.unsent = 0
@@ -114,23 +114,23 @@ class Watcher:
 class Watches:
     """The workload of writers and watchers. Implements `Workload`."""
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.records: Final[list[Watch]] = []
         self.history: Final[list[Event]] = []
         self._world: Final = world
-        self._dice: Final = dice
-        self._writers: Final = 1 + roll(dice, 3)
-        self._pause: Final = (3, 20)[roll(dice, 2)]  # Mean milliseconds between two requests of a writer.
-        watchers = [Watcher(number, roll(dice, 3) == 0) for number in range(2 + roll(dice, 4))]
+        self._dice: Final = rng
+        self._writers: Final = 1 + roll(rng, 3)
+        self._pause: Final = (3, 20)[roll(rng, 2)]  # Mean milliseconds between two requests of a writer.
+        watchers = [Watcher(number, roll(rng, 3) == 0) for number in range(2 + roll(rng, 4))]
         self._watchers: Final = watchers[: world.scenario.clients or None]
         world.config.flags = replace(world.config.flags, watch_progress_interval=production.MIN_PROGRESS_INTERVAL)
         world.config.watch_limits = WatchLimits(
-            deliveries_per_turn=(1, 10, 256)[roll(dice, 3)],
-            history_changes=(1, 5, 500)[roll(dice, 3)],
-            stream_bytes=(100, 1000, 1 << 20)[roll(dice, 3)],
-            batch_bytes=(200, 256 << 10)[roll(dice, 2)],
-            pending_bytes=(500, 64 << 20)[roll(dice, 2)],
+            deliveries_per_turn=(1, 10, 256)[roll(rng, 3)],
+            history_changes=(1, 5, 500)[roll(rng, 3)],
+            stream_bytes=(100, 1000, 1 << 20)[roll(rng, 3)],
+            batch_bytes=(200, 256 << 10)[roll(rng, 2)],
+            pending_bytes=(500, 64 << 20)[roll(rng, 2)],
         )
         self._services: Final[dict[NodeId, production.Watch]] = {}
         # Open requests of each node, with their ids in the trace.

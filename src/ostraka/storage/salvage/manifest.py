@@ -116,8 +116,8 @@ def write_manifest(directory: Path, files: Sequence[TableFile]) -> None:
     }
     record = b"".join([_varint(tag) + _varint(number) for tag, number in numbers.items()])
     record += b"".join([each.encoded for each in files])
-    room = _BLOCK_BYTES - _HEADER.size
-    parts = [record[at : at + room] for at in range(0, len(record), room)]
+    capacity = _BLOCK_BYTES - _HEADER.size
+    parts = [record[at : at + capacity] for at in range(0, len(record), capacity)]
     kinds = [_WHOLE] if len(parts) == 1 else [_FIRST, *[_MIDDLE] * (len(parts) - 2), _LAST]
     with (directory / "MANIFEST-000001").open("wb") as manifest:
         for kind, part in zip(kinds, parts, strict=True):

@@ -62,7 +62,7 @@ class Backing(StoredRows, Protocol):
     def new_index_settings(self) -> bytes | None:
         """The settings for a new index; None if an index is not allowed yet."""
 
-    def has_spare_room(self) -> bool:
+    def has_spare_space(self) -> bool:
         """True if the store has enough free space for optional writes."""
 
     def draining_cache(self) -> AbstractContextManager[None]:

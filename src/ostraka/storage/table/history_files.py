@@ -44,7 +44,7 @@ MIN_GAIN: Final = 0.5
 MIN_GAIN_DURING_SWEEP: Final = 0.75
 """The same while deletions still arrive. Otherwise one sweep would rewrite most files twice."""
 
-MAX_UNSORTED_DELETIONS: Final = 0.125
+MAX_UNSORTED_TOMBSTONES: Final = 0.125
 """Deletions at level 0 from which they are sorted at once, as a fraction of all rows. No further flush may follow."""
 
 MIN_HISTORY_MEMTABLES: Final = 4
@@ -203,10 +203,10 @@ class HistoryFiles:
         if not unsorted:  # Otherwise the others wait, too: RocksDB would copy them instead of moving them.
             return [(file["start_key"], file["end_key"]) for file in flushed]
         counts = self._total(unsorted)
-        has_many_deletions = counts.deletions > MAX_UNSORTED_DELETIONS * self._total(files).rows
+        has_many_tombstones = counts.deletions > MAX_UNSORTED_TOMBSTONES * self._total(files).rows
         # The merge below can rewrite two memtables, so `MIN_GAIN` needs one memtable of new rows.
         has_many_rows = len(flushed) >= FILES_PER_COMPACTION and sum(map(_SIZE, flushed)) >= self._memtable
-        if not has_many_rows and not has_many_deletions and not counts.deleted_ranges:
+        if not has_many_rows and not has_many_tombstones and not counts.deleted_ranges:
             return []
         # RocksDB sorts all overlapping files of level 0 at once. Of the results, it merges only the one with this key.
         # The last key mostly belongs to a new row. But the end of a deleted table is no key, so the others follow.

@@ -23,7 +23,7 @@ from ostraka.storage.table.rocks_library import rocksdict
 MAX_READ_FILES: Final = 8
 """Number of files in the last level up to which all rows are read. Of more files, at most as many are chosen."""
 
-DELETIONS_PER_COUNT: Final = 0.2
+TOMBSTONES_PER_COUNT: Final = 0.2
 """New deletions before the rows are read again, as a fraction of all rows."""
 
 POSTPONED_PER_COUNT: Final = 0.1
@@ -120,11 +120,11 @@ class LiveData:
         found.file_bytes = size
         found.least_bytes = min(found.least_bytes, size)
         has_grown = size > GROWTH_PER_COUNT * found.least_bytes and postponed > 0
-        has_new_deletions = (
-            deletions - found.deletions > DELETIONS_PER_COUNT * rows
+        has_new_tombstones = (
+            deletions - found.deletions > TOMBSTONES_PER_COUNT * rows
             or postponed - found.least_postponed > POSTPONED_PER_COUNT * size
         )
-        if rows and (found.must_count or has_grown or has_new_deletions):
+        if rows and (found.must_count or has_grown or has_new_tombstones):
             found.least_postponed = postponed
             found.must_count, found.deletions, found.least_bytes = False, deletions, size
             self._run(partial(self._count, found, files, start, stop))

@@ -61,7 +61,7 @@ class MemoryStore:
     def new_index_settings(self) -> bytes | None:
         return encode_settings(b"", 2)  # No random salt, so that simulations can be repeated.
 
-    def has_spare_room(self) -> bool:
+    def has_spare_space(self) -> bool:
         return True
 
     def draining_cache(self) -> AbstractContextManager[None]:

@@ -89,7 +89,7 @@ class Compactor:
         self._worker: Final = LastingPool(1, "ostraka-compact")
         self.writeback: Final = Writeback(path)
         self.history: Final = HistoryFiles(
-            families, path, memtable, self._has_room_for_copy, self.writeback.expect_files
+            families, path, memtable, self._has_space_for_copy, self.writeback.expect_files
         )
         self.live_data: Final = LiveData(families, self.history, self._version, self._worker.submit)
         self._waiting: list[Compacted] = []  # Callbacks of the present compaction.
@@ -140,7 +140,7 @@ class Compactor:
             and self.backlog() > MEMTABLES_OF_BACKLOG * self._memtable
         )
 
-    def has_spare_room(self) -> bool:
+    def has_spare_space(self) -> bool:
         """True if the disk is far from full, even after the next compactions."""
         return self._room() > 0
 
@@ -170,7 +170,7 @@ class Compactor:
         if self._families.history is None:  # Its flush must not meet `Families.begin_history`.
             return
         files = [each for each in self._families.files(family) if end is None or each["start_key"] <= end]
-        self._require_room(2 * self.backlog() + sum([each["size"] for each in files if each["end_key"] >= start]))
+        self._require_space(2 * self.backlog() + sum([each["size"] for each in files if each["end_key"] >= start]))
         family.compact_range(start, end, _rewriting_options())  # It first flushes all families.
         self.flushed()
 
@@ -185,11 +185,11 @@ class Compactor:
     def _begin(self, waiting: list[Compacted]) -> None:
         """Begin a compaction for these callbacks. Raises Overloaded if the disk has no room."""
         largest_step = max(self._memtable, self.backlog())  # With the spare bytes, `MEMTABLES_PER_COMPACTION` fit.
-        self._require_room(min(self._file_bytes(), largest_step))
+        self._require_space(min(self._file_bytes(), largest_step))
         self._waiting = waiting
         self._worker.submit(self._rewrite)
 
-    def _require_room(self, needed: int) -> None:
+    def _require_space(self, needed: int) -> None:
         """Raise Overloaded unless the disk has room for this number of bytes, and for other writes."""
         disk = shutil.disk_usage(self._path)
         spare = _spare_bytes(disk.total)
@@ -213,7 +213,7 @@ class Compactor:
         for can_merge, group in groupby(files, lambda file: file["size"] < size and file["name"] not in entangled):
             small = list(group)
             if can_merge and len(small) > FILES_PER_COMPACTION:
-                self._require_room(sum([file["size"] for file in small]))
+                self._require_space(sum([file["size"] for file in small]))
                 self._families.history.compact_range(small[0]["start_key"], small[-1]["end_key"], options)
 
     def _rewrite(self) -> None:
@@ -273,9 +273,9 @@ class Compactor:
     def _must_wait_for_readers(self, pinned_before: int) -> bool:
         """True while backups or snapshots keep replaced files, and the disk has no room for a second copy of all."""
         are_kept = has_readers(self._path) or self._pinned_bytes() > pinned_before + self._memtable
-        return are_kept and not self._has_room_for_copy()
+        return are_kept and not self._has_space_for_copy()
 
-    def _has_room_for_copy(self) -> bool:
+    def _has_space_for_copy(self) -> bool:
         return self._room() >= self._file_bytes()
 
     def _room(self) -> int:

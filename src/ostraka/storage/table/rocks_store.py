@@ -229,8 +229,8 @@ class RocksStore(RocksReader):
     def new_index_settings(self) -> bytes | None:
         return encode_settings(os.urandom(16), INDEX_PAGES) if self._format >= INDEX_FORMAT else None
 
-    def has_spare_room(self) -> bool:
-        return self._rewriting.has_spare_room()
+    def has_spare_space(self) -> bool:
+        return self._rewriting.has_spare_space()
 
     @contextmanager
     def draining_cache(self) -> Iterator[None]:

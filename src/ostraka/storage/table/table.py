@@ -19,7 +19,7 @@ from ostraka.model.ids import Instant
 from ostraka.storage.table.backing import Backing, Batch, Pair, Pinned, StoredRows, successor, without_prefix
 from ostraka.storage.table.row_cache import UNKNOWN, RowCache
 
-TABLE_DIRECTORY: Final = "table"
+STORE_DIRECTORY: Final = "table"
 """The store's directory in the data directory of a member."""
 
 MAX_PENDING_ROWS: Final = 2_000  # Scans become slower with each pending row.

@@ -349,18 +349,18 @@ class Stream:
             return
         connection = self.connection
         allowed = min(connection.send_window, connection.peer_stream_window + self.window, max_bytes)
-        room = allowed
-        while outbox.chunks and room > 0:
+        bytes_left = allowed
+        while outbox.chunks and bytes_left > 0:
             chunk = outbox.chunks[0]
-            part = min(len(chunk), room, connection.peer_frame_size)
+            part = min(len(chunk), bytes_left, connection.peer_frame_size)
             connection.emit(FRAME_HEADER.pack(part << 8 | DATA, 0, self.id))
             connection.emit(chunk[:part])
-            room -= part
+            bytes_left -= part
             if part == len(chunk):
                 outbox.chunks.popleft()
             else:
                 outbox.chunks[0] = chunk[part:]
-        sent = max(allowed - room, 0)
+        sent = max(allowed - bytes_left, 0)
         connection.useful_frames += 1
         connection.send_window -= sent
         connection.queued_bytes_sent += sent

@@ -85,7 +85,7 @@ def _ask_gate(link: PeerConnection, gate: Gate, hello: Hello, greeting: Greeting
     network = link.network
     if greeting is None or _find_wrong_host_of(link, hello.member):
         return Rejection.NONE
-    link.peer_life = greeting.life
+    link.peer_incarnation = greeting.life
     if hello.cluster != network.hello.cluster:  # If it was called, it has taken the place of that node.
         gate.refused(link.peer or hello.member, greeting, Rejection.OTHER_CLUSTER)
     elif isinstance(hello, wire.PeerHello) and hello.refusal:

@@ -71,7 +71,7 @@ class PeerConnection(asyncio.Protocol):
         self.proof: Final = None if network.keys is None else KeyProof(network.keys, network.hello.member, expected)
         self.has_tls = False
         self.peer_ip = ""  # Empty for a Unix socket.
-        self.peer_life: int | None = None  # See `Greeting`.
+        self.peer_incarnation: int | None = None  # See `Greeting`.
         self.peer_redials = False  # See `Hello.redials`.
         self.is_closed_here = False  # True if this member has closed the connection.
         self.closed: Final[asyncio.Future[None]] = network.loop.create_future()
@@ -227,12 +227,12 @@ class PeerConnection(asyncio.Protocol):
         self.network.traffic[self.peer].sent_bytes += sum(map(len, queue))
         self._write_pieces(queue)
 
-    def _write_pieces(self, pieces: list[bytes]) -> None:
+    def _write_pieces(self, buffers: list[bytes]) -> None:
         """Write to the transport. A failure ends this connection, and never the node."""
         if self._transport is None or self._transport.is_closing():
             return
         try:
-            self._transport.writelines(pieces)  # uvloop passes them to the kernel without joining them first.
+            self._transport.writelines(buffers)  # uvloop passes them to the kernel without joining them first.
         except (RuntimeError, OSError) as error:
             self.network.log_problem(self.name, f"the connection is lost: {error}")
             self.network.loop.call_soon(self.abandon)  # No method of the network may call the receiver.

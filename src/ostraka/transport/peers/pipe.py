@@ -321,13 +321,13 @@ class PipedTunnel:
         """Send up to `MAX_PART_BYTES` of the waiting output, because it is this tunnel's turn."""
         if self._is_paused_by_peer or not self._unsent:
             return
-        room = MAX_PART_BYTES
-        while room and self._unsent:
+        bytes_left = MAX_PART_BYTES
+        while bytes_left and self._unsent:
             part = self._unsent.popleft()
-            if len(part) > room:
-                self._unsent.appendleft(part[room:])
-                part = part[:room]
-            room -= len(part)
+            if len(part) > bytes_left:
+                self._unsent.appendleft(part[bytes_left:])
+                part = part[:bytes_left]
+            bytes_left -= len(part)
             self._unsent_bytes -= len(part)
             self._pipe.send(_DATA, self.number, part)
         if self._unsent:

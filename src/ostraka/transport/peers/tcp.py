@@ -158,7 +158,7 @@ class TcpNetwork:
             except (OSError, ValueError):
                 done(False)
             else:
-                done(self.gate is not None and connection.peer_life == self.gate.greeting().life)
+                done(self.gate is not None and connection.peer_incarnation == self.gate.greeting().life)
 
         self._connecting[self.hello.member, Channel.CONSENSUS] = self.loop.create_task(call())
 

@@ -255,7 +255,7 @@ class Report(Frame, frozen=True, gc=False, tag=9):
     content: bytes
 
 
-class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
+class RollbackReport(msgspec.Struct, array_like=True, gc=False, tag=8):
     """The longest log that the receiver has shown to the sender, with the fields of `ConsensusMessage`.
 
     It is not a `Frame`, because the sender updates it in place.
@@ -361,7 +361,7 @@ AnyFrame = (
     | Departure
     | Probe
     | Report
-    | Witnessed
+    | RollbackReport
 )
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -382,7 +382,7 @@ decode_hello: Final = msgspec.msgpack.Decoder(Hello).decode
 """Decodes a hello. Raises `msgspec.DecodeError`."""
 
 
-def encode(frame: Frame | Hello | Witnessed) -> bytes:
+def encode(frame: Frame | Hello | RollbackReport) -> bytes:
     """Encode a frame, without the length before it."""
     return _encode(frame)
 
@@ -400,7 +400,7 @@ def refusal_statement(member: NodeId, disk: int, removed: bool) -> bytes:
 def encode_message(
     group: GroupId,
     message: Message,
-    life: int = 0,
+    incarnation: int = 0,
     generation: int = 0,
     began: int = 0,
     durable: int = 0,
@@ -410,7 +410,7 @@ def encode_message(
     retains: bool = False,
 ) -> bytes:
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
-    fields = _MESSAGE_TAG, group, message, life, generation, began, durable, 0, (), era, applied
+    fields = _MESSAGE_TAG, group, message, incarnation, generation, began, durable, 0, (), era, applied
     return _encode_fields(fields, earlier, retains)
 
 

@@ -12,7 +12,7 @@ from ostraka.database import commands as c
 from ostraka.database.commands import ListPlacements
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
-from ostraka.node.placement.overview import UNKNOWN_ROOM
+from ostraka.node.placement.overview import UNKNOWN_FREE_BYTES
 from tests.server.machines import Machines, keyspace_on, kill, new_url, start, until
 
 pytestmark = pytest.mark.medium
@@ -78,7 +78,7 @@ def healthy_nodes(member):
     """The nodes that have reported, and that the planner prefers for new groups."""
     overview = member.server.member.keyspaces.placer.overview()
     alive = overview.alive(overview.nodes)
-    return [each for each in alive if overview.nodes[each].room < UNKNOWN_ROOM and each not in overview.sick]
+    return [each for each in alive if overview.nodes[each].room < UNKNOWN_FREE_BYTES and each not in overview.sick]
 
 
 @pytest.mark.slow

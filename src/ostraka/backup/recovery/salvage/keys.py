@@ -49,22 +49,22 @@ class RebuiltKeys:
         self._table: Final = table
         self._existing: Final = scratch  # The keys that have a readable present row.
         self._losses: Final = losses
-        self._present_holes = self._holes(COMMON_FAMILY, b"c", b"d")
+        self._current_holes = self._holes(COMMON_FAMILY, b"c", b"d")
         # The history is whole from this row on.
         self._whole_from = max([stop for _, stop in self._history_holes()], default=b"")
 
     def write(self, is_guess: bool) -> None:
         """`is_guess`: there may be unknown holes anywhere."""
         if is_guess:
-            self._present_holes = [(b"c", b"d")]
+            self._current_holes = [(b"c", b"d")]
             self._whole_from = _AFTER_HISTORY
         for key, row in self._committing(self._stored(b"h", b"i")):
             self._table.put(key, row)
         for _ in self._committing(mvcc.rebuild_indexes(self._table)):
             pass
         if self._whole_from:
-            self._losses.keys += [KeyRange(start[1:], stop[1:]) for start, stop in self._present_holes]
-            self._add_present_rows()
+            self._losses.keys += [KeyRange(start[1:], stop[1:]) for start, stop in self._current_holes]
+            self._add_current_rows()
             self._remove_deleted_keys()
 
     def finish_deletions(self) -> None:
@@ -106,7 +106,7 @@ class RebuiltKeys:
                 holes.append(hole.within(self._prefix, b"h", first))
         return holes
 
-    def _add_present_rows(self) -> None:
+    def _add_current_rows(self) -> None:
         """Take each present row that is newer than the readable history of its key."""
         index = self._index()
         for name, row in self._committing(self._stored(b"c", b"d")):
@@ -114,12 +114,12 @@ class RebuiltKeys:
             self._existing.put(key, b"")
             is_reference = row.startswith(self._prefix + b"h", MARK_BYTES)
             stored = row[MARK_BYTES + len(self._prefix) :] if is_reference else mvcc.history_key(row)
-            present, deletion = self._table.get(name), self._table.get(b"d" + key)
-            last = present or deletion
+            current_row, deletion = self._table.get(name), self._table.get(b"d" + key)
+            last = current_row or deletion
             found = b"" if last is None else mvcc.history_key(last)
             if stored > found and not is_reference and not mvcc.is_stub(row):
                 sub = int.from_bytes(stored[-4:], "big")
-                mvcc.append_after(self._table, present, deletion, mvcc.decode_pair(row), sub)
+                mvcc.append_after(self._table, current_row, deletion, mvcc.decode_pair(row), sub)
                 found = stored
             summary = None if index is None else index.get(key)
             if found < max(stored, b"" if summary is None else mvcc.history_key(summary)):
@@ -140,7 +140,7 @@ class RebuiltKeys:
     def _remove_deleted_keys(self) -> None:
         """Remove the keys without a present row: their deletions were in a hole of the history."""
         for key, row in self._present():
-            is_in_hole = any(start <= b"c" + key < stop for start, stop in self._present_holes)
+            is_in_hole = any(start <= b"c" + key < stop for start, stop in self._current_holes)
             if not is_in_hole and self._existing.get(key) is None:
                 self._remove(key, row)
 

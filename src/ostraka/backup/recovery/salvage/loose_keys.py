@@ -33,6 +33,6 @@ def newest_versions(tables: Sequence[TableView]) -> tuple[Iterator[bytes], Struc
         history = History(lambda: merge(*[each.scan(b"h", b"i") for each in tables]), revision, 0)
         return keyspace_buckets(0, history, ttls)
 
-    present = partial(without_history, buckets, revision)
-    structures = Structures(Losses([*ALL_KEYS]), pairs_in(present))
-    return with_digest(lambda: structures.reset_in_backup(present())), structures
+    current = partial(without_history, buckets, revision)
+    structures = Structures(Losses([*ALL_KEYS]), pairs_in(current))
+    return with_digest(lambda: structures.reset_in_backup(current())), structures

@@ -70,12 +70,12 @@ def _confirm_ttl(options: argparse.Namespace) -> None:
     """Warn if keys will expire sooner, and ask in a terminal. Raises OstrakaError."""
     with open_client(options) as client:
         buckets = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).buckets
-    present = next((each.ttl_ms for each in buckets if each.name == options.name), None)
-    if present is None or 0 < present <= options.ttl_ms:
+    current = next((each.ttl_ms for each in buckets if each.name == options.name), None)
+    if current is None or 0 < current <= options.ttl_ms:
         return
     ttl = _in_words(options.ttl_ms)
-    if present:
-        effect = f"has a TTL of {_in_words(present)}. Keys without a write in the last {ttl} will expire at once"
+    if current:
+        effect = f"has a TTL of {_in_words(current)}. Keys without a write in the last {ttl} will expire at once"
     else:
         effect = f"has no TTL. All its keys will expire in {ttl}, unless they are written again"
     print(f"ostraka: warning: the bucket {options.name} {effect}. Expired keys never return.", file=sys.stderr)

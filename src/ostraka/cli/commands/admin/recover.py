@@ -164,7 +164,7 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
         raise ConfigurationError("give --save for the members of a PBFT cluster, and --data-dir for other engines")
     states = continue_all(survivors)
     for each in survivors:
-        for damage in filter(None, [*each.log_damage, each.table_damage]):
+        for damage in filter(None, [*each.log_damage, each.store_damage]):
             print(printable(f"{each.path}: damaged: {damage}"))
     for survivor, state, digest, _ in states:
         print(f"{survivor.path}: entry {state.applied.index}, revision {state.database.revision}, hash {digest.hex()}")
@@ -432,8 +432,8 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
         content = "a data node" if each.is_data_node else f"log up to entry {each.last}"
         yield f"{each.path}: {printable(each.birth.name)}, {content}{date}"
         yield from (f"  damaged: {damage}" for damage in each.log_damage)
-        if each.table_damage:
-            yield f"  damaged: {each.table_damage}"
+        if each.store_damage:
+            yield f"  damaged: {each.store_damage}"
         if each.lost_writes:
             yield f"  incomplete: {each.lost_writes}"
     counts = recovered.counts()

@@ -68,7 +68,7 @@ def time_to_live(arguments: Sequence[str]) -> int:
         keys = (", attached keys([", *_spaced(reply.keys), "])") if options.keys else ()
         return [(f"lease {options.id:016x} granted with TTL({reply.grantedTTL}s), remaining({reply.TTL}s)", *keys)]
 
-    return send_request(options, f"{_SERVICE}LeaseTimeToLive", request, lines, _LIFE_TABLE)
+    return send_request(options, f"{_SERVICE}LeaseTimeToLive", request, lines, _TTL_TABLE)
 
 
 def list_all(arguments: Sequence[str]) -> int:
@@ -121,7 +121,7 @@ def _parse_id(name: str, text: str, arguments: Sequence[str]) -> Any:
 
 _GRANT_TABLE: Table = (("lease", "ttl"), lambda reply: [(f"{reply.ID:016x}", reply.TTL)])
 _REVOKE_TABLE: Table = (("revision",), lambda reply: [(reply.header.revision,)])
-_LIFE_TABLE: Table = (
+_TTL_TABLE: Table = (
     ("lease", "ttl", "remaining", "keys"),
     lambda reply: [(f"{reply.ID:016x}", reply.grantedTTL, reply.TTL, _spaced(reply.keys))],
 )

@@ -161,11 +161,11 @@ class CommandGroup:
             # The shell gets the terminal back. When it continues this process with SIGCONT, the signal is forwarded.
             os.kill(os.getpid(), signal.SIGSTOP)
 
-    def _change_foreground(self, present: int, wanted: int) -> bool:
+    def _change_foreground(self, current: int, wanted: int) -> bool:
         """Give the terminal to the process group `wanted`. Returns False if the foreground group is not `present`."""
         try:
             with open("/dev/tty", "rb", buffering=0) as terminal:
-                if os.tcgetpgrp(terminal.fileno()) != present:
+                if os.tcgetpgrp(terminal.fileno()) != current:
                     return False
                 os.tcsetpgrp(terminal.fileno(), wanted)
                 return True

@@ -15,7 +15,7 @@ from ostraka.backup.restoring.new_directory import is_unfinished
 from ostraka.errors import ConfigurationError, WrongIdentity
 from ostraka.files import sync_directory
 from ostraka.server.process.config import ServerConfig
-from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import STORE_DIRECTORY
 
 _OF_ETCD: Final = "member"
 _CONVERTING: Final = "member.converting"
@@ -39,13 +39,13 @@ def adopt_etcd_data(config: ServerConfig) -> None:
         return
     folder = directory / (_OF_ETCD if (directory / _OF_ETCD).exists() else _CONVERTING)
     if folder.name == _OF_ETCD:
-        for other in (TABLE_DIRECTORY, _CONVERTING, _CONVERTED):
+        for other in (STORE_DIRECTORY, _CONVERTING, _CONVERTED):
             if (directory / other).exists():
                 raise WrongIdentity(
                     f"{directory} holds the data of an etcd in `{_OF_ETCD}`, and earlier data in `{other}`: to start "
                     f"with the former, move everything else away; otherwise move `{_OF_ETCD}` away; nothing was changed"
                 )
-    if is_unfinished(directory) or not (directory / TABLE_DIRECTORY).exists():
+    if is_unfinished(directory) or not (directory / STORE_DIRECTORY).exists():
         _convert(config, folder)
     (directory / _CONVERTING).rename(directory / _CONVERTED)
     log.warning("the data that etcdutl has restored is converted: %s can be deleted", directory / _CONVERTED)

@@ -41,7 +41,7 @@ class JoinAnswers:
 
     def add(self, cluster: int, roster: wire.Roster) -> JoinInfo | str:
         """Count an answer. Returns it if it can be trusted now, and otherwise the reason why not."""
-        voters = self._present_voters(cluster, roster)
+        voters = self._current_voters(cluster, roster)
         if isinstance(voters, str):
             return voters
         signer = voters.signer_of(wire.roster_statement(roster), roster.signature)
@@ -52,7 +52,7 @@ class JoinAnswers:
         signers.add(signer)
         return joined if len(signers) > voters.faulty else "too few others say the same"
 
-    def _present_voters(self, cluster: int, roster: wire.Roster) -> Voters | str:
+    def _current_voters(self, cluster: int, roster: wire.Roster) -> Voters | str:
         from ostraka.transport.voters import decode_changes  # Only signatures need its libraries.
 
         trusted = self._trusted

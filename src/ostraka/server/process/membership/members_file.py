@@ -54,12 +54,12 @@ def read(path: Path, token: str) -> Record:
 
 def write(path: Path, token: str, peer_urls: Iterable[str]) -> None:
     """Replace the file if it differs. Raises OSError."""
-    present, removed = sorted(peer_urls), []
+    current, removed = sorted(peer_urls), []
     with suppress(ConfigurationError):  # A damaged file is replaced.
         before = read(path, token)
-        addresses = {*map(endpoint, present)}
+        addresses = {*map(endpoint, current)}
         removed = [url for url in (*before.removed, *before.peer_urls) if endpoint(url) not in addresses]
-    content = msgspec.json.encode(Record(token, present, removed[:MAX_REMOVED])) + b"\n"
+    content = msgspec.json.encode(Record(token, current, removed[:MAX_REMOVED])) + b"\n"
     if not path.exists() or path.read_bytes() != content:
         with WholeFile(path) as new:
             new.temporary.chmod(0o644)  # It has no secret, and its writer may be another user than the node's.

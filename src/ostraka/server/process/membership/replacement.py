@@ -13,7 +13,7 @@ from ostraka.database.commands import ChangeRing, Failure, ListNodes, NodeState,
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import Placements
 from ostraka.node.host_core import Problem
-from ostraka.node.placement.overview import present_nodes
+from ostraka.node.placement.overview import current_nodes
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.server.rpc.member import Member
@@ -36,12 +36,12 @@ def remove_lost(member: Member, old: NodeId) -> Waits[str]:
     for process in sorted(_processes(member, old) - {old}):  # The new server needs their names and URLs.
         yield proposal(member.group, SetNodeState(process, NodeState.REMOVED))
 
-    def obstacle() -> str:
+    def blocker() -> str:
         risk = _risk(member, old)
         return risk.what if risk else member.buckets.removal_refusal(old)
 
     change = MemberRemove(member.host, member.group, old)
-    change.obstacle = obstacle
+    change.blocker = blocker
     refusal = yield from change.run(member.request_timeout // 50)
     return refusal[1] if refusal else ""
 
@@ -62,7 +62,7 @@ def _running(member: Member) -> set[NodeId]:
 
 
 def _processes(member: Member, server: NodeId) -> set[NodeId]:
-    return {each.id for each in present_nodes(member.group.query(ListNodes())) if each.machine == server}
+    return {each.id for each in current_nodes(member.group.query(ListNodes())) if each.machine == server}
 
 
 def _is_absent(member: Member, old: NodeId) -> bool:

@@ -489,8 +489,8 @@ def _is_taken(host: Host, view: MembershipView, peer_urls: tuple[str, ...]) -> b
 def _is_of_data_node(host: Host, peer_urls: tuple[str, ...]) -> bool:
     """True if a data node has one of these peer URLs."""
     directory = host.links.directory
-    present = [each for each in directory.data_nodes.values() if each.id not in directory.removed]
-    return any(url in each.peer_urls for each in present for url in peer_urls)
+    current = [each for each in directory.data_nodes.values() if each.id not in directory.removed]
+    return any(url in each.peer_urls for each in current for url in peer_urls)
 
 
 def may_add_voter(voters: tuple[NodeId, ...], running: AbstractSet[NodeId]) -> bool:

@@ -25,7 +25,7 @@ from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import ReplicaState
 from ostraka.model.printed_ids import read_id
 from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
-from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
+from ostraka.node.placement.overview import UNKNOWN_FREE_BYTES, Overview
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.server.monitoring.actors import Actor
 from ostraka.server.monitoring.status import node_statuses
@@ -82,8 +82,8 @@ class NodesService:
         if node.is_member:
             drain = "`ostraka node drain`, and then " if overview.alive([node.id]) else ""
             return refusal(f"this is a member: run {drain}`ostraka member remove {node.id:x}`")
-        if further := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
-            return refusal(f"its further processes would end with it: first remove {overview.names(further)}")
+        if additional := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
+            return refusal(f"its further processes would end with it: first remove {overview.names(additional)}")
         can_go = node.id not in overview.ring.holders and _can_go(overview, node)
         can_go = can_go or node.state is NodeState.REMOVED or node.id in lineage.forked_nodes(self.member.group.table)
         return (yield from self._set_state(Actor(rpc), node, NodeState.REMOVED if can_go else NodeState.DRAINING))
@@ -96,12 +96,12 @@ class NodesService:
         known = lineage.forked_nodes(self.member.group.table) | listed
         node = read_id(name, known)
         found = [known[node]] if node else [each for each in known.values() if each.name == name != ""]
-        present = [each for each in found if each.state is not NodeState.REMOVED]
+        current = [each for each in found if each.state is not NodeState.REMOVED]
         if not found:
             raise CallRefused(nodes.unknown(name))
-        if len(present) > 1:
+        if len(current) > 1:
             raise CallRefused(refusal("several nodes have this name: give the id that `ostraka nodes` shows"))
-        return (present or found)[0]
+        return (current or found)[0]
 
     def _set_state(self, actor: Actor, node: Node, state: NodeState) -> Steps[Result]:
         overview = overview_of(self.member)
@@ -206,7 +206,7 @@ def _nodes(overview: Overview, leaders: Counter[NodeId]) -> Iterator[Any]:
             replicas=replicas[node.id],
             leaders=leaders[node.id],
             bytes=view.size,
-            free_bytes=0 if view.room == UNKNOWN_ROOM else view.room,
+            free_bytes=0 if view.room == UNKNOWN_FREE_BYTES else view.room,
             silent_seconds=0 if overview.alive([node.id]) else view.silence // SECOND,
             draining=view.is_draining,
             stores_buckets=node.id in ring,

@@ -156,7 +156,7 @@ class _Stream:
         self._paused = False
         self._moved_at = self._clock.now()  # The last time when the client took data, or none was waiting.
         access = snapshots.member.access
-        self._permitted_at: Final = access.present_version() if access.root_refusal(call) is None else None
+        self._permitted_at: Final = access.current_version() if access.root_refusal(call) is None else None
 
     def run(self, start: Callable[..., Source]) -> Steps[None]:
         """Start the backup, and end the call if the client takes no more data."""
@@ -207,7 +207,7 @@ class _Stream:
             # The process may have opened a later state than the call has seen. But it may also have counted its pages
             # for longer than a token lasts. So the caller is checked again only if the users have changed.
             access = self._snapshots.member.access
-            may_differ = access.enabled and access.present_version() != self._permitted_at
+            may_differ = access.enabled and access.current_version() != self._permitted_at
             if may_differ and (refusal := access.root_refusal(self._call)) is not None:
                 self.end(refusal)
                 return

@@ -146,7 +146,7 @@ class Watch:
             scheduler.finish(payer, began)
         if has_more and payer is not None and not self._turn_is_due:
             self._turn_is_due = True
-            self.member.call_last(partial(scheduler.run, payer, self._further_turn))
+            self.member.call_last(partial(scheduler.run, payer, self._additional_turn))
         elif has_more:
             self.schedule()
         while self.pinned and not self.watchers.may_read((oldest := next(iter(self.pinned)))[-1]):
@@ -159,7 +159,7 @@ class Watch:
             stream.end_turn()
         self.capped.clear()
 
-    def _further_turn(self) -> None:
+    def _additional_turn(self) -> None:
         self.member.host.scheduler.count_rows(ROWS_PER_TURN)
         self._turn()
 

@@ -53,30 +53,30 @@ class Operator:
     It checks that no answer is wrong once all nodes have met, and that no node deletes the last copy of a write.
     """
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Dice) -> None:
         if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         self.served: Final[dict[NodeId, int]] = {}
         self.copies: Final[list[dict[NodeId, Volume]]] = []  # The disks of all nodes, at several moments.
         self._world: Final = world
-        self._dice: Final = world.dice("operator")
-        self._client: Final = MarkingClient(world, world.dice("workload"))
+        self._dice: Final = world.rng("operator")
+        self._client: Final = MarkingClient(world, world.rng("workload"))
         self._last_copies: Final = LastCopies(world)
         self._replicas: Final = self._any((1, 1, 3))
         # A lost change of the catalog suspends all keyspaces, which would hide other faults. So some runs have none.
         of_catalog = [self.move_group, self.move_group, self.create_keyspace]
         self._changes: Final = self._any(([self._change_range], of_catalog, [*of_catalog, self._change_range]))
         self._backup: Values = {}
-        self._further_keyspaces = 0
+        self._additional_keyspaces = 0
         world.judge.has_one_lineage = False
         world.max_restart_delay = SECOND  # A node that refuses to run is started again and again.
 
     def draw_faults(self) -> list[PlannedFault]:
         """One or two kinds of mishaps. After more, hardly any node would still answer."""
-        dice = self._world.dice("mishaps")
+        rng = self._world.rng("mishaps")
         kinds: tuple[type[Mishap], ...] = (OlderCopies, OlderCopies, OlderCopies, *MISHAPS)
-        drawn = dict.fromkeys([kinds[roll(dice, len(kinds))] for _ in range(1 + roll(dice, 2))])
-        return [*map(PlannedFault, drawn), *draw_faults(self._world.dice, OTHER_FAULTS)]
+        drawn = dict.fromkeys([kinds[roll(rng, len(kinds))] for _ in range(1 + roll(rng, 2))])
+        return [*map(PlannedFault, drawn), *draw_faults(self._world.rng, OTHER_FAULTS)]
 
     def run(self) -> None:
         """Run the started cluster through the whole script. Raises AssertionError."""
@@ -161,8 +161,8 @@ class Operator:
 
     def create_keyspace(self) -> None:
         """Create a further keyspace, which stays empty."""
-        self._further_keyspaces += 1
-        self._create(f"other-{self._further_keyspaces}")
+        self._additional_keyspaces += 1
+        self._create(f"other-{self._additional_keyspaces}")
 
     def move_group(self) -> None:
         """Move a group of the first keyspace to any nodes."""
@@ -194,11 +194,11 @@ class Operator:
         self.copies.append({node: snapshot_of(member) for node, member in self._world.members.items()})
         return self.copies[-1]
 
-    def some_nodes(self, dice: Dice) -> list[NodeId]:
+    def some_nodes(self, rng: Dice) -> list[NodeId]:
         """The members, all members but one, all nodes, or any of them."""
         world = self._world
-        drawn = [node for node in world.all_nodes if dice.getrandbits(1)]
-        return (world.nodes, world.nodes[1:], world.all_nodes, drawn, drawn)[roll(dice, 5)] or world.nodes
+        drawn = [node for node in world.all_nodes if rng.getrandbits(1)]
+        return (world.nodes, world.nodes[1:], world.all_nodes, drawn, drawn)[roll(rng, 5)] or world.nodes
 
     def stop(self, nodes: Sequence[NodeId]) -> None:
         self._finish_deletions()
@@ -233,11 +233,11 @@ class Operator:
         return new_volume(birth, 1 + self._dice.getrandbits(32), self._backup if is_restored else None)
 
     @contextmanager
-    def changing_disks(self, nodes: Sequence[NodeId], dice: Dice) -> Iterator[None]:
+    def changing_disks(self, nodes: Sequence[NodeId], rng: Dice) -> Iterator[None]:
         """Stop these nodes while their disks are changed. Some others may be stopped, too, and stay so."""
         self._last_copies.check()
         self._client.judges.clear()
-        self.stop([*nodes, *([], self.some_nodes(dice), self._world.all_nodes)[roll(dice, 3)]])
+        self.stop([*nodes, *([], self.some_nodes(rng), self._world.all_nodes)[roll(rng, 3)]])
         self._world.run_for(ELECTION_TIME)
         yield
         self._last_copies.take_stock()

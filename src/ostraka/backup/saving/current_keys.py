@@ -32,7 +32,7 @@ _LOCATION: Final = Struct(">12sII")
 _READ_BYTES: Final = 1000 * _LOCATION.size
 
 
-class PresentKeys(SizedRows):
+class CurrentKeys(SizedRows):
     """The rows of the existing keys, in the order of revisions. Close it after the last use."""
 
     def __init__(self) -> None:

@@ -73,7 +73,7 @@ def _readings(directory: Path) -> Iterator[int]:
         yield free_space(directory)
 
 
-class BackupRoom:
+class BackupSpace:
     """The room in one directory, during one save or one thinning. Each method raises OSError."""
 
     def __init__(

@@ -10,7 +10,7 @@ from ostraka.model.ids import NodeId
 T = TypeVar("T")
 
 
-class PerLife(Generic[T]):
+class PerIncarnation(Generic[T]):
     """One value for each node, which is dropped when the node restarts with a new replica object."""
 
     def __init__(self) -> None:

@@ -19,9 +19,9 @@ WARNING_BYTES: Final = 2 << 30  # It also warns below this room, or below a twen
 SLACK: Final = 1.25  # A warning ends with this multiple of its room, so that it does not flap.
 
 
-def snapshot_room(member: Member) -> int:
+def snapshot_headroom(member: Member) -> int:
     """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
-    return max(member.host.table_free() - member.host.disk_margin, member.disk_headroom)
+    return max(member.host.store_free() - member.host.disk_margin, member.disk_headroom)
 
 
 def largest_snapshot(member: Member) -> int:
@@ -32,7 +32,7 @@ def largest_snapshot(member: Member) -> int:
 
 def data_limit(member: Member, snapshot: int) -> int:
     """The size of the data up to which a snapshot fits beside it. `snapshot`: its present size."""
-    return int((member.state_size() + snapshot_room(member)) / _with_snapshot(member, snapshot))
+    return int((member.state_size() + snapshot_headroom(member)) / _with_snapshot(member, snapshot))
 
 
 def _with_snapshot(member: Member, snapshot: int) -> float:
@@ -44,25 +44,25 @@ def _with_snapshot(member: Member, snapshot: int) -> float:
     return 1 + snapshot / max(member.live_size(), snapshot, 1)
 
 
-def room_for_history(member: Member, snapshot: int) -> int:
+def space_for_history(member: Member, snapshot: int) -> int:
     """The room below which a node drops history, so that a snapshot of this size keeps fitting."""
     return int(member.state_size() * (_with_snapshot(member, snapshot) / SHRINK_AT - 1))
 
 
-def room_without_warning(member: Member, volume: int) -> int:
+def warning_threshold(member: Member, volume: int) -> int:
     """The room below which `doctor` calls a disk nearly full."""
     return max(int(WARNING_SHARE * member.state_size()), min(WARNING_BYTES, volume // 20))
 
 
-def needed_room(member: Member, for_history: int = 0, after_rewrite: bool = False) -> int:
+def needed_space(member: Member, for_history: int = 0, after_rewrite: bool = False) -> int:
     """The room that unprotected backups leave. With it, a snapshot fits, and a node slows no writers.
 
-    `for_history`: the `room_for_history`, while history is about to go. If it always counted, a large database with few
+    `for_history`: the `space_for_history`, while history is about to go. If it always counted, a large database with few
     changes would lose its backups, although it has no history worth dropping.
     `after_rewrite`: count obsolete rows as free space, and not as data.
     """
     size = member.state_size()
     obsolete = max(size - member.live_size(), 0) if after_rewrite else 0
     # The other rules for history apply only once the data exceeds its room. No snapshot is larger than the data.
-    room = int(max(SLACK * (size - obsolete) - obsolete, SLACK * for_history))
-    return max(room - member.host.log.wal.retained_size(), 0)  # Retained segments yield to the data by themselves.
+    needed = int(max(SLACK * (size - obsolete) - obsolete, SLACK * for_history))
+    return max(needed - member.host.log.wal.retained_size(), 0)  # Retained segments yield to the data by themselves.

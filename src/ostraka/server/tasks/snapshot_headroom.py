@@ -19,12 +19,12 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.keyspaces.interface import ServedKeyspace
-from ostraka.server.monitoring.needed_room import (
+from ostraka.server.monitoring.needed_space import (
     SHRINK_AT,
     data_limit,
     largest_snapshot,
-    room_for_history,
-    snapshot_room,
+    snapshot_headroom,
+    space_for_history,
 )
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
@@ -42,7 +42,7 @@ class _Sample(NamedTuple):
     revisions: dict[ServedKeyspace, int]
 
 
-class SnapshotRoom:
+class SnapshotHeadroom:
     """Keeps that room on one node. History that is younger than `spared` always stays."""
 
     def __init__(
@@ -69,7 +69,7 @@ class SnapshotRoom:
         self._tried_revisions = 0  # The sum of `_old_enough` at the last attempt.
         self._is_futile = False  # True if the last attempt has found that no compaction gains the room.
 
-    def room_for_writes(self) -> int | None:
+    def headroom_for_writes(self) -> int | None:
         """The bytes that writers may add until space returns. None: they need not wait for that."""
         if not self._task.is_running or self._is_futile:
             return None
@@ -94,7 +94,7 @@ class SnapshotRoom:
         # would repeat that without end. So it waits for growth, or for a pause and new revisions, such as deletions.
         has_grown = used > self._lowest + MIN_GROWTH * self._limit
         may_retry = member.host.clock.now() >= self._retry_at and self._revisions() != self._tried_revisions
-        if (has_grown or may_retry) and snapshot_room(member) < room_for_history(member, snapshot):
+        if (has_grown or may_retry) and snapshot_headroom(member) < space_for_history(member, snapshot):
             self._task.start()
 
     def _sample_revisions(self) -> None:
@@ -143,7 +143,7 @@ class SnapshotRoom:
         if self._is_futile or not is_worthwhile:
             return
         snapshot = largest_snapshot(member)
-        yield from self._await_backups(room_for_history(member, snapshot))
+        yield from self._await_backups(space_for_history(member, snapshot))
         self._limit = data_limit(member, snapshot)
         if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # The backups have made the room.
             return

@@ -217,11 +217,11 @@ ATTACKS = [
 def prepared(attack: Attack) -> list[bytes]:
     """The data of each connection, generated before the attack, as attackers have their own machines."""
     said = attack.script()
-    pieces, size = [], 0
-    while size < PREPARED_BYTES and (piece := b"".join(islice(said, 50))):
-        pieces.append(piece)
-        size += len(piece)
-    return pieces
+    chunks, size = [], 0
+    while size < PREPARED_BYTES and (chunk := b"".join(islice(said, 50))):
+        chunks.append(chunk)
+        size += len(chunk)
+    return chunks
 
 
 class Attacker:

@@ -62,8 +62,8 @@ class ManyNodes:
         )
         self.wait(2 * SECOND)
         leader: Any = next(world.members[node] for node in world.nodes if world.leads(node))
-        self.places = tuple(first_nodes(leader.keyspaces.placer.overview(), groups, 3))
-        create = CreatePlacedKeyspace("bench", tuple(b"%04d" % each for each in range(1, groups)), 3, self.places)
+        self.group_nodes = tuple(first_nodes(leader.keyspaces.placer.overview(), groups, 3))
+        create = CreatePlacedKeyspace("bench", tuple(b"%04d" % each for each in range(1, groups)), 3, self.group_nodes)
         leader.post(partial(leader.group.propose, Request(encode(create)), lambda reply, error: None))
         world.network.on_send = self._count_frame
         for member in world.members.values():
@@ -155,12 +155,12 @@ def print_latencies() -> None:
     world = cluster.world
     zones = {node: world.members[node].zone for node in world.all_nodes}
     world.network.faults.link_delays = {(a, b): ROUND_TRIP // 2 for a in zones for b in zones if zones[a] != zones[b]}
-    ledger = cluster.places[0]
+    ledger = cluster.group_nodes[0]
     print("\n| caller without replicas | put, ms | in theory | get, ms | in theory |\n|---|---:|---:|---:|---:|")
     for name, hops in (("in the zone of both leaders", 0), ("in another zone", 1)):
         node, key = next(
             (node, b"%04d" % index)
-            for index, owners in enumerate(cluster.places)
+            for index, owners in enumerate(cluster.group_nodes)
             for node in zones
             if index and node not in (*ledger, *owners)
             if (zones[node] != zones[ledger[0]]) == (zones[node] != zones[owners[0]]) == hops

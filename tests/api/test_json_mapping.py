@@ -64,7 +64,7 @@ def test_a_long_message_comes_in_pieces():
     kvs.insert(500, etcd.KeyValue(key=b"long", value=bytes(100_000)))
     within = etcd.ResponseOp(response_range=etcd.RangeResponse(kvs=kvs))
     for message in (etcd.RangeResponse(kvs=kvs, count=3), etcd.TxnResponse(responses=[within, within], succeeded=True)):
-        parts = list(json_mapping.pieces(message))
+        parts = list(json_mapping.chunks(message))
         assert "".join(parts) == json_mapping.write(message)
         assert len(parts) > 10 and max(map(len, parts)) < 140_000
 

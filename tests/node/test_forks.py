@@ -100,9 +100,9 @@ def test_no_snapshot_of_another_lineage_replaces_a_state(consensus, monkeypatch)
     assert set(serving(cluster, {3: newest[3]})) == {1, 2}
     assert keys_of(cluster.nodes[3]) == "abc"
     assert "different lineages" in str([node.host.problems for node in cluster.nodes.values()])
-    pulled = cluster.nodes[3].default.snapshots.pulled_pieces
+    pulled = cluster.nodes[3].default.snapshots.pulled_chunks
     cluster.wait(60)
-    assert cluster.nodes[3].default.snapshots.pulled_pieces == pulled, "it pulls the snapshot again and again"
+    assert cluster.nodes[3].default.snapshots.pulled_chunks == pulled, "it pulls the snapshot again and again"
 
 
 def test_earlier_eras_are_sent_only_to_a_process_that_may_be_behind():

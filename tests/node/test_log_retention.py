@@ -75,7 +75,7 @@ def test_the_log_after_a_snapshot_stays_during_its_pull(engine):
     world.miss()
     world.narrow(300_000)
     world.network.heal()
-    assert world.run_until(lambda: world.absent.group.snapshots.pulled_pieces > 1, 10 * SECOND)
+    assert world.run_until(lambda: world.absent.group.snapshots.pulled_chunks > 1, 10 * SECOND)
     world.write(size=10)
     assert not world.absent.host.metrics.snapshots_installed
     assert world.come_back(30) == 1
@@ -90,7 +90,7 @@ def test_a_long_pull_outlasts_a_broken_link():
     world.narrow(20_000)
     world.network.heal()
     world.run_for(85 * SECOND)
-    snapshots, before = world.absent.group.snapshots, world.absent.group.snapshots.pulled_pieces
+    snapshots, before = world.absent.group.snapshots, world.absent.group.snapshots.pulled_chunks
     world.leave()
     world.run_for(7 * SECOND)
     assert before and not snapshots.generation and world.absent.group.engine.fetching

@@ -29,7 +29,7 @@ def without_room(engine, **settings):
 def test_a_snapshot_that_does_not_fit_is_not_sent(engine):
     world = without_room(engine)
     world.write(5)
-    assert world.absent.group.snapshots.pulled_pieces == 0
+    assert world.absent.group.snapshots.pulled_chunks == 0
     give_room(world.absent, lambda: 10_000_000)
     assert world.come_back() == 1
     assert not world.lag_report()
@@ -76,7 +76,7 @@ def test_a_wrong_estimate_only_delays_a_snapshot():
 def test_a_trial_stays_within_the_room_and_is_rarely_repeated():
     world = without_room("raft")
     assert not world.run_until(lambda: not world.lag_report(), 80 * SECOND)
-    assert 0 < world.absent.group.snapshots.pulled_pieces <= 100_000 // 20_000
+    assert 0 < world.absent.group.snapshots.pulled_chunks <= 100_000 // 20_000
 
 
 def test_a_pull_that_fills_the_disk_is_abandoned_and_deleted():
@@ -84,7 +84,7 @@ def test_a_pull_that_fills_the_disk_is_abandoned_and_deleted():
     world.miss_more_than_a_snapshot()
     member = world.absent
     before = member.store.live_size(b"g")
-    give_room(member, lambda: 10_000_000 if member.group.snapshots.pulled_pieces < 5 else 0)
+    give_room(member, lambda: 10_000_000 if member.group.snapshots.pulled_chunks < 5 else 0)
     world.network.heal()
     assert world.run_until(lambda: "no room" in world.lag_report(), 5 * SECOND)
     assert member.store.live_size(b"g") == before
@@ -96,7 +96,7 @@ def test_the_space_of_a_pull_costs_no_history():
     snapshots, member = world.absent.group.snapshots, world.absent.server.member
 
     def used():
-        return (20 + 4 * min(snapshots.pulled_pieces, 15)) << 30
+        return (20 + 4 * min(snapshots.pulled_chunks, 15)) << 30
 
     member.state_size = used
     world.narrow(50_000)

@@ -123,7 +123,7 @@ def test_a_waiting_request_continues_a_deletion_only_if_it_stands_still(keyspace
 
 
 def test_a_deletion_in_steps_has_the_same_limit(keyspace, monkeypatch):
-    assert overlay.MAX_DELETED_BYTES // overlay.DELETED_KEY_BYTES < footprints.DELETION_SUBS // footprints.MAX_PIECES
+    assert overlay.MAX_DELETED_BYTES // overlay.DELETED_KEY_BYTES < footprints.DELETION_SUBS // footprints.MAX_SUBRANGES
     monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 53 * 119)
     assert do(keyspace, BOTH) == overlay.DELETION_TOO_LARGE
     assert do(keyspace, DeleteRange(b"b01", b"y")).deleted == 119

@@ -29,8 +29,8 @@ MAX_DEPTH: Final = 100
 MAX_MESSAGES: Final = 50_000
 """The maximum number of messages in one request: reading more would delay other clients."""
 
-PIECE_BYTES: Final = 32 << 10
-"""Maximum size in bytes, in protobuf's encoding, of a message that `pieces` writes at once."""
+CHUNK_BYTES: Final = 32 << 10
+"""Maximum size in bytes, in protobuf's encoding, of a message that `chunks` writes at once."""
 
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,3})?")
 _RANGES: Final = {
@@ -215,12 +215,12 @@ def write(message: Any, plain: bool = False) -> str:
     return "".join(_object(message, plain))
 
 
-def pieces(message: Any, plain: bool = False) -> Iterator[str]:
+def chunks(message: Any, plain: bool = False) -> Iterator[str]:
     """Convert a message to a JSON object in several pieces, so that other requests can be served between them.
 
-    The size of a piece is at most about twice `PIECE_BYTES`, unless a single field is larger.
+    The size of a piece is at most about twice `CHUNK_BYTES`, unless a single field is larger.
     """
-    if message.ByteSize() <= PIECE_BYTES:
+    if message.ByteSize() <= CHUNK_BYTES:
         yield write(message, plain)
         return
     separator = "{"
@@ -230,26 +230,26 @@ def pieces(message: Any, plain: bool = False) -> Iterator[str]:
         if field.message_type is None:
             yield _list_of(field, value, plain) if field.is_repeated else _WRITERS[field.type](field, value, plain)
         elif not field.is_repeated:
-            yield from pieces(value, plain)
+            yield from chunks(value, plain)
         else:
-            yield from _in_pieces(value, plain)
+            yield from _in_chunks(value, plain)
     yield "}"
 
 
-def _in_pieces(messages: Any, plain: bool) -> Iterator[str]:
+def _in_chunks(messages: Any, plain: bool) -> Iterator[str]:
     separator, parts, size = "[", [], 0
     for each in messages:
         parts.append(separator)
         separator = ","
         own = each.ByteSize()
-        if own > PIECE_BYTES:
+        if own > CHUNK_BYTES:
             yield "".join(parts)
-            yield from pieces(each, plain)
+            yield from chunks(each, plain)
             parts, size = [], 0
             continue
         parts += _object(each, plain)
         size += own
-        if size > PIECE_BYTES:
+        if size > CHUNK_BYTES:
             yield "".join(parts)
             parts, size = [], 0
     parts.append("]")

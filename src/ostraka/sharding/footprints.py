@@ -23,7 +23,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.execution import is_blind
 from ostraka.sharding.groups.locks import range_of
-from ostraka.sharding.routing import keys_of, parts_by_owner, parts_of, pieces_of
+from ostraka.sharding.routing import keys_of, parts_by_owner, parts_of, subranges_of
 
 MAX_LISTED_KEYS = 200
 """Maximum number of deleted keys that a transaction lists.
@@ -32,7 +32,7 @@ Above it, it names their ranges, and the groups remove them in steps.
 """
 DELETION_SUBS: Final = 4_000_000_000
 """The count of change numbers that the pieces of deleted ranges share equally. No request deletes more than a share."""
-MAX_PIECES: Final = 10_000
+MAX_SUBRANGES: Final = 10_000
 
 
 class Footprint(NamedTuple):
@@ -98,15 +98,15 @@ def lock_commands(
 
 def _deletions_by_owner(footprint: Footprint, snapshot: Snapshot) -> dict[GroupId, list[DeletedRange]]:
     """The deleted ranges of each group. Their changes follow those of the writes, in the order of keys."""
-    pieces = [
+    subranges = [
         (group, keys, each.lease)
         for each in sorted(footprint.deletions)
-        for group, keys in pieces_of(snapshot.ranges, each.keys)
+        for group, keys in subranges_of(snapshot.ranges, each.keys)
     ]
-    if len(pieces) > MAX_PIECES:
-        raise Refused(f"the request deletes more than {MAX_PIECES} ranges: divide it; nothing was done")
+    if len(subranges) > MAX_SUBRANGES:
+        raise Refused(f"the request deletes more than {MAX_SUBRANGES} ranges: divide it; nothing was done")
     found: dict[GroupId, list[DeletedRange]] = {}
-    subs = DELETION_SUBS // max(len(pieces), 1)
-    for index, (group, keys, lease) in enumerate(pieces):
+    subs = DELETION_SUBS // max(len(subranges), 1)
+    for index, (group, keys, lease) in enumerate(subranges):
         found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + index * subs))
     return found

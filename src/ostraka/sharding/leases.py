@@ -75,7 +75,7 @@ from ostraka.sharding.permissions import PermissionsChanged, permitted
 from ostraka.sharding.queuing import Retries
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, are_versions, await_needed, fresh_snapshot
 from ostraka.sharding.recovery import RETRY_PAUSE, propose, without_revision
-from ostraka.sharding.routing import parts_by_owner, parts_of, pieces_of
+from ostraka.sharding.routing import parts_by_owner, parts_of, subranges_of
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of, ask
 
 MAX_LEASES_TOGETHER: Final = 500
@@ -305,7 +305,7 @@ class Leases:
         states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
         for lease, state in states.items():
             if state.ending:
-                groups = frozenset([group for span in state.spans for group, _ in pieces_of(snapshot.ranges, span)])
+                groups = frozenset([group for span in state.spans for group, _ in subranges_of(snapshot.ranges, span)])
                 self._queues.setdefault(groups, _EndQueue()).leases[lease] = None
 
     def _serve_queues(self) -> Work[None]:

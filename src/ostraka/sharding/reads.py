@@ -53,7 +53,7 @@ from ostraka.sharding.groups import intents
 from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
-from ostraka.sharding.routing import first_piece, pieces_of
+from ostraka.sharding.routing import first_subrange, subranges_of
 from ostraka.sharding.steps import (
     Applied,
     Ask,
@@ -205,7 +205,9 @@ def stream_snapshot(ledger: GroupId, query: Range, at: Timestamp, share: Share) 
 def _await_range(ledger: GroupId, query: Range, snapshot: Snapshot) -> Work[Snapshot]:
     """Wait until the replicas have all versions of a range. Returns a snapshot that needs nothing more of them."""
     at = min(max(query.revision, 0) or snapshot.timestamp, snapshot.timestamp)
-    for group in sorted({group for group, _ in pieces_of(snapshot.ranges, range_of(query.key, query.range_end), at)}):
+    for group in sorted(
+        {group for group, _ in subranges_of(snapshot.ranges, range_of(query.key, query.range_end), at)}
+    ):
         yield from wait_for_versions(ledger, group, replace(snapshot, timestamp=at))
     return Snapshot(snapshot.timestamp, {}, snapshot.ranges, snapshot.forgotten, snapshot.permissions)
 
@@ -262,10 +264,10 @@ class PageFetcher:
             return error_messages.COMPACTED if at < held.compacted else Page([], b"", 0, b"")
         while True:
             backwards = listing.backwards
-            group, keys = first_piece(self._snapshot.ranges, wanted, at, backwards)
+            group, keys = first_subrange(self._snapshot.ranges, wanted, at, backwards)
             subquery = query if keys == wanted else replace(query, key=keys.start, range_end=keys.end or OPEN_END)
             request = ReadAt(subquery, at, backwards, listing.packs, listing.item_depth)
-            found = yield from _read_piece(ledger, group, self._snapshot, request)
+            found = yield from _read_subrange(ledger, group, self._snapshot, request)
             if isinstance(found, Failure):
                 return found
             if isinstance(found, NotMine):  # The keys have just moved to another group.
@@ -283,7 +285,7 @@ class PageFetcher:
                 )
 
 
-def _read_piece(
+def _read_subrange(
     ledger: GroupId, group: GroupId, snapshot: Snapshot, query: ReadAt
 ) -> Work[FoundAt | NotMine | Failure]:
     """Read in one group. Committed intents count as versions in a small range; otherwise wait until they are."""

@@ -34,9 +34,9 @@ def owner_of(ranges: Sequence[OwnedRange], key: bytes, at: Timestamp = NOW) -> G
     return owner_at(ranges[bisect_right(ranges, key, key=_start) - 1], at)
 
 
-def pieces_of(ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp = NOW) -> list[tuple[GroupId, KeyRange]]:
+def subranges_of(ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp = NOW) -> list[tuple[GroupId, KeyRange]]:
     """Cut a range into pieces, each with its owner at a timestamp. They are in the order of keys."""
-    pieces: list[tuple[GroupId, KeyRange]] = []
+    subranges: list[tuple[GroupId, KeyRange]] = []
     start, stop = wanted
     first = bisect_right(ranges, start, key=_start) - 1
     if start < stop and (stop <= ranges[first].end or not ranges[first].end):  # The usual case: one piece.
@@ -47,15 +47,15 @@ def pieces_of(ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp = NO
         owned = ranges[index]
         group = owner_at(owned, at)
         end = owned.end if not stop or (owned.end and owned.end < stop) else stop
-        if pieces and pieces[-1][0] == group:
-            pieces[-1] = group, KeyRange(pieces[-1][1].start, end)
+        if subranges and subranges[-1][0] == group:
+            subranges[-1] = group, KeyRange(subranges[-1][1].start, end)
         else:
-            pieces.append((group, KeyRange(start, end)))
+            subranges.append((group, KeyRange(start, end)))
         start = end
-    return pieces
+    return subranges
 
 
-def first_piece(
+def first_subrange(
     ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp, backwards: bool
 ) -> tuple[GroupId, KeyRange]:
     """The first or last of the `pieces_of` a range that is not empty."""
@@ -77,8 +77,8 @@ def parts_by_owner(
     """Each group that owns some of the keys now, with its part of the reads and writes. In the order of groups."""
     parts: dict[GroupId, tuple[list[KeyRange], list[Item]]] = {}
     for wanted in merged(reads):
-        for group, piece in pieces_of(ranges, wanted):
-            parts.setdefault(group, ([], []))[0].append(piece)
+        for group, subrange in subranges_of(ranges, wanted):
+            parts.setdefault(group, ([], []))[0].append(subrange)
     for write in writes:
         parts.setdefault(owner_of(ranges, key_of(write)), ([], []))[1].append(write)
     return [(group, tuple(parts[group][0]), tuple(parts[group][1])) for group in sorted(parts)]

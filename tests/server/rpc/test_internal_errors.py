@@ -115,7 +115,7 @@ async def test_an_error_behind_the_gateway_fails_only_its_request(place, monkeyp
         world.router.on_error = world.member.internal_errors.report
         with monkeypatch.context() as patch:
             if place in ("reading", "writing"):
-                patch.setattr(json_mapping, "read" if place == "reading" else "pieces", fail)
+                patch.setattr(json_mapping, "read" if place == "reading" else "chunks", fail)
             else:
                 patch.setitem(
                     world.router.routes, RANGE, Route(*((fail, None) if place == "handler" else (None, fail)))

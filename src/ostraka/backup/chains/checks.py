@@ -23,7 +23,7 @@ class UnreadableLink(OSError):
     """The location has failed to deliver a link, which may be intact."""
 
 
-def pieces_of(location: Location, name: str) -> Iterator[bytes]:
+def chunks_of(location: Location, name: str) -> Iterator[bytes]:
     """Download a link. Raises Corruption if it is missing, and UnreadableLink."""
     try:
         yield from location.download(name)
@@ -91,7 +91,7 @@ class ChainChecks:
         """Check one link, and return the number of bytes that were read."""
         sizes: list[int] = []
         try:
-            digest = checked_digest(name, pieces_of(self._location, name), lambda piece: sizes.append(len(piece)))
+            digest = checked_digest(name, chunks_of(self._location, name), lambda chunk: sizes.append(len(chunk)))
             self.files[name] = CheckedFile(self._stamps[name], digest)
         except (Corruption, UnreadableLink) as error:
             may_pass = isinstance(error.__cause__, OSError)  # Without a stamp, the next check tries it again.

@@ -12,31 +12,31 @@ from typing import Any, BinaryIO, Final, cast
 from ostraka.errors import Corruption
 
 LEVEL: Final = 1  # The fastest ordinary level, since a backup shares the CPU with its member.
-PIECE_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 
 
 def _zstd() -> Any:
     return import_module("compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd")
 
 
-def compressed(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def compressed(chunks: Iterable[bytes]) -> Iterator[bytes]:
     names = _zstd().CompressionParameter
     compressor = _zstd().ZstdCompressor(options={names.compression_level: LEVEL, names.checksum_flag: 1})
-    yield from filter(None, map(compressor.compress, pieces))
+    yield from filter(None, map(compressor.compress, chunks))
     yield compressor.flush()
 
 
-def checked_digest(name: str, pieces: Iterable[bytes], on_piece: Callable[[bytes], object]) -> str:
+def checked_digest(name: str, chunks: Iterable[bytes], on_chunk: Callable[[bytes], object]) -> str:
     """The SHA-256 of a compressed file. Raises Corruption unless it can be decompressed."""
     digest = sha256()
     decompressor = _zstd().ZstdDecompressor()
     try:
-        for piece in pieces:
-            on_piece(piece)
-            digest.update(piece)
-            decompressor.decompress(piece, PIECE_BYTES)
+        for chunk in chunks:
+            on_chunk(chunk)
+            digest.update(chunk)
+            decompressor.decompress(chunk, CHUNK_BYTES)
             while not (decompressor.needs_input or decompressor.eof):
-                decompressor.decompress(b"", PIECE_BYTES)
+                decompressor.decompress(b"", CHUNK_BYTES)
     except (_zstd().ZstdError, EOFError):
         raise Corruption(f"{name} is damaged") from None
     if not decompressor.eof or decompressor.unused_data:

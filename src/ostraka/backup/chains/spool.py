@@ -56,11 +56,11 @@ class Spool:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         path = self._directory / secrets.token_hex(8)
         with path.open("wb") as file:
-            for piece in compressed(frame(each) for each in pages if each.bucket == KEYS):
-                self._size += len(piece)
+            for chunk in compressed(frame(each) for each in pages if each.bucket == KEYS):
+                self._size += len(chunk)
                 if self._size > MAX_SHARE_OF_FREE_SPACE * shutil.disk_usage(self._directory).free:
                     raise OSError(f"{self._directory} has no room for the changes")
-                file.write(piece)
+                file.write(chunk)
         self.added.append(SpoolFile(keyspace, since, header.revision, path.name, size_and_digest(path)[1]))
 
     def changes(self, keyspace: str, since: int) -> tuple[int, Iterator[Page]]:

@@ -66,9 +66,9 @@ def write_stream(header: Header, buckets: Callable[[], Buckets]) -> Iterator[byt
     digest = sha256()
     # The bucket `meta` has the log's index, which rises in an idle cluster, too.
     pages = (page for name, rows in buckets() if name != b"meta" for page in pages_of(name, rows))
-    for piece in chain([frame(header)], map(frame, pages), [framed(b"")]):
-        digest.update(piece)
-        yield piece
+    for chunk in chain([frame(header)], map(frame, pages), [framed(b"")]):
+        digest.update(chunk)
+        yield chunk
     yield digest.digest()
 
 

@@ -28,8 +28,8 @@ Result = TypeVar("Result")
 
 MAX_PARALLEL_REQUESTS: Final = 8
 ITEMS_PER_THREAD: Final = 16  # Fewer requests are not worth a thread.
-PIECE_BYTES: Final = 1 << 20
-DOWNLOAD_PIECE_BYTES: Final = 64 << 10  # A broken connection loses the piece that it was receiving.
+CHUNK_BYTES: Final = 1 << 20
+DOWNLOAD_CHUNK_BYTES: Final = 64 << 10  # A broken connection loses the piece that it was receiving.
 MAX_DOWNLOAD_ATTEMPTS: Final = 6  # In a row, without a new piece.
 RESUME_PAUSE = 0.2  # Seconds before the second of these attempts. It doubles for each further one.
 UPLOAD_PART_BYTES: Final = 32 << 20  # S3 takes 10,000 parts, so a link has at most 312 GiB.
@@ -75,8 +75,8 @@ class Location(Protocol):
 
     def download(self, name: str) -> Iterator[bytes]: ...
 
-    def upload(self, name: str, pieces: Iterator[bytes]) -> None:
-        """Store a file without a local copy. If `pieces` raises, nothing is stored."""
+    def upload(self, name: str, chunks: Iterator[bytes]) -> None:
+        """Store a file without a local copy. If `chunks` raises, nothing is stored."""
 
     def read(self, name: str) -> bytes:
         """The content of a small file."""
@@ -147,14 +147,14 @@ class Directory:
 
     def download(self, name: str) -> Iterator[bytes]:
         with (self.path / name).open("rb") as file:
-            while piece := file.read(PIECE_BYTES):
-                yield piece
+            while chunk := file.read(CHUNK_BYTES):
+                yield chunk
 
-    def upload(self, name: str, pieces: Iterator[bytes]) -> None:
+    def upload(self, name: str, chunks: Iterator[bytes]) -> None:
         self._make()
         with WholeFile(self.path / name) as new:
-            for piece in pieces:
-                new.file.write(piece)
+            for chunk in chunks:
+                new.file.write(chunk)
                 new.sync_evenly()
             new.finish()
 
@@ -188,18 +188,18 @@ class Directory:
             new.finish(replaces=False)
 
 
-class _PieceReader(io.RawIOBase):
+class _ChunkReader(io.RawIOBase):
     """Pieces as a file."""
 
-    def __init__(self, pieces: Iterator[bytes]) -> None:
-        self._pieces: Final = filter(None, pieces)
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks: Final = filter(None, chunks)
         self._rest = memoryview(b"")
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        rest = self._rest or memoryview(next(self._pieces, b""))
+        rest = self._rest or memoryview(next(self._chunks, b""))
         size = min(len(rest), len(buffer))
         buffer[:size] = rest[:size]
         self._rest = rest[size:]
@@ -279,12 +279,12 @@ class S3Prefix:
                 position = received if "ContentRange" in response else 0
                 try:
                     with closing(response["Body"]) as body:
-                        for piece in body.iter_chunks(DOWNLOAD_PIECE_BYTES):
-                            if new := piece[received - position :]:
+                        for chunk in body.iter_chunks(DOWNLOAD_CHUNK_BYTES):
+                            if new := chunk[received - position :]:
                                 received += len(new)
                                 failures = 0
                                 yield new
-                            position += len(piece)
+                            position += len(chunk)
                     return
                 except self._body_errors:
                     failures += 1
@@ -296,12 +296,12 @@ class S3Prefix:
                     if "ETag" in response:  # The halves of two versions would look like damage.
                         request["IfMatch"] = response["ETag"]
 
-    def upload(self, name: str, pieces: Iterator[bytes]) -> None:
+    def upload(self, name: str, chunks: Iterator[bytes]) -> None:
         from boto3.s3.transfer import TransferConfig
 
         config = TransferConfig(multipart_chunksize=UPLOAD_PART_BYTES, max_concurrency=2)
         config.max_in_memory_upload_chunks = 2
-        with self._as_os_errors(), io.BufferedReader(_PieceReader(pieces)) as file:
+        with self._as_os_errors(), io.BufferedReader(_ChunkReader(chunks)) as file:
             key = self._prefix + name
             self._store.upload_fileobj(file, self._bucket, key, ExtraArgs=dict(self._encryption), Config=config)
 
@@ -323,8 +323,8 @@ class S3Prefix:
                     self._store.download_file(self._bucket, self._prefix + name, str(path), Callback=on_bytes)
                 except RetriesExceededError:  # boto3 uses several connections, but begins each broken part again.
                     with path.open("wb") as file:
-                        for piece in self.download(name):
-                            on_bytes(file.write(piece))
+                        for chunk in self.download(name):
+                            on_bytes(file.write(chunk))
             yield path
 
     @contextmanager

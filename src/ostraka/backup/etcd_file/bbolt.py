@@ -29,7 +29,7 @@ LEAF_BYTES = 8 * PAGE_BYTES
 MAX_HELD_BYTES = 32 << 20
 """Maximum size of the pages that are built before the first one is written."""
 
-PIECE_BYTES: Final = 256 << 10
+CHUNK_BYTES: Final = 256 << 10
 """Minimum size of the pieces in which a file is written, except for the first and the last one."""
 
 Row = tuple[bytes, bytes]
@@ -98,7 +98,7 @@ def write(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
         yield counted.take()
         return
     for _ in _add_buckets(pages, buckets(), may_count=False):
-        if pages.size >= PIECE_BYTES:
+        if pages.size >= CHUNK_BYTES:
             yield pages.take()
     assert pages.next == counted.next, "the rows have changed since they were counted"
     yield pages.take()
@@ -107,9 +107,9 @@ def write(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
 def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
     """The content of a file, and its SHA-256. `buckets`: see `write`."""
     digest = sha256()
-    for piece in write(buckets):
-        digest.update(piece)
-        yield piece
+    for chunk in write(buckets):
+        digest.update(chunk)
+        yield chunk
     yield digest.digest()
 
 

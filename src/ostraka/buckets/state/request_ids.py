@@ -71,7 +71,7 @@ class RememberedRequests:
             self._store.put(key, None)
 
     def find(self, request_key: bytes) -> Remembered | None:
-        """The request with this place, which `place_of` returns; None: it is unknown."""
+        """The request with this key, which `request_key_of` returns; None: it is unknown."""
         found = self._partitions.get(request_key[:_PREFIX_BYTES])
         return None if found is None else found.get(request_key)
 

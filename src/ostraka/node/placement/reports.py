@@ -83,7 +83,7 @@ class Reports:
             led[group.id] = size, entries * SECOND // max(now - self._sent_at, self.interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
         progress = {
-            each.id: each.applied + each.snapshots.pulled_pieces
+            each.id: each.applied + each.snapshots.pulled_chunks
             for each in host.groups.values()
             if each.id in placements.groups and host.identity.member not in placements.groups[each.id].source
         }

@@ -38,7 +38,7 @@ class InputSource(Protocol):
         """Process the next part, which is short. Returns False if there is no more input for now."""
 
 
-class _Piece:
+class _Slice:
     def __init__(self, flow: Flow, lane: int, run: Callable[[], None]) -> None:
         self.flow: Final = flow
         self.lane: Final = lane
@@ -55,8 +55,8 @@ class Scheduler:
         self.background: Final = Flow(accounts.of(NODE, "background"))
         self.charged: Duration = 0  # The sum of all charges by `finish`.
         self.page_rows = MAX_PAGE_ROWS // 2  # The rows of a sharded keyspace that can be read in a slice.
-        self._queue: Final[FairQueue[_Piece]] = FairQueue()
-        self._capped: Final[dict[Account, FairQueue[_Piece]]] = {}  # The pieces that wait for their callers' caps.
+        self._queue: Final[FairQueue[_Slice]] = FairQueue()
+        self._capped: Final[dict[Account, FairQueue[_Slice]]] = {}  # The pieces that wait for their callers' caps.
         self._sources: Final[dict[InputSource, Flow]] = {}
         self._is_running = False
         self._is_in_turn = False  # True if `_next_turn` will be called.
@@ -103,25 +103,25 @@ class Scheduler:
     def is_idle(self) -> bool:
         return not (self._queue.size or self._is_running)
 
-    def run(self, flow: Flow, piece: Callable[[], None], used: Duration = 0) -> None:
+    def run(self, flow: Flow, work: Callable[[], None], used: Duration = 0) -> None:
         """Run a piece of work, in this call or later. `used`: the time of its call's earlier pieces."""
         self._begin_turn()
         # The caller may be in the middle of anything, so no piece of another one may run in this call.
         if self.is_idle and self._has_room() and not self.must_wait_for_cap(flow.account):
-            self._run_piece(flow, piece)
+            self._run_slice(flow, work)
         else:
-            self.run_later(flow, piece, used)
+            self.run_later(flow, work, used)
 
-    def run_later(self, flow: Flow, piece: Callable[[], None], used: Duration = 0) -> None:
+    def run_later(self, flow: Flow, work: Callable[[], None], used: Duration = 0) -> None:
         """As `run`, but never in this call."""
-        self._add(_Piece(flow, lane_of(used), piece))
+        self._add(_Slice(flow, lane_of(used), work))
 
-    def run_uncapped(self, flow: Flow, piece: Callable[[], None]) -> None:
+    def run_uncapped(self, flow: Flow, work: Callable[[], None]) -> None:
         """As `run_later`, for work that a cap must not delay."""
-        self._add(_Piece(flow, _UNCAPPED_LANE, piece))
+        self._add(_Slice(flow, _UNCAPPED_LANE, work))
 
-    def _add(self, piece: _Piece) -> None:
-        self._queue.add(piece.flow, piece.lane, piece)
+    def _add(self, work_slice: _Slice) -> None:
+        self._queue.add(work_slice.flow, work_slice.lane, work_slice)
         self._begin_turn()
 
     # Input. A cap does not delay it, since it may have renewals.
@@ -157,12 +157,12 @@ class Scheduler:
     def must_wait_for_cap(self, account: Account) -> bool:
         return account.cap > 0 and (account in self._capped or account.capped_until > self._now())
 
-    def _hold(self, piece: _Piece) -> None:
-        account = piece.flow.account
+    def _hold(self, work_slice: _Slice) -> None:
+        account = work_slice.flow.account
         if account not in self._capped:
             self._capped[account] = FairQueue()
             self._release_when_paid(account, account.time)
-        self._capped[account].add(piece.flow, piece.lane, piece)
+        self._capped[account].add(work_slice.flow, work_slice.lane, work_slice)
 
     def _release_when_paid(self, account: Account, time_before: Duration) -> None:
         release = partial(self._release, account, time_before)
@@ -175,14 +175,14 @@ class Scheduler:
         """Run the next piece of a capped caller. `time_before`: the account's time before the last one."""
         held = self._capped[account]
         held.charge(account.time - time_before)  # This includes work that has followed the piece, such as events.
-        piece = held.first()
-        if piece is None or not account.cap:
+        work_slice = held.first()
+        if work_slice is None or not account.cap:
             for each in self._capped.pop(account).items():
                 self._add(each)
             return
-        held.take(piece)
+        held.take(work_slice)
         self._clock.call_soon(partial(self._release_when_paid, account, account.time))
-        self._run_piece(piece.flow, piece.run)
+        self._run_slice(work_slice.flow, work_slice.run)
 
     # Turns.
 
@@ -207,20 +207,20 @@ class Scheduler:
         passed = min(self._now() - self._turn_began - self._queue_time, TURN_TIME)
         self._begin_turn()
         self._max_rows = ROWS_PER_TURN * max(passed // SLICE_TIME, 1)
-        while (piece := queue.first()) is not None and self._has_room():
-            queue.take(piece)
-            if piece.lane != _UNCAPPED_LANE and self.must_wait_for_cap(piece.flow.account):
-                self._hold(piece)
+        while (work_slice := queue.first()) is not None and self._has_room():
+            queue.take(work_slice)
+            if work_slice.lane != _UNCAPPED_LANE and self.must_wait_for_cap(work_slice.flow.account):
+                self._hold(work_slice)
             else:
                 # A longer time mostly means that the process stood still, which is no fault of this flow.
-                queue.charge(min(self._run_piece(piece.flow, piece.run), TURN_TIME))
+                queue.charge(min(self._run_slice(work_slice.flow, work_slice.run), TURN_TIME))
 
-    def _run_piece(self, flow: Flow, piece: Callable[[], None]) -> Duration:
+    def _run_slice(self, flow: Flow, work: Callable[[], None]) -> Duration:
         charged_before = self.charged
         began = self.begin()
         self._is_running = True
         try:
-            piece()
+            work()
         finally:
             self._is_running = False
         self.finish(flow, began)

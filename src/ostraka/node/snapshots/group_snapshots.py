@@ -40,7 +40,7 @@ class GroupSnapshots:
 
     def __init__(self, host: HostCore, flusher: Flusher, group: Driver, certified: bool) -> None:
         """`certified`: True if snapshots have certified digests."""
-        self.pulled_pieces = 0
+        self.pulled_chunks = 0
         self.guard: Final = PullGuard(host, group)
         self._host: Final = host
         self._flusher: Final = flusher
@@ -97,7 +97,7 @@ class GroupSnapshots:
                     self._pull = None
                     self._pulling.start()
                 else:
-                    self.pulled_pieces += isinstance(frame, wire.Chunk)
+                    self.pulled_chunks += isinstance(frame, wire.Chunk)
                     self._pull.received(sender, frame)
 
     # Snapshots for other members.

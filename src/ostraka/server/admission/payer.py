@@ -39,13 +39,13 @@ class CallPayer(Payer):
     def take_turn(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
         rpc = self._rpc
         scheduler = rpc.member.host.scheduler
-        piece = partial(self._resume, is_long, resume)
+        work = partial(self._resume, is_long, resume)
         if rpc.flow.account.cap and not self.only_reads:  # Other callers may wait for its locks.
-            scheduler.run_uncapped(rpc.flow, piece)
+            scheduler.run_uncapped(rpc.flow, work)
             return
         if self.only_reads and is_long and self.timeout is not None and self.timeout.stop_timeout():
             self.timeout.start_timeout(rpc.tally.now())  # Other callers or a cap may slow it, but it makes progress.
-        scheduler.run(rpc.flow, piece, rpc.cost)
+        scheduler.run(rpc.flow, work, rpc.cost)
 
     def wait_for_seat(self, lacks_memory: bool) -> Steps[None]:
         """Wait after `NoSeat` or `Overloaded`. If the gate refuses the call, this never returns."""

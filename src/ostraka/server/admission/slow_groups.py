@@ -16,7 +16,7 @@ from ostraka.model.ids import DEFAULT_GROUP, GroupId
 from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.commands import KeyRange
 from ostraka.sharding.groups.locks import range_of
-from ostraka.sharding.routing import keys_of, parts_of, pieces_of
+from ostraka.sharding.routing import keys_of, parts_of, subranges_of
 
 
 def slow_groups(rpc: Rpc) -> set[GroupId]:
@@ -40,7 +40,7 @@ def needed_groups(rpc: Rpc, request: object) -> set[GroupId]:
     ranges = rpc.sharded.ledger.last_snapshot().ranges
     if ranges:
         for keys in _keys_in(request):
-            groups.update([group for group, _ in pieces_of(ranges, keys)])
+            groups.update([group for group, _ in subranges_of(ranges, keys)])
     return groups
 
 

@@ -192,15 +192,15 @@ class _Output:
         if lines and self._is_in_line:
             os.write(self._descriptor, b"\n")
             self._is_in_line = False
-        for piece in [b"".join(lines)] if self._is_own_file else _atomic_pieces(lines):
-            while piece:
-                size = os.write(self._descriptor, piece)
-                yield piece.count(b"\n", 0, size)
-                whole = piece.rfind(b"\n", 0, size) + 1
+        for chunk in [b"".join(lines)] if self._is_own_file else _atomic_chunks(lines):
+            while chunk:
+                size = os.write(self._descriptor, chunk)
+                yield chunk.count(b"\n", 0, size)
+                whole = chunk.rfind(b"\n", 0, size) + 1
                 self._is_in_line = whole < size
                 if self._is_in_line and self._remove_end(size - whole):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-                piece = piece[size:]
+                chunk = chunk[size:]
 
     def _remove_end(self, size: int) -> bool:
         """Remove the part of a line that still fitted on a full disk, since jq would stop there. True on success."""
@@ -235,12 +235,12 @@ def _open(path: Path) -> int:
     return open_checked(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
 
 
-def _atomic_pieces(lines: list[bytes]) -> Iterator[bytes]:
+def _atomic_chunks(lines: list[bytes]) -> Iterator[bytes]:
     """The lines in pieces that a pipe never mixes with the output of other writers."""
-    piece = b""
+    chunk = b""
     for line in lines:
-        if len(piece) + len(line) > MAX_LINE_BYTES:
-            yield piece
-            piece = b""
-        piece += line
-    yield piece
+        if len(chunk) + len(line) > MAX_LINE_BYTES:
+            yield chunk
+            chunk = b""
+        chunk += line
+    yield chunk

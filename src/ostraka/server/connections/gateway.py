@@ -469,7 +469,7 @@ class Exchange:
         response = self.method.response.FromString(message)
         if self._utf8 and self.gateway.member.group.supports(Feature.BUCKET_TEXT_TOKENS):
             make_tokens_text(response)
-        yield from json_mapping.pieces(response, self._utf8)
+        yield from json_mapping.chunks(response, self._utf8)
 
     async def _convert(self, parts: Iterator[str], count: int) -> list[str | None]:
         """The next parts, in a turn of the scheduler. None stands for the end, also after the client has gone."""

@@ -144,7 +144,7 @@ class _RangeRead:
         self._is_long = False  # True once a piece has not finished it.
         self._subject: object = query  # Reads with equal subjects take equally long.
         # None while it waits at its gate: the generator refers to this object, so a refused read would not be freed.
-        self._pieces: Generator[None, None, bytes | Refusal] | None = None
+        self._slices: Generator[None, None, bytes | Refusal] | None = None
 
     def schedule(self) -> None:
         """Do the next piece, now or in a later turn. Threads first load its large values, if they are on the disk."""
@@ -163,7 +163,7 @@ class _RangeRead:
         self._until = began + SLICE_TIME
         has_more = False
         try:
-            has_more = self._do_piece()
+            has_more = self._do_slice()
         except Overloaded:
             self.restart()
             member.gates.long_reads.wait_for_memory(rpc, self.schedule)
@@ -206,7 +206,7 @@ class _RangeRead:
         self.call.on_cancel = None
         self._member.host.clock.call_soon(self._continue)
 
-    def _do_piece(self) -> bool:
+    def _do_slice(self) -> bool:
         """Do one piece of the read. Returns False if the read is finished. Raises as `Share.add`."""
         self.cost = ROWS_PER_CALL
         if self.call.over:
@@ -218,10 +218,10 @@ class _RangeRead:
             self.cancel()
             self._rpc.refuse(refusal)
             return False
-        if self._pieces is None:
-            self._pieces = self._read()
+        if self._slices is None:
+            self._slices = self._read()
         try:
-            next(self._pieces)
+            next(self._slices)
         except CallRefused as refused:
             self.succeeded = False
             self._rpc.refuse(refused.refusal)
@@ -245,9 +245,9 @@ class _RangeRead:
 
     def cancel(self) -> None:
         """Drop the keys, since the client has stopped waiting."""
-        if self._pieces is not None:
-            self._pieces.close()
-            self._pieces = None
+        if self._slices is not None:
+            self._slices.close()
+            self._slices = None
         self._load = None
         self.share.clear()
 

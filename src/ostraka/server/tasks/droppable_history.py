@@ -20,10 +20,10 @@ OnDropped = Callable[[ServedKeyspace, int], None]
 class DroppableHistory:
     """The result of `measure_history`. Sizes are in bytes."""
 
-    def __init__(self, member: Member, pieces: Mapping[ServedKeyspace, Sequence[Obsolete]]) -> None:
+    def __init__(self, member: Member, portions: Mapping[ServedKeyspace, Sequence[Obsolete]]) -> None:
         self._member: Final = member
-        self._pieces: Final = pieces
-        self.size: Final = sum([each.size for of_keyspace in pieces.values() for each in of_keyspace])  # For a quota.
+        self._portions: Final = portions
+        self.size: Final = sum([each.size for of_keyspace in portions.values() for each in of_keyspace])  # For a quota.
 
     def size_in_files(self) -> int:
         """The same after compression."""
@@ -35,8 +35,8 @@ class DroppableHistory:
         """Compact this part of each keyspace's history, the oldest first. Raises OstrakaError."""
         member = self._member
         failure = None
-        for keyspace, pieces in self._pieces.items():
-            revision = _revision_that_frees(share, pieces)
+        for keyspace, portions in self._portions.items():
+            revision = _revision_that_frees(share, portions)
             history = keyspace.history() if keyspace in member.served.all() else None
             if history is not None and revision > history.compacted:
                 on_dropped(keyspace, revision)  # It may happen although no answer comes.
@@ -56,17 +56,17 @@ def measure_history(member: Member, newest: Mapping[ServedKeyspace, int]) -> Wai
     found: dict[ServedKeyspace, list[Obsolete]] = {each: [] for each in histories}
     for keyspace, history in histories.items():
         for group in keyspace.replicas():
-            for piece in obsolete_rows(group, history.compacted, newest[keyspace]):
-                found[keyspace].append(piece)
+            for portion in obsolete_rows(group, history.compacted, newest[keyspace]):
+                found[keyspace].append(portion)
                 yield from rest(member.host)
     return DroppableHistory(member, found)
 
 
-def _revision_that_frees(share: float, pieces: Sequence[Obsolete]) -> int:
-    missing = share * sum([each.size for each in pieces])
+def _revision_that_frees(share: float, portions: Sequence[Obsolete]) -> int:
+    missing = share * sum([each.size for each in portions])
     revision = 0
-    for piece in sorted(pieces):
+    for portion in sorted(portions):
         if missing > 0:
-            revision = piece.revision
-            missing -= piece.size
+            revision = portion.revision
+            missing -= portion.size
     return revision

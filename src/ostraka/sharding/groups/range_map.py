@@ -19,14 +19,14 @@ class _Bounded(Protocol):
     def end(self) -> bytes: ...
 
 
-Piece = TypeVar("Piece", bound=_Bounded)
+RangeT = TypeVar("RangeT", bound=_Bounded)
 """A `msgspec.Struct` with the fields `start` and `end`, as in `KeyRange`."""
 
 
-class RangeMap(Generic[Piece]):
+class RangeMap(Generic[RangeT]):
     """Ranges that cover all keys, in memory and in the rows `o`, which are written by `save`."""
 
-    def __init__(self, table: Table, kind: type[Piece], first: Sequence[Piece]) -> None:
+    def __init__(self, table: Table, kind: type[RangeT], first: Sequence[RangeT]) -> None:
         """Load the ranges. `first`: the ranges of an empty table, in order."""
         self._table = table
         decode = msgspec.msgpack.Decoder(kind).decode
@@ -47,21 +47,21 @@ class RangeMap(Generic[Piece]):
                 self._table.delete(b"o" + start)
         self._unsaved.clear()
 
-    def all(self) -> tuple[Piece, ...]:
+    def all(self) -> tuple[RangeT, ...]:
         """All ranges in their order."""
         return tuple(self._ranges)
 
-    def at(self, key: bytes) -> Piece:
+    def at(self, key: bytes) -> RangeT:
         """The range that contains this key."""
         return self._ranges[bisect_right(self._starts, key) - 1]
 
-    def overlapping(self, keys: KeyRange) -> list[Piece]:
+    def overlapping(self, keys: KeyRange) -> list[RangeT]:
         """The ranges that contain keys of this range, in order."""
         start, end = keys
         stop = bisect_left(self._starts, end) if end else len(self._starts)
         return self._ranges[bisect_right(self._starts, start) - 1 : stop]
 
-    def replace(self, new: Piece) -> None:
+    def replace(self, new: RangeT) -> None:
         """Replace all ranges within the new one. Those that overlap its ends keep the rest of their keys."""
         old = self.overlapping(KeyRange(new.start, new.end))
         ranges = [new]

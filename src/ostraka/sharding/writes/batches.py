@@ -57,7 +57,7 @@ from ostraka.sharding.queuing import Queuing
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
-from ostraka.sharding.routing import owner_of, pieces_of
+from ostraka.sharding.routing import owner_of, subranges_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
 from ostraka.sharding.tickets import Blocker, Execution, Pairs, Ticket
 from ostraka.sharding.writes.batch import Batch
@@ -425,9 +425,9 @@ def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRang
         _part_in(parts, owner_of(ranges, key), index, ticket).reads.append(key)
     if ticket.listing is not None:
         for keys in ticket.listing:
-            for group, piece in pieces_of(ranges, keys):
+            for group, subrange in subranges_of(ranges, keys):
                 part = _part_in(parts, group, index, ticket)
-                parts[group][-1] = replace(part, ranges=(*part.ranges, piece))
+                parts[group][-1] = replace(part, ranges=(*part.ranges, subrange))
 
 
 def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, index: int, ticket: Ticket) -> BatchPart:

@@ -220,7 +220,9 @@ class Committer:
         deleted = yield from self._memory.run(partial(self._keys_in, snapshot, start, ranges))
         if isinstance(deleted, Failure):
             return deleted
-        is_large = len(deleted) - len(ranges) > footprints.MAX_LISTED_KEYS and len(ranges) < footprints.MAX_PIECES // 2
+        is_large = (
+            len(deleted) - len(ranges) > footprints.MAX_LISTED_KEYS and len(ranges) < footprints.MAX_SUBRANGES // 2
+        )
         if is_large and self._attempts.knows(Feature.RANGE_LOCKS):
             omitted = len([key for key in deleted if key not in values])
             return _Writes(values, [DeletedRange(keys) for keys in merged(ranges)], omitted)

@@ -14,7 +14,7 @@ from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import MAX_PART_KEYS, KeyRange, ListKeys, SessionRequest, Snapshot
 from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.routing import keys_of, parts_of, pieces_of
+from ostraka.sharding.routing import keys_of, parts_of, subranges_of
 from ostraka.sharding.steps import Ask, Work
 from ostraka.sharding.tickets import Listing, Ticket, ticket_of
 
@@ -30,8 +30,8 @@ def ticket_with_ranges(ledger: GroupId, command: Txn, session: SessionRequest | 
         return None
     snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
     for keys in ranges:
-        for group, piece in pieces_of(snapshot.ranges, keys):
-            found: list[bytes] = yield Ask(group, ListKeys(piece, MAX_PART_KEYS + 1))
+        for group, subrange in subranges_of(snapshot.ranges, keys):
+            found: list[bytes] = yield Ask(group, ListKeys(subrange, MAX_PART_KEYS + 1))
             if len(found) > MAX_PART_KEYS:
                 return None
             known.update(found)

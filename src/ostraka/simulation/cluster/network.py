@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from ostraka.model.certificates import ClientCertificate
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId, Rng, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport.peers import wire
@@ -70,10 +70,10 @@ class NetworkFaults:
 class SimulatedNetwork:
     """The network that connects all simulated computers."""
 
-    def __init__(self, world: EventQueue, dice: Dice) -> None:
+    def __init__(self, world: EventQueue, rng: Rng) -> None:
         self.faults: Final = NetworkFaults()
         self._world: Final = world
-        self._dice: Final = dice
+        self._rng: Final = rng
         self.on_send: Callable[[NodeId, NodeId, bytes], None] = lambda sender, to, frame: None
         # Replaces each frame by others, or by none. Traitors set this.
         self.rewrite: Callable[[Link, bytes], Sequence[bytes]] = lambda link, frame: (frame,)
@@ -140,7 +140,7 @@ class SimulatedNetwork:
         for peer in sorted(self._endpoints):
             if dead is not None and dead.url is None and not dead.handshakes.get(self._endpoints[peer]):
                 continue  # The peer has refused this clone, and keeps its link to the original.
-            if self._dice.getrandbits(1):
+            if self._rng.getrandbits(1):
                 self._breaks[peer, node] = self._breaks.get((peer, node), 0) + 1
             self._notify((peer, node), up=False, refused=refused and (peer, node) not in self._cut)
 
@@ -180,12 +180,12 @@ class SimulatedNetwork:
             return
         if peer.was_removed(node.id):
             if (peer.node, node.node) not in self._cut and peer.id in node.peers:
-                delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay)
+                delay = self.faults.delay + roll(self._rng, 4 * self.faults.delay)
                 self._world.at(self._world.now + delay, partial(node.refused_by, peer))
         elif self._may_connect(node, peer):
             reason = peer.refusal_of(node)
             if reason and (peer.node, node.node) not in self._cut:
-                delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay)
+                delay = self.faults.delay + roll(self._rng, 4 * self.faults.delay)
                 self._world.at(self._world.now + delay, partial(node.refused_by, peer, reason))
             elif not reason and not node.refusal_of(peer):
                 self._notify(link, up=True)
@@ -235,7 +235,7 @@ class SimulatedNetwork:
         self._frames += 1
         chosen = self._frames in self.chosen_losses
         traced = self._world.trace.sent(self._frames, *link, frame)
-        faults, dice = self.faults, self._dice
+        faults, rng = self.faults, self._rng
         sender, receiver = (self._endpoints.get(end) for end in link)
         if sender is not None and receiver is not None and not self._accept_each_other(sender, receiver):
             self._world.trace.add(Lost, *traced, "refused")
@@ -245,7 +245,7 @@ class SimulatedNetwork:
         if link in self._cut:
             self._world.trace.add(Lost, *traced, "cut")
             return
-        if faults.loss_permille and roll(dice, 1000) < faults.loss_permille and faults.may_lose():
+        if faults.loss_permille and roll(rng, 1000) < faults.loss_permille and faults.may_lose():
             self._world.trace.add(Lost, *traced, "lost")
             self._world.counts["a frame lost"] += 1
             return
@@ -254,7 +254,7 @@ class SimulatedNetwork:
             self._world.counts["a frame over the capacity of a link"] += 1
             return
         copies = 1
-        if faults.duplicate_permille and roll(dice, 1000) < faults.duplicate_permille and faults.may_duplicate():
+        if faults.duplicate_permille and roll(rng, 1000) < faults.duplicate_permille and faults.may_duplicate():
             self._world.counts["a frame duplicated"] += 1
             copies = 2
         if channel is Channel.BULK:
@@ -265,18 +265,18 @@ class SimulatedNetwork:
         if chosen:  # The same random numbers are drawn as for a frame that arrives, so that later frames keep theirs.
             self._world.trace.add(Lost, *traced, "chosen by the user")
         for _ in range(copies):
-            delay = faults.delay + roll(dice, faults.delay) + (len(frame) if channel is Channel.BULK else 0)
+            delay = faults.delay + roll(rng, faults.delay) + (len(frame) if channel is Channel.BULK else 0)
             if link in faults.bandwidths:
                 delay = faults.delay + self._queue_time(link, channel, len(frame))
-            if faults.overtaking_delay and roll(dice, 8) == 0:
-                delay += roll(dice, faults.overtaking_delay) * faults.may_delay()
+            if faults.overtaking_delay and roll(rng, 8) == 0:
+                delay += roll(rng, faults.overtaking_delay) * faults.may_delay()
             if faults.link_delays or faults.lags:
                 delay += faults.link_delays.get(link, 0) + faults.lags.get(link, 0)
             if not chosen:
                 self._in_flight[link] += 1
                 self._world.at(self._world.now + delay, partial(self._arrive, link, frame, broken, disk, traced))
-        if faults.replay_permille and roll(dice, 1000) < faults.replay_permille and faults.may_replay():
-            delay = roll(dice, MAX_REPLAY_DELAY)
+        if faults.replay_permille and roll(rng, 1000) < faults.replay_permille and faults.may_replay():
+            delay = roll(rng, MAX_REPLAY_DELAY)
             if not chosen:
                 self._world.at(self._world.now + delay, partial(self._replay, link, frame, disk, traced))
 
@@ -296,18 +296,18 @@ class SimulatedNetwork:
 
     def _damage_chunk(self, frame: bytes) -> bytes:
         """Damage a chunk of a snapshot at random, after its checksum was computed."""
-        piece = wire.decode_frame(frame)
-        if not isinstance(piece, wire.Chunk):
+        chunk = wire.decode_frame(frame)
+        if not isinstance(chunk, wire.Chunk):
             return frame
         self._world.counts["a chunk of a snapshot"] += 1
-        self._world.counts["a chunk before the last one"] += not piece.last
+        self._world.counts["a chunk before the last one"] += not chunk.last
         permille = self.faults.chunk_damage_permille
-        if not piece.pairs or not permille or roll(self._dice, 1000) >= permille:
+        if not chunk.pairs or not permille or roll(self._rng, 1000) >= permille:
             return frame
         self._world.counts["a damaged chunk"] += 1
-        at = roll(self._dice, len(piece.pairs))
-        pairs = piece.pairs[:at] + bytes([piece.pairs[at] ^ 1 << roll(self._dice, 8)]) + piece.pairs[at + 1 :]
-        return wire.encode(msgspec.structs.replace(piece, pairs=pairs))
+        at = roll(self._rng, len(chunk.pairs))
+        pairs = chunk.pairs[:at] + bytes([chunk.pairs[at] ^ 1 << roll(self._rng, 8)]) + chunk.pairs[at + 1 :]
+        return wire.encode(msgspec.structs.replace(chunk, pairs=pairs))
 
     def _arrive(self, link: Link, frame: bytes, broken: int, disk: int | None, traced: Frame) -> None:
         self._in_flight[link] -= 1
@@ -335,7 +335,7 @@ class SimulatedNetwork:
         """
         node, peer = link
         endpoint = self._endpoints.get(node)
-        if endpoint is None or (self.faults.unnoticed_breaks and self._dice.getrandbits(1)):
+        if endpoint is None or (self.faults.unnoticed_breaks and self._rng.getrandbits(1)):
             return
 
         def notice(receiver: Receiver) -> None:
@@ -347,7 +347,7 @@ class SimulatedNetwork:
                 endpoint.traffic[abs(peer)].disconnections += 1
                 receiver.link_down(abs(peer), refused)
 
-        delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay) + (self.faults.delay if up else 0)
+        delay = self.faults.delay + roll(self._rng, 4 * self.faults.delay) + (self.faults.delay if up else 0)
         self._world.at(self._world.now + delay, partial(endpoint.post, notice))
 
 
@@ -437,8 +437,8 @@ class Endpoint:
             sides = sides[1], sides[0]
         with self._computer.without_crash(), other._computer.without_crash():
             for own, gate, peer, peer_gate in sides:
-                if objection := gate.objection(peer.id, peer.disk, peer_gate.greeting()):
-                    peer_gate.refused(own.id, gate.greeting(), objection)
+                if rejection := gate.rejection(peer.id, peer.disk, peer_gate.greeting()):
+                    peer_gate.refused(own.id, gate.greeting(), rejection)
                     return False
             for _, gate, peer, peer_gate in sides:
                 gate.linked(peer.id, peer_gate.greeting())

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Members
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.server.process.config import BackupSettings, CorruptionChecks, Retention, ServerConfig
@@ -65,57 +65,57 @@ class ClusterConfig:
         return FakeSigner(self.keys_of.get(member, member))
 
 
-def draw_settings(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -> Settings:
+def draw_settings(rng: Rng, rng_for: Callable[[str], Rng], acceptors: int) -> Settings:
     """Draw the consensus settings. Low limits make compaction, snapshots and full windows frequent.
 
     With Multi-Paxos, some clusters have a phase-2 quorum of only two acceptors.
     """
     return Settings(
         heartbeat=30 * MILLISECOND,
-        election_timeout=(100 + roll(dice, 100)) * MILLISECOND,
-        linger=(0, 1, 2)[roll(dice, 3)] * MILLISECOND,
-        max_entry=(200, 1 << 20)[roll(dice, 2)],
-        max_append=(400, 4 << 20)[roll(dice, 2)],
-        max_in_flight=(1, 4, 64)[roll(dice, 3)],
-        max_in_flight_bytes=(1000, 16 << 20)[roll(dice, 2)],
-        max_uncommitted=(5000, 64 << 20)[roll(dice, 2)],
-        tail=(1, 10, 50)[roll(dice, 3)],
-        compact_every=(1, 5, 20)[roll(dice, 3)],
-        lease=draw_lease(dice_for("lease")),
+        election_timeout=(100 + roll(rng, 100)) * MILLISECOND,
+        linger=(0, 1, 2)[roll(rng, 3)] * MILLISECOND,
+        max_entry=(200, 1 << 20)[roll(rng, 2)],
+        max_append=(400, 4 << 20)[roll(rng, 2)],
+        max_in_flight=(1, 4, 64)[roll(rng, 3)],
+        max_in_flight_bytes=(1000, 16 << 20)[roll(rng, 2)],
+        max_uncommitted=(5000, 64 << 20)[roll(rng, 2)],
+        tail=(1, 10, 50)[roll(rng, 3)],
+        compact_every=(1, 5, 20)[roll(rng, 3)],
+        lease=draw_lease(rng_for("lease")),
         clock_drift=MAX_RELATIVE_DRIFT,
-        max_held=(1, 2000, 32 << 20)[roll(dice_for("memory"), 3)],
-        priority=(0, 0, 1)[roll(dice_for("priorities"), 3)],
-        phase2_quorum=(0, min(2, acceptors // 2 + 1))[roll(dice_for("quorums"), 2)] if acceptors else 0,
-        checkpoint_every=(2, 8, 30)[roll(dice_for("checkpoints"), 3)],
-        follower_delay=(0, 4, 4, 20)[roll(dice_for("delayed followers"), 4)] * MILLISECOND,
+        max_held=(1, 2000, 32 << 20)[roll(rng_for("memory"), 3)],
+        priority=(0, 0, 1)[roll(rng_for("priorities"), 3)],
+        phase2_quorum=(0, min(2, acceptors // 2 + 1))[roll(rng_for("quorums"), 2)] if acceptors else 0,
+        checkpoint_every=(2, 8, 30)[roll(rng_for("checkpoints"), 3)],
+        follower_delay=(0, 4, 4, 20)[roll(rng_for("delayed followers"), 4)] * MILLISECOND,
     )
 
 
-def draw_tasks(dice: Dice, flags: SimulatedFlags) -> SimulatedFlags:
+def draw_tasks(rng: Rng, flags: SimulatedFlags) -> SimulatedFlags:
     """Draw flags with which the nodes' rare tasks run about once a second."""
-    if roll(dice, 3) == 0:
+    if roll(rng, 3) == 0:
         flags = replace(flags, backups=BackupSettings("backups", SECOND))
     if flags.engine.signs:  # Its checkpoints compare the states, and `Replay` lacks its votes on compactions.
         return replace(flags, retention=Retention())
-    if roll(dice, 3) == 0:
+    if roll(rng, 3) == 0:
         flags = replace(flags, retention=Retention(age=SECOND))
-    if roll(dice, 3) == 0:
-        flags = replace(flags, corruption_checks=CorruptionChecks(roll(dice, 3) == 0, SECOND, SECOND * roll(dice, 2)))
+    if roll(rng, 3) == 0:
+        flags = replace(flags, corruption_checks=CorruptionChecks(roll(rng, 3) == 0, SECOND, SECOND * roll(rng, 2)))
     return flags
 
 
-def draw_lease(dice: Dice) -> Duration:
+def draw_lease(rng: Rng) -> Duration:
     """Draw the duration of a leader lease. 0: no lease. Other values are shorter or longer than an election timeout."""
-    return (0, 0, 50, 150, 400)[roll(dice, 5)] * MILLISECOND
+    return (0, 0, 50, 150, 400)[roll(rng, 5)] * MILLISECOND
 
 
-def draw_flush_policy(dice: Dice, pieces: Dice) -> FlushPolicy:
+def draw_flush_policy(rng: Rng, pieces: Rng) -> FlushPolicy:
     """Draw the members' flush policy. It includes the size of snapshot chunks."""
     return FlushPolicy(
-        flush_bytes=(300, 3000)[roll(dice, 2)],
-        flush_interval=(50, 300)[roll(dice, 2)] * MILLISECOND,
-        check_interval=(10, 50)[roll(dice, 2)] * MILLISECOND,
-        segment_size=(1000, 4000, 30_000)[roll(dice, 3)],
+        flush_bytes=(300, 3000)[roll(rng, 2)],
+        flush_interval=(50, 300)[roll(rng, 2)] * MILLISECOND,
+        check_interval=(10, 50)[roll(rng, 2)] * MILLISECOND,
+        segment_size=(1000, 4000, 30_000)[roll(rng, 3)],
         chunk_bytes=(1, 300, 256 << 10)[roll(pieces, 3)],
         log_per_snapshot=(0.0, 0.0, 1.0)[roll(pieces, 3)],
     )

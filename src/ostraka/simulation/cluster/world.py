@@ -12,13 +12,13 @@ from ostraka.consensus.raft import RAFT
 from ostraka.errors import PicklableError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.faults import faulty
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId, Rng, roll
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.base import MAX_EVENTS as MAX_EVENTS
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT as RECOVERY_TIMEOUT
-from ostraka.simulation.cluster.base import dice_of, without_logging
+from ostraka.simulation.cluster.base import rng_of, without_logging
 from ostraka.simulation.cluster.recoverability import DamageLimits
 from ostraka.simulation.cluster.settings import ClusterConfig, draw_flush_policy, draw_settings
 from ostraka.simulation.cluster.simulation import Simulation
@@ -93,7 +93,7 @@ class World(Simulation):
         calls: int = 0,
         left_out: tuple[int, ...] = (),
         faults: Sequence[type[Fault] | PlannedFault] | None = None,
-        workload: str | Callable[[World, Dice], Workload] | type = "registers",
+        workload: str | Callable[[World, Rng], Workload] | type = "registers",
         sink: Sink | None = None,
         misfortunes: Sequence[type[Fault] | PlannedFault] | None = None,
         settings: Settings | None = None,
@@ -110,11 +110,11 @@ class World(Simulation):
         options = (seed, consensus.name, _name_of(workload), nodes, clients, calls, left_out)
         additions = interventions, data_nodes, zones
         scenario = Scenario(*options, Scenario().minutes, _as_texts(faults), *additions)
-        dice_for = partial(dice_of, seed)
-        rng = dice_for("plan")
+        rng_for = partial(rng_of, seed)
+        rng = rng_for("plan")
         nodes = _cluster_size(rng, consensus, scenario, min_nodes(faults or (), consensus))
-        settings = settings or draw_settings(rng, dice_for, nodes if consensus.name == "multipaxos" else 0)
-        config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(rng, dice_for("pieces")))
+        settings = settings or draw_settings(rng, rng_for, nodes if consensus.name == "multipaxos" else 0)
+        config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(rng, rng_for("pieces")))
         super().__init__(scenario, config, sink)
         self.workload = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, rng)
         staged = self.workload if isinstance(self.workload, StagedWorkload) else None
@@ -134,8 +134,8 @@ class World(Simulation):
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
         is_placed = self.scenario.data_nodes or getattr(self.workload, "places_replicas", False)
         if self.consensus.signs:  # A damaged member counts among the f faulty ones.
-            has_traitors = min_nodes([type(each) for each in self.faults], self.consensus) > 1
-            copies = 0 if has_traitors or nodes < 4 else 2 * faulty(nodes) + 1
+            has_byzantine = min_nodes([type(each) for each in self.faults], self.consensus) > 1
+            copies = 0 if has_byzantine or nodes < 4 else 2 * faulty(nodes) + 1
         copies = copies if self.consensus.can_recover_log and not changes else 0
         return DamageLimits(min(copies, 3) if is_placed else copies, copies)  # A placed group has three replicas.
 
@@ -189,7 +189,7 @@ class World(Simulation):
             if fault not in late:
                 fault.begin(self)
         for node in self.all_nodes:
-            self.at(roll(self._world_dice, 20 * MILLISECOND), partial(self.boot, node))
+            self.at(roll(self._world_rng, 20 * MILLISECOND), partial(self.boot, node))
         self.data_nodes.send_requests()
         self.workload.begin()
 
@@ -302,7 +302,7 @@ class World(Simulation):
         return "the load is too high to catch up"
 
 
-def _cluster_size(rng: Dice, consensus: Consensus, scenario: Scenario, fewest: int) -> int:
+def _cluster_size(rng: Rng, consensus: Consensus, scenario: Scenario, fewest: int) -> int:
     """The wanted number of nodes. If that is 0, a drawn number that is at least `fewest`."""
     wanted = scenario.nodes
     if scenario.workload == "operator":
@@ -315,7 +315,7 @@ def _cluster_size(rng: Dice, consensus: Consensus, scenario: Scenario, fewest: i
     return wanted or max(drawn, fewest)
 
 
-def _name_of(workload: str | Callable[[World, Dice], Workload] | type) -> str:
+def _name_of(workload: str | Callable[[World, Rng], Workload] | type) -> str:
     return workload if isinstance(workload, str) else f"{workload.__module__}:{workload.__name__}"
 
 
@@ -323,33 +323,33 @@ def _as_texts(faults: Sequence[type[Fault] | PlannedFault] | None) -> tuple[str,
     return None if faults is None else tuple(str(as_planned(each)) for each in faults)
 
 
-def _registers(world: World, rng: Dice) -> Registers:
+def _registers(world: World, rng: Rng) -> Registers:
     clients, keys = 2 + roll(rng, 5), 1 + roll(rng, 4)
     size, pause = (100, 600, 3000)[roll(rng, 3)], world.paced((2, 5, 20)[roll(rng, 3)] * MILLISECOND)
     return Registers(world, world.rng("workload"), clients, keys, size, pause)
 
 
-def _locks(world: World, rng: Dice) -> Locks:
+def _locks(world: World, rng: Rng) -> Locks:
     return Locks(world, world.rng("workload"))
 
 
-def _watches(world: World, rng: Dice) -> Watches:
+def _watches(world: World, rng: Rng) -> Watches:
     return Watches(world, world.rng("workload"))
 
 
-def _transactions(world: World, rng: Dice) -> Transactions:
+def _transactions(world: World, rng: Rng) -> Transactions:
     return Transactions(
         world, world.rng("workload"), 2 + roll(rng, 5), world.paced((2, 5, 20)[roll(rng, 3)] * MILLISECOND)
     )
 
 
-def _permissions(world: World, rng: Dice) -> Permissions:
+def _permissions(world: World, rng: Rng) -> Permissions:
     return Permissions(
         world, world.rng("workload"), 3 + roll(rng, 4), world.paced((2, 5, 20)[roll(rng, 3)] * MILLISECOND)
     )
 
 
-WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
+WORKLOADS: Final[dict[str, Callable[[World, Rng], Workload]]] = {
     "registers": _registers,
     "locks": _locks,
     "watches": _watches,

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ostraka.transport.peers.tcp import TcpNetwork
 
 MAX_QUEUED_BYTES = 64 << 20  # Unsent bytes of one connection. Above this limit, frames are dropped.
-SMALL_PIECE_BYTES: Final = 4 << 10  # Smaller pieces are joined, since TLS encrypts and sends each one on its own.
+SMALL_BUFFER_BYTES: Final = 4 << 10  # Smaller pieces are joined, since TLS encrypts and sends each one on its own.
 MAX_UNIDENTIFIED: Final = 256  # Maximum accepted connections without a valid hello. One more closes the oldest.
 REFUSAL_DELAY: Final = 1.0  # Seconds before a refused connection is closed, so that callers can't repeat quickly.
 CROSSING_TIME: Final = 1.0  # Two members have called each other at once if both succeed within so many seconds.
@@ -221,13 +221,13 @@ class PeerConnection(asyncio.Protocol):
 
     def flush(self) -> None:
         queue, self._queue = self._queue, []
-        if self._queued_bytes < SMALL_PIECE_BYTES * len(queue):
+        if self._queued_bytes < SMALL_BUFFER_BYTES * len(queue):
             queue = [b"".join(queue)]
         self._queued_bytes = 0
         self.network.traffic[self.peer].sent_bytes += sum(map(len, queue))
-        self._write_pieces(queue)
+        self._write_buffers(queue)
 
-    def _write_pieces(self, buffers: list[bytes]) -> None:
+    def _write_buffers(self, buffers: list[bytes]) -> None:
         """Write to the transport. A failure ends this connection, and never the node."""
         if self._transport is None or self._transport.is_closing():
             return
@@ -315,4 +315,4 @@ class PeerConnection(asyncio.Protocol):
 
     def write_in_handshake(self, frame: bytes) -> None:
         """Write a frame at once. Unlike later ones, it has no checksum."""
-        self._write_pieces([len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame])
+        self._write_buffers([len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame])

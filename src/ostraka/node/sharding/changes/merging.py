@@ -20,7 +20,7 @@ from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Change
 from ostraka.sharding.commands import ChangePage, KeyRange, OwnedRange, ReadChanges, Timestamp
 from ostraka.sharding.groups.locks import merged, overlaps_any
-from ostraka.sharding.routing import pieces_of
+from ostraka.sharding.routing import subranges_of
 
 LONG_REVISION_CHANGES = 4000
 """Number of changes above which a revision is sorted and packed in steps."""
@@ -139,12 +139,12 @@ class Merge:
 
     def _follow_moves(self) -> None:
         """Restart the merge from `first` after a move, at the present owners: a range moves with its history."""
-        pieces: dict[GroupId, list[KeyRange]] = {}
+        subranges: dict[GroupId, list[KeyRange]] = {}
         for keys in merged(map(keys_of, self.selection.intervals)):
-            for group, piece in pieces_of(self._ranges, keys):
-                pieces.setdefault(group, []).append(piece)
-        if pieces != {each.group: list(each.ranges) for each in self._cursors}:
-            self._cursors = [Cursor(group, tuple(pieces[group]), self.first - 1) for group in sorted(pieces)]
+            for group, subrange in subranges_of(self._ranges, keys):
+                subranges.setdefault(group, []).append(subrange)
+        if subranges != {each.group: list(each.ranges) for each in self._cursors}:
+            self._cursors = [Cursor(group, tuple(subranges[group]), self.first - 1) for group in sorted(subranges)]
             self.gaps, self._previous_bytes = [], 0
 
     def query(self, cursor: Cursor, last: Timestamp, max_bytes: int) -> ReadChanges:

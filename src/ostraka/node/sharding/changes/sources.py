@@ -33,7 +33,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE, are_versions, fresh_snapshot, wait_for_versions
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT
-from ostraka.sharding.routing import pieces_of
+from ostraka.sharding.routing import subranges_of
 from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of, ask
 
 ROUND_BYTES: Final = 8 << 20
@@ -176,7 +176,7 @@ class Sources:
         yield Pause(MAX_MOVE_PAUSE)
         snapshot = yield from fresh_snapshot(self._ledger)
         source, at = self._sources[group], snapshot.timestamp
-        owned = tuple([keys for owner, keys in pieces_of(snapshot.ranges, ALL_KEYS[0]) if owner == group])
+        owned = tuple([keys for owner, keys in subranges_of(snapshot.ranges, ALL_KEYS[0]) if owner == group])
         if not owned:  # The keyspace may have given the group up.
             return True
         yield from wait_for_versions(self._ledger, group, snapshot)

@@ -12,7 +12,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT
 from ostraka.node.tasks.backlog import Pressure
 from ostraka.server.admission import large_requests, writes
-from ostraka.server.admission.reads import IDLE_SEAT_FACTOR, MAX_LONG_READS
+from ostraka.server.admission.reads import IDLE_SLOT_FACTOR, MAX_LONG_READS
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.rpc import backpressure
@@ -271,7 +271,7 @@ def test_a_page_gets_a_seat_before_the_longer_lists_of_its_connection(world):
 
 
 def test_reads_that_wait_for_other_nodes_make_room_for_more(world):
-    world.member.gates.long_reads.node.borrowed = IDLE_SEAT_FACTOR * MAX_LONG_READS
+    world.member.gates.long_reads.node.borrowed = IDLE_SLOT_FACTOR * MAX_LONG_READS
     call = world.send(world.connect("a"), RANGE, LIST)
     world.run(2 * SCAN_TIME)
     assert not call
@@ -371,7 +371,7 @@ def test_a_caller_gets_one_large_request_past_those_of_another(world, monkeypatc
         for _ in range(6):
             world.send(caller, PUT, LARGE_PUT)
     world.clock.turn()
-    assert [each.flow.address for each in world.member.gates.large_requests.seats.values()] == [*"aaaab"]
+    assert [each.flow.address for each in world.member.gates.large_requests.slots.values()] == [*"aaaab"]
 
 
 def test_a_capped_bulk_writer_is_refused_so_that_its_renewals_are_read(world, monkeypatch):
@@ -380,8 +380,8 @@ def test_a_capped_bulk_writer_is_refused_so_that_its_renewals_are_read(world, mo
     world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
     caller, gate = world.connect("a"), world.member.gates.large_requests
     caller.server.on_large_request = gate.handle
-    seated, waiting, refused = [world.send(caller, PUT, LARGE_PUT, SECOND) for _ in range(3)]
-    assert not (seated or waiting) and "capped" in refused[0].trailers["ostraka-detail"]
+    holder, waiting, refused = [world.send(caller, PUT, LARGE_PUT, SECOND) for _ in range(3)]
+    assert not (holder or waiting) and "capped" in refused[0].trailers["ostraka-detail"]
     assert not gate.must_wait(caller, caller.server.flows.last)
     world.clock.pass_time(SECOND)
     caller.deliver()

@@ -137,7 +137,7 @@ class Gate:
     def __init__(self, waiting: WaitingCalls, shortage: str) -> None:
         """`shortage`: the reason of a refusal."""
         self.host: Final = waiting.host
-        self.seats: Final[dict[ServerCall, Applicant]] = {}  # The oldest first.
+        self.slots: Final[dict[ServerCall, Applicant]] = {}  # The oldest first.
         self.used = 0  # The sizes of all seats.
         self._waiting: Final = waiting
         self._shortage: Final = shortage
@@ -176,12 +176,12 @@ class Gate:
 
     def enter(self, applicant: Applicant) -> bool:
         """True if the call has its seat at once, without `begin`. Otherwise it waits."""
-        if applicant.call in self.seats:
+        if applicant.call in self.slots:
             return True
         now = self.host.clock.now()
         if not self.waiters and self.is_ready(applicant) and self.has_room(applicant, now):
             applicant.since = now
-            self._seat(applicant, now)
+            self._grant_slot(applicant, now)
             return True
         self.wait(applicant)
         return False
@@ -198,7 +198,7 @@ class Gate:
 
     def leave(self, call: ServerCall) -> None:
         """Free a call's seat, if it has one. The end of the call does this, too."""
-        applicant = self.seats.pop(call, None)
+        applicant = self.slots.pop(call, None)
         if applicant is None:
             return
         call.open_inbox().on_answered.pop(self, None)
@@ -211,13 +211,13 @@ class Gate:
         if self.waiters:
             self._admit_soon()
 
-    def _seat(self, applicant: Applicant, now: Instant) -> None:
+    def _grant_slot(self, applicant: Applicant, now: Instant) -> None:
         call = applicant.call
         if call.over:
             return
         self.admitted(applicant, now)
         if applicant.size:
-            self.seats[call] = applicant
+            self.slots[call] = applicant
             self.used += applicant.size
             call.open_inbox().on_answered[self] = partial(self.ended, call)
 
@@ -262,7 +262,7 @@ class Gate:
             return True
         queue.take(applicant)
         queue.charge(applicant.size)
-        self._seat(applicant, now)
+        self._grant_slot(applicant, now)
         self._waiting.begin(applicant)
         return True
 

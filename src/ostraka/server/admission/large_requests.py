@@ -59,14 +59,14 @@ class LargeRequests(Gate):
 
     def set_aside(self, call: ServerCall) -> bool:
         """Free the seat of a call that will take long, if it has one. Returns False if such calls fill their memory."""
-        seated = self.seats.get(call)
-        if seated is None:
+        holder = self.slots.get(call)
+        if holder is None:
             return True
         if self._set_aside_bytes >= MAX_SET_ASIDE_BYTES * self.scale:
             return False
         self.leave(call)
-        self._set_aside_bytes += seated.size
-        call.open_inbox().on_answered[self] = partial(self._free_set_aside, seated.size)
+        self._set_aside_bytes += holder.size
+        call.open_inbox().on_answered[self] = partial(self._free_set_aside, holder.size)
         return True
 
     def _free_set_aside(self, size: int) -> None:
@@ -93,7 +93,7 @@ class LargeRequests(Gate):
             return True
         # The requests with seats may wait for their caller's cap, which must not stop other callers.
         account = applicant.flow.account
-        if self.used < 1.5 * limit and all(each.flow.account is not account for each in self.seats.values()):
+        if self.used < 1.5 * limit and all(each.flow.account is not account for each in self.slots.values()):
             return True
         return not (self._member.has_leader or any(each.has_leader() for each in self._member.served.all()))
 

@@ -13,7 +13,7 @@ from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.steps import Steps, Wait
 
 
-class NoSeat(NotExecuted):
+class NoSlot(NotExecuted):
     """A long read has to wait at its gate. Its work ends, so that it holds no keys meanwhile."""
 
 
@@ -21,14 +21,14 @@ class CallPayer(Payer):
     """Charges a call's account, and gives its work turns. A read ends when its caller has gone."""
 
     def __init__(self, rpc: Rpc, query: object = None) -> None:
-        """`query`: that of a read which can begin again after `NoSeat`."""
+        """`query`: that of a read which can begin again after `NoSlot`."""
         super().__init__(not rpc.writes)
         self.timeout: PendingCall | None = None  # The request timeout of its call.
         self._rpc: Final = rpc
         self._query: Final = query
         self._is_waiting = False
         self._has_begun = False
-        self._on_seat: Callable[..., None] | None = None
+        self._on_slot: Callable[..., None] | None = None
 
     def charge(self, began: int, applied: Duration) -> None:
         rpc = self._rpc
@@ -47,13 +47,13 @@ class CallPayer(Payer):
             self.timeout.start_timeout(rpc.tally.now())  # Other callers or a cap may slow it, but it makes progress.
         scheduler.run(rpc.flow, work, rpc.cost)
 
-    def wait_for_seat(self, lacks_memory: bool) -> Steps[None]:
-        """Wait after `NoSeat` or `Overloaded`. If the gate refuses the call, this never returns."""
+    def wait_for_slot(self, lacks_memory: bool) -> Steps[None]:
+        """Wait after `NoSlot` or `Overloaded`. If the gate refuses the call, this never returns."""
         if lacks_memory and not self._is_waiting:
             self._is_waiting = True
-            self._rpc.member.gates.long_reads.wait_for_memory(self._rpc, self._seated)
+            self._rpc.member.gates.long_reads.wait_for_memory(self._rpc, self._slot_granted)
         if self._is_waiting:
-            yield Wait(self._when_seated, has_timeout=False)
+            yield Wait(self._when_granted, has_timeout=False)
 
     def _resume(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
         rpc, query = self._rpc, self._query
@@ -65,17 +65,17 @@ class CallPayer(Payer):
             return
         if query is not None and not self._is_waiting:
             if is_long:
-                self._is_waiting = not gate.may_continue(rpc, query, self._seated)
+                self._is_waiting = not gate.may_continue(rpc, query, self._slot_granted)
             elif not self._has_begun:
-                self._is_waiting = not gate.may_begin(rpc, query, self._seated)
+                self._is_waiting = not gate.may_begin(rpc, query, self._slot_granted)
             self._has_begun = not self._is_waiting
-        resume(None, NoSeat("other long reads come first") if self._is_waiting else None)
+        resume(None, NoSlot("other long reads come first") if self._is_waiting else None)
 
-    def _when_seated(self, done: Callable[..., None]) -> None:
-        self._on_seat = done
+    def _when_granted(self, done: Callable[..., None]) -> None:
+        self._on_slot = done
 
-    def _seated(self) -> None:
+    def _slot_granted(self) -> None:
         self._is_waiting = False
-        on_seat, self._on_seat = self._on_seat, None
-        if on_seat is not None:
-            on_seat()
+        on_slot, self._on_slot = self._on_slot, None
+        if on_slot is not None:
+            on_slot()

@@ -24,7 +24,7 @@ from ostraka.sharding.read_memory import ReadMemory
 from ostraka.transport.http2.server import ServerCall
 
 MAX_LONG_READS: Final = 8  # The seats of a node. A caller's equal reads share one of them.
-IDLE_SEAT_FACTOR: Final = 4  # An idle node has this many times the seats, since its reads wait for other nodes.
+IDLE_SLOT_FACTOR: Final = 4  # An idle node has this many times the seats, since its reads wait for other nodes.
 SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this part of a long one's time.
 _STREAMS: Final = 1000  # A lane of their own, since they may wait for their client while other reads don't.
 
@@ -39,7 +39,7 @@ class _Read(RpcApplicant):
             self.lane = _STREAMS
 
 
-class _Seats(Gate):
+class _Slots(Gate):
     """A number of seats."""
 
     def __init__(self, waiting: WaitingCalls, count: int, on_empty: Callable[[], object] | None = None) -> None:
@@ -52,14 +52,14 @@ class _Seats(Gate):
 
     def longest(self) -> Duration:
         """The most time that a seated read has used, or the last one that has left."""
-        return max([self._last_cost, *[each.rpc.cost for each in self.seats.values() if isinstance(each, _Read)]])
+        return max([self._last_cost, *[each.rpc.cost for each in self.slots.values() if isinstance(each, _Read)]])
 
     def has_room(self, applicant: Applicant, now: Instant) -> bool:
         taken = self.used + self.borrowed
         if taken < self._count:
             return True
         is_idle = self.host.scheduler.is_idle and now - self._last_admitted >= CHECK_INTERVAL
-        return is_idle and taken < IDLE_SEAT_FACTOR * self._count and not applicant.flow.account.cap
+        return is_idle and taken < IDLE_SLOT_FACTOR * self._count and not applicant.flow.account.cap
 
     def is_ready(self, applicant: Applicant) -> bool:
         return not must_read_first(applicant.call)
@@ -77,7 +77,7 @@ class _Seats(Gate):
         self._report_if_empty()
 
     def _report_if_empty(self) -> None:
-        if self._on_empty is not None and not (self.seats or self.waiters):
+        if self._on_empty is not None and not (self.slots or self.waiters):
             self._on_empty()
 
 
@@ -93,7 +93,7 @@ class _Memory(Gate):
 
     def is_ready(self, applicant: Applicant) -> bool:
         return not self._is_full(applicant.call) and all(
-            each.flow is not applicant.flow for each in self.seats.values()
+            each.flow is not applicant.flow for each in self.slots.values()
         )
 
 
@@ -101,10 +101,10 @@ class LongReads:
     """The reads of one node. A read that must wait gets `begin` later, and then asks again."""
 
     def __init__(self, waiting: WaitingCalls, memory: ReadMemory) -> None:
-        self.node: Final = _Seats(waiting, MAX_LONG_READS)
-        self._slow: Final = _Seats(waiting, MAX_LONG_READS)  # For the reads that need a slow group.
+        self.node: Final = _Slots(waiting, MAX_LONG_READS)
+        self._slow: Final = _Slots(waiting, MAX_LONG_READS)  # For the reads that need a slow group.
         self._waiting: Final = waiting
-        self._single: Final[dict[object, _Seats]] = {}  # One seat for each `_key`, and for each capped account.
+        self._single: Final[dict[object, _Slots]] = {}  # One seat for each `_key`, and for each capped account.
         self._unread: Final = _Memory(waiting, "earlier replies still fill this connection", must_read_first)
         self._scarce: Final = _Memory(waiting, "other reads fill this node's memory", lambda _: memory.is_scarce)
 
@@ -126,22 +126,22 @@ class LongReads:
     def may_continue(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> bool:
         """True if a read may have a further slice."""
         shared = self.node
-        if rpc.call in self._slow.seats or slow_group_of(rpc, query):
+        if rpc.call in self._slow.slots or slow_group_of(rpc, query):
             shared = self._slow
             self.node.leave(rpc.call)
-        if rpc.call in shared.seats or rpc.call.over:
+        if rpc.call in shared.slots or rpc.call.over:
             return True
         rpc.is_long_read = True
-        if not self._single_seat(_key(rpc, query)).enter(_Read(rpc, query, begin)):
+        if not self._single_slot(_key(rpc, query)).enter(_Read(rpc, query, begin)):
             return False
         # A cap makes reads slow, so they must not hold the seats of other callers.
         account = rpc.flow.account
-        seats = self._single_seat(account) if account.cap else shared
-        return SHORT_READ_DIVISOR * rpc.cost < seats.longest() or seats.enter(_Read(rpc, query, begin))
+        slots = self._single_slot(account) if account.cap else shared
+        return SHORT_READ_DIVISOR * rpc.cost < slots.longest() or slots.enter(_Read(rpc, query, begin))
 
-    def _single_seat(self, key: object) -> _Seats:
+    def _single_slot(self, key: object) -> _Slots:
         if key not in self._single:
-            self._single[key] = _Seats(self._waiting, 1, partial(self._single.pop, key, None))
+            self._single[key] = _Slots(self._waiting, 1, partial(self._single.pop, key, None))
         return self._single[key]
 
     def leave(self, rpc: Rpc, query: object) -> None:

@@ -144,7 +144,7 @@ class WriteWindow(Gate):
 
     def _release_blocked(self, now: Instant) -> None:
         while self.used >= self._limit and not self.host.apply_costs.backlogs:
-            oldest = next(iter(self.seats.values()))
+            oldest = next(iter(self.slots.values()))
             assert isinstance(oldest, _Write)
             # A long write is not blocked: the leader applies it first, and then this node.
             if now - oldest.since < MAX_STAY + LATE_STAYS * oldest.estimate(now):
@@ -159,7 +159,7 @@ class WriteWindow(Gate):
         applicant.similar.in_window += applicant.size
         if applicant.rpc.size > MAX_UNCOUNTED_BYTES:
             applicant.rpc.sent = self.transit.begin(applicant.rpc.size, now)
-        self._lone = None if self.seats or self.waiters else applicant
+        self._lone = None if self.slots or self.waiters else applicant
 
     def ended(self, call: ServerCall) -> None:
         """An abandoned write is still in the log. Its `Rpc` leaves the window when it has its result."""

@@ -476,11 +476,11 @@ class Exchange:
         scheduler, flow = self.gateway.member.host.scheduler, self._flow
         converted: asyncio.Future[list[str | None]] = asyncio.get_running_loop().create_future()
         is_long = count == 1  # The first two parts show if a reply is long.
-        seats = self.gateway.member.gates.long_reads.node  # Otherwise, replies would pile up before their conversion.
-        takes_seat = is_long and not flow.account.cap
+        slots = self.gateway.member.gates.long_reads.node  # Otherwise, replies would pile up before their conversion.
+        takes_slot = is_long and not flow.account.cap
 
         def convert() -> None:
-            seats.borrowed -= takes_seat
+            slots.borrowed -= takes_slot
             if converted.cancelled():
                 return
             try:
@@ -491,7 +491,7 @@ class Exchange:
                 scheduler.count_rows(ROWS_PER_CALL if texts[-1] is None else ROWS_PER_TURN)
                 converted.set_result(texts)
 
-        seats.borrowed += takes_seat
+        slots.borrowed += takes_slot
         if flow.account.cap and not is_long:  # It may be the reply to a renewal.
             scheduler.run_uncapped(flow, convert)
         else:

@@ -61,7 +61,7 @@ class UnreadReplies(Generic[Client]):
     def _sum_up(self, held: Mapping[Client, int]) -> None:
         self.total = self._total_at_update = sum([min(size, MAX_UNREAD_PER_CONNECTION) for size in held.values()])
 
-    def has_room(self, call: ServerCall, size: int, had_seat: bool = False) -> bool:
+    def has_room(self, call: ServerCall, size: int, had_slot: bool = False) -> bool:
         """True if a reply of this size may be sent now. Above `MAX_UNREAD_TOTAL`, large replies are refused.
 
         `had_seat`: it began when its client had read all earlier replies, so the connection's limit does not apply.
@@ -72,7 +72,7 @@ class UnreadReplies(Generic[Client]):
         unread = unread_bytes(call.connection) if scarce or size > LARGE_REPLY_BYTES else 0
         if scarce and (unread or size > LARGE_REPLY_BYTES):
             return False
-        return had_seat or not unread or unread + size <= MAX_UNREAD_PER_CONNECTION
+        return had_slot or not unread or unread + size <= MAX_UNREAD_PER_CONNECTION
 
     def admit_message(self, call: ServerCall, size: int, retry: Callable[[], None]) -> bool:
         """True if a stream may send a message of this size now. Otherwise `retry_streams` calls `retry`.

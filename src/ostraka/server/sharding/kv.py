@@ -32,7 +32,7 @@ from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
 from ostraka.node.sharding.read_rounds import ReadRounds, Round
 from ostraka.node.sharding.routes import MUST_WAIT, Done
-from ostraka.server.admission.payer import CallPayer, NoSeat
+from ostraka.server.admission.payer import CallPayer, NoSlot
 from ostraka.server.kv import deletions
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
@@ -354,7 +354,7 @@ def coordinate(
                 done: object = yield Coordinate(begin(access.state.version), payer)
             except PermissionsChanged:
                 pass
-            except NoSeat:
+            except NoSlot:
                 must_wait = True
             except ReadMemoryFull as error:
                 if not may_wait:
@@ -365,7 +365,7 @@ def coordinate(
         elif is_current:
             return refusal
         if must_wait:
-            yield from payer.wait_for_seat(lacks_memory)
+            yield from payer.wait_for_slot(lacks_memory)
         else:
             yield ReadIndex()
             is_current = True

@@ -25,7 +25,7 @@ def stream_pages(rpc: Rpc, packer: Packer, query: Range, snapshot: Snapshot) -> 
     listing = Listing(query, revision, packs=True)
     fetcher = PageFetcher(rpc.sharded.keyspace.ledger, snapshot, max(query.revision, 0) or revision)
     while not listing.is_complete:
-        yield Wait(partial(_take_seat, rpc, query), has_timeout=False)
+        yield Wait(partial(_take_slot, rpc, query), has_timeout=False)
         yield from _add_page(rpc, fetcher, listing)
         if refusal := rpc.member.access.command_refusal(rpc.call, query, rpc.sharded.keyspace.name):
             return refusal  # The user has lost the permission since the call began.
@@ -60,8 +60,8 @@ def _add_page(rpc: Rpc, fetcher: PageFetcher, listing: Listing) -> Steps[Page]:
     return page
 
 
-def _take_seat(rpc: Rpc, query: Range, then: Callable[[], None]) -> None:
-    if rpc.member.gates.long_reads.may_continue(rpc, query, partial(_take_seat, rpc, query, then)):
+def _take_slot(rpc: Rpc, query: Range, then: Callable[[], None]) -> None:
+    if rpc.member.gates.long_reads.may_continue(rpc, query, partial(_take_slot, rpc, query, then)):
         then()
 
 

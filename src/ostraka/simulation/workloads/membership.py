@@ -23,7 +23,7 @@ from ostraka.database.cluster.members import signer_id
 from ostraka.database.commands import encode
 from ostraka.database.features import Feature
 from ostraka.model.faults import faulty
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.process.membership.join_answers import JoinAnswers, JoinInfo
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED, MemberReplace
@@ -41,7 +41,7 @@ from ostraka.translation.refusals import Refusal
 from ostraka.transport.peers import wire
 from ostraka.transport.voters import Voters
 
-SECOND_SEAT: Final = 20  # The number of the key with which the traitor wants to replace a correct member.
+SECOND_IDENTITY: Final = 20  # The number of the key with which the traitor wants to replace a correct member.
 SUCCESSOR: Final = 21  # The number of the key that replaces the traitor.
 RETRY_INTERVAL: Final[Duration] = 20 * MILLISECOND
 ATTEMPT_TIME: Final[Duration] = SECOND
@@ -56,11 +56,11 @@ class SlowOrganisations(Verifying):
     processes = 2
     client_faults = ()
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, dice)
+    def __init__(self, world: Simulation, rng: Rng) -> None:
+        super().__init__(world, rng)
         if len(world.nodes) != 4:
             raise ValueError("the workload membership needs four members: use it with --nodes 4")
-        self._steps: Final = world.dice("organisations")
+        self._steps: Final = world.rng("organisations")
         self._has_bootstrap_file: Final = world.seed % 2 == 1
         self._may_enable_users = self._has_bootstrap_file
         self._traitor: Final = world.nodes[0]  # The first primary.
@@ -75,7 +75,7 @@ class SlowOrganisations(Verifying):
         return []
 
     def begin(self) -> None:
-        self.world.make_traitor(self._traitor)
+        self.world.make_byzantine(self._traitor)
         self.world.network.add_rewrite(self._ignore_requests)
         self.world.member_churn.starts_added = False
         super().begin()
@@ -93,16 +93,16 @@ class SlowOrganisations(Verifying):
         world = self.world
         world.wait_until(self._can_have_users, "members have announced their version")
         if not self._has_bootstrap_file:
-            self._try_for_a_second_seat()
+            self._try_for_a_second_identity()
         world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
         self._join(self._replace_the_traitor())
 
-    def _try_for_a_second_seat(self) -> None:
+    def _try_for_a_second_identity(self) -> None:
         world, (asked, victim, _) = self.world, self.world.nodes
-        self._ask(asked, victim, SECOND_SEAT)  # Anybody may do that, since there are no users yet.
+        self._ask(asked, victim, SECOND_IDENTITY)  # Anybody may do that, since there are no users yet.
         self._may_enable_users = True
         world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
-        self._ask(self._traitor, victim, SECOND_SEAT)
+        self._ask(self._traitor, victim, SECOND_IDENTITY)
         world.run_for(ATTEMPT_TIME)
         assert victim in world.member_churn.members.voters, f"one organisation alone has replaced n{victim}"
 

@@ -14,7 +14,7 @@ from typing import Any
 from benchmarks.harness.driver import LoadFailed
 
 SEATS_OF_GUEST = 10
-ANSWER_TIMEOUT = 60  # Seconds.
+RESPONSE_TIMEOUT = 60  # Seconds.
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ async def _call_in_turn(port: int, requests: Iterator[Request]) -> None:
     try:
         for request in requests:
             writer.write(request.encode())
-            async with asyncio.timeout(ANSWER_TIMEOUT):
+            async with asyncio.timeout(RESPONSE_TIMEOUT):
                 head = await reader.readuntil(b"\r\n\r\n")
                 # uvicorn's workers send the body only when the head is acknowledged, which Linux would delay.
                 writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)

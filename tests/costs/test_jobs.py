@@ -137,7 +137,7 @@ def test_a_restore_writes_each_value_once_and_reads_none(work, keys, tmp_path):
 def test_a_snapshot_for_a_new_member_reads_and_sends_each_value_once(work, keys):
     held = HeldSnapshot(APPLIED, new_store(writes(keys, 1, LARGE)).pin(P), 256 << 10, 0)
     work.clear()
-    ask, sent = wire.AskChunk(1, 1, APPLIED.index, APPLIED.epoch, None, 16), 0
+    ask, sent = wire.ChunkRequest(1, 1, APPLIED.index, APPLIED.epoch, None, 16), 0
     while ask is not None:
         chunk, ask = held.chunk_and_rest(ask, 0)
         sent += len(chunk.pairs)

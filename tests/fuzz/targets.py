@@ -145,7 +145,7 @@ def pieces(data: bytes) -> None:
     follower.group._make_machine = Database  # type: ignore[misc]
     follower.does(effects.FetchSnapshot(meta, (1,)))
     asked = follower.network.sent[-1][1]
-    assert isinstance(asked, wire.AskChunk)
+    assert isinstance(asked, wire.ChunkRequest)
     for after, pairs in ((None, msgspec.msgpack.encode([(b"", listed)])), (b"h", data)):
         piece = wire.Chunk(asked.group, asked.pull, after, pairs, google_crc32c.value(pairs), after is not None)
         follower.host.links.received(1, wire.encode(piece))

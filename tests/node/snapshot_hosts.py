@@ -11,18 +11,18 @@ from tests.node.scripted import MEMBERS, Scene, entry
 META = SnapshotMeta(1, 5, 50, MEMBERS)
 
 
-def holding(**upkeep: int) -> Scene:
+def holding(**flush_policy: int) -> Scene:
     """A host that holds a snapshot of five entries, in small pieces."""
-    source = Scene(**{"chunk_bytes": 8, **upkeep})
+    source = Scene(**{"chunk_bytes": 8, **flush_policy})
     source.does(effects.Commit(tuple(entry(index, b"x%d" % index) for index in range(1, 6))), effects.TakeSnapshot(5))
     source.network.sent.clear()
     return source
 
 
-def question(follower: Scene) -> wire.AskChunk:
+def question(follower: Scene) -> wire.ChunkRequest:
     """The follower's latest request."""
     ask = follower.network.sent[-1][1]
-    assert isinstance(ask, wire.AskChunk)
+    assert isinstance(ask, wire.ChunkRequest)
     return ask
 
 
@@ -31,4 +31,4 @@ def asked(follower: Scene, seconds: int) -> list[int]:
     sent = len(follower.network.sent)
     for _ in range(seconds):
         follower.clock.advance(follower.clock.time + SECOND)
-    return [to for to, frame, *_ in follower.network.sent[sent:] if isinstance(frame, wire.AskChunk)]
+    return [to for to, frame, *_ in follower.network.sent[sent:] if isinstance(frame, wire.ChunkRequest)]

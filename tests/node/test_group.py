@@ -249,14 +249,17 @@ def test_a_snapshot_is_pulled_piece_by_piece_and_installed_at_once() -> None:
 @pytest.mark.medium
 def test_the_largest_row_fits_into_a_frame_with_others() -> None:
     scene = Scene()
-    for key, size in ((b"a", scene.host.upkeep.chunk_bytes - 2), (b"b", MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES)):
+    for key, size in (
+        (b"a", scene.host.flush_policy.chunk_bytes - 2),
+        (b"b", MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES),
+    ):
         scene.group.table.put(key, bytes(size))
     scene.group.table.commit()
     held = HeldSnapshot(
-        scene.group.meta, scene.host.store.pin(Descriptor().prefix(1)), scene.host.upkeep.chunk_bytes, 0
+        scene.group.meta, scene.host.store.pin(Descriptor().prefix(1)), scene.host.flush_policy.chunk_bytes, 0
     )
-    frame = wire.encode(held.chunk(wire.AskChunk(1, 1, 0, 0, None), 0))
-    assert MAX_REQUEST_BYTES + scene.host.upkeep.chunk_bytes < len(frame) < wire.MAX_FRAME
+    frame = wire.encode(held.chunk(wire.ChunkRequest(1, 1, 0, 0, None), 0))
+    assert MAX_REQUEST_BYTES + scene.host.flush_policy.chunk_bytes < len(frame) < wire.MAX_FRAME
 
 
 def test_a_crash_before_the_install_leaves_the_old_state() -> None:
@@ -278,7 +281,7 @@ def test_the_next_source_replaces_one_without_the_snapshot() -> None:
     meta = SnapshotMeta(1, 7, 70, MEMBERS)
     follower.does(effects.FetchSnapshot(meta, (1, 3)))
     ask = follower.network.sent[-1][1]
-    assert isinstance(ask, wire.AskChunk)
+    assert isinstance(ask, wire.ChunkRequest)
     follower.host.links.received(2, wire.encode(wire.NoChunk(1, ask.pull)))  # This member was not asked.
     assert len(follower.network.sent) == 1
     follower.host.links.received(1, wire.encode(wire.NoChunk(1, ask.pull)))
@@ -316,7 +319,7 @@ def test_an_unused_snapshot_is_released_and_taken_again_on_request() -> None:
     old = source.happened(events.SnapshotTaken)[0].meta
     source.does(effects.Commit((entry(2, b"y"),)))
     source.clock.advance(200 * SECOND)
-    source.host.links.received(2, wire.encode(wire.AskChunk(1, 9, old.index, old.epoch, None)))
+    source.host.links.received(2, wire.encode(wire.ChunkRequest(1, 9, old.index, old.epoch, None)))
     source.clock.run()
     assert source.network.sent[-1][1] == wire.NoChunk(1, 9)
     assert [event.meta.index for event in source.happened(events.SnapshotTaken)] == [1, 2]
@@ -375,12 +378,12 @@ def test_a_lagging_store_delays_saves_like_a_slow_disk(monkeypatch: pytest.Monke
     scene.clock.advance(SECOND // 2)
     assert scene.network.words() == [(2, "heartbeat")]
     assert scene.happened(events.Saved) == [events.Saved(1)]
-    assert asked == 1 and len(frames(scene, wire.AskChunk)) == 0 and not scene.disk.reading
+    assert asked == 1 and len(frames(scene, wire.ChunkRequest)) == 0 and not scene.disk.reading
 
     monkeypatch.undo()
     scene.clock.advance(SECOND * 3 // 4)
     assert scene.happened(events.Saved) == [events.Saved(1), events.Saved(2)]
-    assert len(frames(scene, wire.AskChunk)) == 1 and len(scene.disk.reading) == 1
+    assert len(frames(scene, wire.ChunkRequest)) == 1 and len(scene.disk.reading) == 1
 
 
 def test_a_compaction_includes_the_latest_changes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -460,8 +463,8 @@ def test_a_replaced_state_is_removed_even_after_a_crash() -> None:
     assert list(follower.store.table(old).scan(b"", None)) == []
 
 
-@pytest.mark.parametrize("frame", [wire.AskChunk(1, 3, 1, 1, None), "chunk"])
-def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | str) -> None:
+@pytest.mark.parametrize("frame", [wire.ChunkRequest(1, 3, 1, 1, None), "chunk"])
+def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.ChunkRequest | str) -> None:
     """The error must not be taken for a connection error, which would be retried forever."""
     source = Scene()
     source.does(effects.Commit((entry(1, b"x"),)), effects.TakeSnapshot(1))
@@ -470,10 +473,10 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
     def broken(*_: object) -> None:
         raise StorageError("IO error: No space left on device")
 
-    if isinstance(frame, wire.AskChunk):
+    if isinstance(frame, wire.ChunkRequest):
         scene = source
         source.group.snapshots._held[-1]._pinned.scan = broken  # type: ignore[method-assign]
-        data = wire.encode(wire.AskChunk(1, 3, meta.index, meta.epoch, None))
+        data = wire.encode(wire.ChunkRequest(1, 3, meta.index, meta.epoch, None))
     else:
         scene = follower = Scene()
         follower.does(effects.FetchSnapshot(meta, (1,)))

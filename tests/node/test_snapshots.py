@@ -103,7 +103,7 @@ def test_an_interrupted_transfer_continues_at_its_position() -> None:
     assert 2 + pull(source, follower) == whole and fetched(follower) == [True]
 
 
-def answers(source: Scene, ask: wire.AskChunk) -> list[wire.Chunk]:
+def answers(source: Scene, ask: wire.ChunkRequest) -> list[wire.Chunk]:
     source.network.sent.clear()
     source.host.links.received(2, wire.encode(ask))
     source.clock.run()
@@ -217,7 +217,7 @@ def test_a_piece_is_bounded_in_bytes_and_in_rows() -> None:
     held = HeldSnapshot(META, store.pin(b"p"), 1 << 30, 0)
     after, sizes = None, []
     while True:
-        piece = held.chunk(wire.AskChunk(1, 1, 5, 1, after), 0)
+        piece = held.chunk(wire.ChunkRequest(1, 1, 5, 1, after), 0)
         pairs = msgspec.msgpack.decode(piece.pairs, type=tuple[tuple[bytes, bytes], ...])
         sizes.append(len(pairs))
         after = pairs[-1][0]
@@ -233,7 +233,7 @@ def test_only_two_unused_snapshots_are_held() -> None:
     for index in range(1, 6):
         snapshots.hold(SnapshotMeta(1, index, 1, MEMBERS), b"")
         if index == 2:
-            answers(source, wire.AskChunk(1, 1, 2, 1, None))
+            answers(source, wire.ChunkRequest(1, 1, 2, 1, None))
     assert [index for index in range(1, 6) if snapshots.held_at(index)] == [2, 4, 5]
     assert snapshots.in_use() == [2]
 
@@ -254,7 +254,7 @@ def certified(monkeypatch: pytest.MonkeyPatch) -> tuple[HeldSnapshot, SnapshotMe
     return HeldSnapshot(meta, store.pin(b"p"), 500, 0, pieces), meta, dict(table.scan(b"", None))
 
 
-def one_piece(held: HeldSnapshot, ask: wire.AskChunk) -> wire.Chunk:
+def one_piece(held: HeldSnapshot, ask: wire.ChunkRequest) -> wire.Chunk:
     return held.chunk(msgspec.structs.replace(ask, pieces=1), 0)
 
 
@@ -301,7 +301,7 @@ def test_a_wrong_piece_is_noticed_and_requested_elsewhere(
     asked: list[tuple[int, bytes | None]] = []
     while not fetched(follower):
         to, ask, _ = follower.network.sent[-1]
-        assert isinstance(ask, wire.AskChunk)
+        assert isinstance(ask, wire.ChunkRequest)
         asked.append((to, ask.after))
         piece = one_piece(held, ask)
         if to == 1 and len(asked) > at:

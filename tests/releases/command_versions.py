@@ -140,7 +140,7 @@ def lines():
     for kind in get_args(sharded_commands.AnyCommand):
         yield f"- sharded command {types.describe(kind)}"
     for number, query in enumerate(remote_steps.QUERIES):
-        answer = types.describe(remote_steps.ANSWER_DECODERS[number].__self__.type, f"the answer to {name_of(query)}")
+        answer = types.describe(remote_steps.RESULT_DECODERS[number].__self__.type, f"the answer to {name_of(query)}")
         yield f"- sharded query {number}: {types.describe(query)} -> {answer}"
     for kind in encoded_structs():
         types.describe(kind)

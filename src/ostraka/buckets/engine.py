@@ -9,7 +9,7 @@ from typing import Any, Final
 from ostraka.buckets import messages
 from ostraka.buckets.background import handoff, hints, polls, repair, tombstones
 from ostraka.buckets.background.handover import adopt_ring, continue_deletions, on_configure, on_data_lost
-from ostraka.buckets.background.upkeep import TreeBuilding, Upkeep
+from ostraka.buckets.background.maintenance import ReplicaMaintenance, TreeBuilding
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.contexts import includes
 from ostraka.buckets.placement import PARTITIONS
@@ -38,12 +38,12 @@ from ostraka.buckets.serving import (
     stand_ins,
     writing,
 )
-from ostraka.buckets.state.open_asks import withdrawal_error
+from ostraka.buckets.state.client_requests import withdrawal_error
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model import events
 from ostraka.model.effects import Effect, Save
 from ostraka.model.events import Event, Message
-from ostraka.model.ids import Count, Dice, Instant, NodeId, SaveToken, Token
+from ostraka.model.ids import Count, Instant, NodeId, Rng, SaveToken, Token
 from ostraka.model.machine import Table
 
 
@@ -56,11 +56,11 @@ class BucketEngine(BucketReplica):
     """
 
     def __init__(
-        self, own_id: NodeId, actor: Actor, dice: Dice, table: Table, records: Sequence[AnyRecord], now: Instant
+        self, own_id: NodeId, actor: Actor, rng: Rng, table: Table, records: Sequence[AnyRecord], now: Instant
     ) -> None:
-        super().__init__(own_id, actor, dice, table, records, now)
+        super().__init__(own_id, actor, rng, table, records, now)
         self._has_failed = False
-        self.tasks.begin(Upkeep(self, writing.clear_row), now)
+        self.tasks.begin(ReplicaMaintenance(self, writing.clear_row), now)
         continue_deletions(self)
 
     # ---- The driver's interface --------------------------------------------------------------------------------------
@@ -97,7 +97,7 @@ class BucketEngine(BucketReplica):
 
     def held_tokens(self) -> Iterable[Token]:
         """See `events.Withdraw`."""
-        return self.asks.held
+        return self.client_requests.held
 
     def status(self) -> BucketStatus:
         return BucketStatus(
@@ -158,15 +158,15 @@ class BucketEngine(BucketReplica):
                 self._on_saved(event.token)
             case Ask():
                 self.peers.set_time(event.wall_clock, self.now)
-                self.asks.add(event)
+                self.client_requests.add(event)
                 reply = partial(self._answer, event.token)
                 if isinstance(event.request, Announce):
                     deletions.announce(self, event.request.bucket, partial(reply, Scanned((), None)))
                 else:
                     coordination.handle(self, event.request, event.wall_clock, reply, token=event.token)
             case events.Withdraw():
-                for token in sorted(event.tokens.intersection(self.asks.held)):
-                    self._answer(token, withdrawal_error(self.asks.held[token]))
+                for token in sorted(event.tokens.intersection(self.client_requests.held)):
+                    self._answer(token, withdrawal_error(self.client_requests.held[token]))
             case Configure():
                 on_configure(self, event)
                 self.configured_at = self.now
@@ -210,7 +210,7 @@ class BucketEngine(BucketReplica):
             else:
                 self.discard(sender, "a request with a newer ring")  # The sender answers the next `Beat` with it.
             return
-        self.tasks.on_answer(getattr(message, "number", 0), sender, message)
+        self.tasks.on_response(getattr(message, "number", 0), sender, message)
 
     def _on_beat(self, sender: NodeId, message: messages.Beat) -> None:
         """Handle a heartbeat, and send the newer ring if the sender lacks it."""
@@ -232,13 +232,13 @@ class BucketEngine(BucketReplica):
     def _fail(self) -> None:
         """Stop until the next start: a failed save can't be repeated safely."""
         self._has_failed = True
-        for token in sorted(self.asks.tokens):
+        for token in sorted(self.client_requests.tokens):
             self._answer(token, OutcomeUnknown("this member's disk failed; the request may have been executed"))
 
     def _answer(self, token: Token, reply: BucketReply | OstrakaError) -> None:
         """Answer a client of this member, once."""
-        if token in self.asks.tokens:
-            self.asks.remove(token)
+        if token in self.client_requests.tokens:
+            self.client_requests.remove(token)
             self.effects.append(Answer(token, reply))
 
     def _is_outside_ring(self) -> bool:

@@ -21,12 +21,12 @@ from ostraka.buckets.expiry import live_cell
 from ostraka.buckets.outbox import Outbox
 from ostraka.buckets.placement import Owners, Placement, partition_of
 from ostraka.buckets.records import AnyRecord
+from ostraka.buckets.state.client_requests import OpenClientRequests
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.comparisons import Handover, OpenComparison, Visit
 from ostraka.buckets.state.data import Data, merged
 from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.kept_hints import Hints
-from ostraka.buckets.state.open_asks import OpenAsks
 from ostraka.buckets.state.peers import Peers
 from ostraka.buckets.state.recent_writes import RecentWrites
 from ostraka.buckets.state.request_ids import RememberedRequests
@@ -35,7 +35,7 @@ from ostraka.buckets.values import Cell, Value, is_deleted, value
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.effects import Discarded, Effect
 from ostraka.model.events import Message
-from ostraka.model.ids import Count, Dice, Instant, NodeId, SaveToken
+from ostraka.model.ids import Count, Instant, NodeId, Rng, SaveToken
 from ostraka.model.machine import Table
 
 
@@ -43,7 +43,7 @@ class BucketReplica:
     """The state of one replica. `engine` adds the entry points for the driver."""
 
     def __init__(
-        self, own_id: NodeId, actor: Actor, rng: Dice, table: Table, records: Sequence[AnyRecord], now: Instant
+        self, own_id: NodeId, actor: Actor, rng: Rng, table: Table, records: Sequence[AnyRecord], now: Instant
     ) -> None:
         """`records`: all durable records in the log, in order.
 
@@ -71,7 +71,7 @@ class BucketReplica:
         self.open_forwards = 0  # Requests of other members that it has not answered yet.
         self.peers: Final = Peers(now)
         self.life: Final = rng.getrandbits(62) + 1
-        self.asks: Final = OpenAsks()
+        self.client_requests: Final = OpenClientRequests()
         self.tasks: Final = Tasks(rng.getrandbits(62))
         self.requests: Final = RememberedRequests(self.data.store, now)
         self.hints: Final = Hints(self.data.store)

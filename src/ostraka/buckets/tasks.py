@@ -29,7 +29,7 @@ class Task:
     number: Count = 0
     due: Instant = 0
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         """Handle an answer. It may be late, duplicated, or of a type that this task does not expect."""
 
     def on_due(self) -> None:
@@ -73,10 +73,10 @@ class Tasks:
     def is_open(self, task: Task) -> bool:
         return task.number in self._open
 
-    def on_answer(self, number: Count, sender: NodeId, message: Message) -> None:
+    def on_response(self, number: Count, sender: NodeId, message: Message) -> None:
         """Pass an answer to its task, unless the task has ended."""
         if (task := self._open.get(number)) is not None:
-            task.on_answer(sender, message)
+            task.on_response(sender, message)
 
     @property
     def deadline(self) -> Instant | None:

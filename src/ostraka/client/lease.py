@@ -36,7 +36,7 @@ RENEWALS_PER_TTL: Final = 3
 """Number of renewals within the time to live of a lease."""
 MIN_RENEWAL_PAUSE: Final = 0.05
 """Minimum time between two renewals, in seconds."""
-LAST_ANSWER_MARGIN: Final = 0.02
+LAST_RESPONSE_MARGIN: Final = 0.02
 """Seconds before the end of a lease at which a renewal gives up, so that the loss has its error as the reason."""
 NOT_RENEWED: Final = "it was not renewed in time"
 REVOKE_TIMEOUT: Final = 2.0
@@ -253,7 +253,7 @@ class AsyncLease:
                 due = max(self._renewed + interval, not_before, *(sent + interval / 2 for sent in renewals.values()))
                 if clock() >= due:
                     # Only an earlier renewal can keep the lease alive for an answer that comes after its present end.
-                    until = float("inf") if renewals else self.lost.expires - LAST_ANSWER_MARGIN
+                    until = float("inf") if renewals else self.lost.expires - LAST_RESPONSE_MARGIN
                     may_bypass = bool(renewals) and self._renewed >= bypassed
                     bypass = None
                     if may_bypass:

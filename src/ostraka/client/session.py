@@ -34,7 +34,7 @@ REQUEST_WINDOW: Final = 128
 LARGE_REPLY_BYTES: Final = 4 << 10  # Larger replies are acknowledged when a shared node's client is closed.
 ACKNOWLEDGE_TIMEOUT: Final = 0.5  # Seconds by which that may delay the closing.
 
-_NO_ANSWER: Final = "no member has answered in time"
+_NO_RESPONSE: Final = "no member has answered in time"
 _BEHIND_OTHERS: Final = "earlier writes of this client have not ended in time"
 
 
@@ -278,7 +278,7 @@ class _PooledSession:
                 if its_deadline <= deadline:
                     await ended.wait()  # It ends in time, so the writes of a burst need no timers.
                 else:
-                    await self._wait(ended.wait, deadline, _NO_ANSWER)
+                    await self._wait(ended.wait, deadline, _NO_RESPONSE)
         return session
 
     async def _wait(self, wait: Callable[[], Awaitable[object]], deadline: float, reason: str) -> None:
@@ -297,7 +297,7 @@ class _PooledSession:
             reply = await self._calls.unary(REGISTER, request, seconds, repeatable=True)
             self.session = ClusterSession(reply.client)
         except OutcomeUnknown as error:
-            raise _not_sent(self._calls, _NO_ANSWER) from error
+            raise _not_sent(self._calls, _NO_RESPONSE) from error
         except NotSupported as error:
             if self._calls.metadata:
                 raise  # The members are not upgraded yet, and the error says so.
@@ -310,7 +310,7 @@ class _PooledSession:
         """Raises NotExecuted if none are left."""
         seconds = deadline - loop_time()
         if seconds <= 0:
-            raise _not_sent(self._calls, _NO_ANSWER)
+            raise _not_sent(self._calls, _NO_RESPONSE)
         return seconds
 
     def write(self, path: str, request: Any, seconds: float) -> Coroutine[Any, Any, Any]:

@@ -22,7 +22,7 @@ from ostraka.transport.resolver import connect_tcp
 from ostraka.transport.unix import connect_unix
 
 POLL_INTERVAL: Final = 0.2  # Seconds.
-MAX_ANSWER_BYTES: Final = 64 << 10
+MAX_RESPONSE_BYTES: Final = 64 << 10
 _END_OF_HEAD: Final = b"\r\n\r\n"
 
 
@@ -43,7 +43,7 @@ async def waiting_findings(client: AsyncClient, consent: Consent | None = None) 
     return [each for each in responses if each is not None]
 
 
-def lasting_wait(client: Client, deadline: float) -> Finding | None:
+def persistent_wait(client: Client, deadline: float) -> Finding | None:
     """The finding of the client's endpoint if it waits for an operator, or still waits at this monotonic time."""
     while found := ask_waiting(client):
         if found[0].outage or time.monotonic() >= deadline:
@@ -74,7 +74,7 @@ async def _request(address: Address, tls: Tls | None, method: str, body: bytes =
         transport = await _connect(address, tls, reader)
         try:
             transport.write(head.encode() + _END_OF_HEAD + body)
-            while not _is_whole(response) and (part := await reader.read(MAX_ANSWER_BYTES - len(response))):
+            while not _is_whole(response) and (part := await reader.read(MAX_RESPONSE_BYTES - len(response))):
                 response += part
         finally:
             transport.abort()

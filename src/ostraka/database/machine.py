@@ -39,7 +39,7 @@ from ostraka.database.features import Feature
 from ostraka.database.results import ResultBudget
 from ostraka.database.sessions import reply_and_user
 from ostraka.database.state import STATE_KEY
-from ostraka.model.machine import Outcome, Query, QueryAnswer, Table
+from ostraka.model.machine import Outcome, Query, QueryResult, Table
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import KEY_BYTES, Entry, Kind, Members, Request, unpack
 
@@ -144,9 +144,9 @@ class Database:
                 context.tracked.put(STATE_KEY, encode(context.state))
             handlers.choose(context)
 
-    def read(self, query: Query[QueryAnswer], table: Table) -> QueryAnswer:
+    def read(self, query: Query[QueryResult], table: Table) -> QueryResult:
         """Answer a query from the applied state: see `queries.answer`."""
-        result: QueryAnswer = queries.answer(self._context_of(table), query)
+        result: QueryResult = queries.answer(self._context_of(table), query)
         return result
 
     def digest(self, table: Table) -> bytes:

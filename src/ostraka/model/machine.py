@@ -10,10 +10,10 @@ import msgspec
 from ostraka.model.ids import Index
 from ostraka.model.requests import Entry
 
-QueryAnswer = TypeVar("QueryAnswer", covariant=True)
+QueryResult = TypeVar("QueryResult", covariant=True)
 
 
-class Query(Generic[QueryAnswer]):
+class Query(Generic[QueryResult]):
     """A read of a machine's applied state. `Query[int]` as a base class says that its answer is an int."""
 
     __slots__ = ()

@@ -32,7 +32,7 @@ from ostraka.buckets.requests import (
     Stopping,
 )
 from ostraka.buckets.ring_changes import completed, drop, exclude, leave
-from ostraka.buckets.state.open_asks import withdrawal_error
+from ostraka.buckets.state.client_requests import withdrawal_error
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     ChangeRing,

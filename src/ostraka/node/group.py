@@ -23,7 +23,7 @@ from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Engine, Status
 from ostraka.model.events import Event
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
-from ostraka.model.machine import Machine, Outcome, Query, QueryAnswer
+from ostraka.model.machine import Machine, Outcome, Query, QueryResult
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
@@ -271,22 +271,22 @@ class Group(Driver):
         token = self.requests.add_operation(done)
         self.add_event(event(token))
 
-    def query(self, query: Query[QueryAnswer]) -> QueryAnswer:
+    def query(self, query: Query[QueryResult]) -> QueryResult:
         """Read the applied state of this node at once. The answer is serializable, and may be stale."""
-        result: QueryAnswer = self.machine.read(query, self.table)
+        result: QueryResult = self.machine.read(query, self.table)
         return result
 
     def supports(self, feature: Feature) -> bool:
         """True if the cluster has a feature, with its engine and its command version. Only the default group knows."""
         return feature.is_on(self.query(ReadStatus()).cluster_version, self.byzantine)
 
-    def max_liars(self, voters: int) -> int:
+    def max_faulty(self, voters: int) -> int:
         """The number of lying members that the engine tolerates among this many voters."""
         return faulty(voters) if self.byzantine else 0
 
     def quorum(self, voters: Collection[NodeId]) -> Quorum:
         """The quorums of these voters. Any two share a member that does not lie."""
-        return at_least((len(voters) + self.max_liars(len(voters))) // 2 + 1, voters)
+        return at_least((len(voters) + self.max_faulty(len(voters))) // 2 + 1, voters)
 
     @property
     def does_leader_work(self) -> bool:

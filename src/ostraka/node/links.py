@@ -36,7 +36,14 @@ LEAVE_CHECK_INTERVAL: Final[Duration] = SECOND // 4
 REMOVAL_GRACE: Final[Duration] = 10 * SECOND
 """Maximum time for which an open link to a removed data node is kept, so that it can finish its clients' calls."""
 
-_FROM_PROVEN_MEMBERS: Final = wire.AskChunk, wire.CheckDisk, wire.DiskChecked, wire.Probe, wire.Report, wire.Witnessed
+_FROM_PROVEN_MEMBERS: Final = (
+    wire.ChunkRequest,
+    wire.CheckDisk,
+    wire.DiskChecked,
+    wire.Probe,
+    wire.Report,
+    wire.RollbackReport,
+)
 
 
 class Links:
@@ -154,16 +161,16 @@ class Links:
             if driver is None or (self._host.suspension and said.group != DEFAULT_GROUP):
                 self._host.metrics.messages_discarded += 1
             elif isinstance(said, wire.ConsensusMessage):
-                if self._rollbacks.witness.admits(sender, said) or self._rollbacks.tolerates(sender):
+                if self._rollbacks.detector.admits(sender, said) or self._rollbacks.tolerates(sender):
                     self._deliver(driver, sender, said)
-            elif isinstance(said, wire.Witnessed):
+            elif isinstance(said, wire.RollbackReport):
                 self._rollbacks.check(sender, said)
             elif isinstance(said, wire.CheckDisk):
                 self.directory.check_disk(sender, said.disk, partial(self._disk_checked, sender, said.group))
             elif type(said) in self.handlers:
                 self.handlers[type(said)](sender, said)
             elif (
-                isinstance(said, wire.AskChunk | wire.Chunk | wire.NoChunk)
+                isinstance(said, wire.ChunkRequest | wire.Chunk | wire.NoChunk)
                 and (group := self._groups.get(said.group)) is not None
             ):
                 group.snapshots.received(sender, said, group.meta)

@@ -50,14 +50,14 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
 """Each query that a work may `Ask`, except `ReadClock`. Its place here is its number."""
 
 
-def _answer_type(query: Any) -> Any:
+def _result_type(query: Any) -> Any:
     """The type in the brackets of a query's base class `Query`."""
     return next(get_args(base)[0] for base in query.__orig_bases__ if get_origin(base) is Query)
 
 
 QUERY_NUMBERS: Final = {query: number for number, query in enumerate(QUERIES)}
 QUERY_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(query).decode for query in QUERIES]
-ANSWER_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(_answer_type(query)).decode for query in QUERIES]
+RESULT_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(_result_type(query)).decode for query in QUERIES]
 
 
 class Action(IntEnum):

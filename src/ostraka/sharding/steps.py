@@ -24,7 +24,7 @@ import msgspec
 
 from ostraka.database.commands import Command
 from ostraka.model.ids import Duration, GroupId, Index
-from ostraka.model.machine import Query, QueryAnswer
+from ostraka.model.machine import Query, QueryResult
 from ostraka.model.requesters import Requester
 from ostraka.sharding.commands import Timestamp, TxnId
 
@@ -172,9 +172,9 @@ def all_of(works: Iterable[Work[Result]]) -> Work[list[Result]]:
     return results
 
 
-def ask(group: GroupId, query: Query[QueryAnswer], is_current: bool = False) -> Work[QueryAnswer]:
+def ask(group: GroupId, query: Query[QueryResult], is_current: bool = False) -> Work[QueryResult]:
     """Query a group. `is_current`: the answer shows all that was committed before."""
     if is_current:
         yield ReadIndex(group)
-    result: QueryAnswer = yield Ask(group, query)
+    result: QueryResult = yield Ask(group, query)
     return result

@@ -17,7 +17,7 @@ from ostraka.consensus.pbft.messages import Certified, Stable
 from ostraka.database.commands import encode
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.model.signing import domain, members_to_sign
-from ostraka.server.process.membership.join_answers import JoinAnswers, JoinInfo
+from ostraka.server.process.membership.join_answers import JoinInfo, JoinResponses
 from ostraka.simulation.workloads.verifying import user_key
 from ostraka.transport.peers.wire import CertifiedRoster, roster_statement
 from ostraka.transport.voters import Voters
@@ -104,14 +104,14 @@ async def test_retired_founders_mislead_no_client_with_a_founding_file(tmp_path)
 
 
 def test_a_new_member_with_a_plain_list_is_told_to_use_the_founding_file():
-    answers, roster = JoinAnswers(FOUNDERS._replace(is_from_bootstrap=False), KEYS[8].public), CertifiedRoster(())
+    answers, roster = JoinResponses(FOUNDERS._replace(is_from_bootstrap=False), KEYS[8].public), CertifiedRoster(())
     for signer in (1, 2, 3, 4):
         signed = replace(roster, signature=KEYS[signer].sign(domain(CLUSTER, 1) + roster_statement(roster)))
         assert "has a founding file" in answers.add(CLUSTER, signed)
 
 
 def test_a_new_member_believes_only_the_certified_voters_beside_its_own_key():
-    answers = JoinAnswers(FOUNDERS, KEYS[8].public)
+    answers = JoinResponses(FOUNDERS, KEYS[8].public)
 
     def answer(signer, changes, cluster=CLUSTER):
         roster = CertifiedRoster((), changes=encode(changes))

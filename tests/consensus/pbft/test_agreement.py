@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.consensus.pbft import execution
 from ostraka.consensus.pbft.certificates import Kind, accusation, digest_of
-from ostraka.consensus.pbft.messages import Accepted, Commit, Entries, Kept, Prepare, Prepared, PrePrepare
+from ostraka.consensus.pbft.messages import Accepted, Commit, EntriesResponse, Kept, Prepare, Prepared, PrePrepare
 from ostraka.model import effects
 from ostraka.model.requests import Batch, Entry, SnapshotMeta
 from ostraka.model.requests import Kind as EntryKind
@@ -97,9 +97,9 @@ def test_a_quorums_commits_decide_for_a_member_that_got_no_proposal() -> None:
     for node in (1, 2, 3):
         lone.receive(node, commit(A, node))
     assert lone.replica.log.slot(1).committed is not None and not lone.all(effects.Commit)
-    lone.receive(2, Entries((B,)))
+    lone.receive(2, EntriesResponse((B,)))
     assert not lone.replica.log.slot(1).entries
-    lone.receive(2, Entries((A,)))
+    lone.receive(2, EntriesResponse((A,)))
     lone.save()
     assert lone.all(effects.Commit)
 

@@ -7,14 +7,14 @@ import pytest
 from ostraka.consensus.pbft.certificates import Kind as Said
 from ostraka.consensus.pbft.certificates import change_request_statement, digest_of, opening_of
 from ostraka.consensus.pbft.checkpoint import weakly_certified
-from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION, Configuration, objection
+from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION, Configuration, rejection_reason
 from ostraka.consensus.pbft.messages import (
     Certified,
     ChangeRequest,
     Checkpoint,
     Committed,
     Decided,
-    Entries,
+    EntriesResponse,
     NewView,
     Prepare,
     PrePrepare,
@@ -76,7 +76,7 @@ def test_views_go_round_among_the_voters_of_their_configuration() -> None:
     ],
 )
 def test_only_valid_configurations_can_follow_the_present_one(wanted: Members, why: Why | None) -> None:
-    assert objection(wanted, FOUR) == why
+    assert rejection_reason(wanted, FOUR) == why
 
 
 def test_one_member_alone_changes_nothing() -> None:
@@ -211,7 +211,7 @@ def test_a_member_that_missed_a_change_votes_before_it_has_a_state() -> None:
     offer = SnapshotOffer((Certified(change, stable(change)),), held=0)
     for node in (2, 3, 4):
         lone.receive(node, commit(entry(1), node))
-    lone.receive(2, Entries((entry(1),)))
+    lone.receive(2, EntriesResponse((entry(1),)))
     lone.save()
     lone.receive(2, offer)
     assert lone.replica.configuration.number == 0 and lone.replica.executed == 1, "it still makes progress by itself"
@@ -256,7 +256,7 @@ def test_a_member_that_is_behind_a_change_helps_to_certify_it() -> None:
     lone.save()
     for node in (1, 3, 4):
         lone.receive(node, commit(entry(4), node))
-    lone.receive(1, Entries((entry(4),)))
+    lone.receive(1, EntriesResponse((entry(4),)))
     lone.save()
     assert not lone.all(Executed) and not lone.all(MembersActive), "f + 1 members have signed it, but no quorum"
     for node in (3, 4):

@@ -33,7 +33,7 @@ OTHERS = [
     m.SnapshotOffer((CERTIFIED,)),
     view_change(4, 2, prepared(ENTRY, 3, 4, (1, 2))),
     m.NewView(4, ((2, view_change(4, 2)),), ((b"d", b"s"),), b"t"),
-    m.Entries((ENTRY,)),
+    m.EntriesResponse((ENTRY,)),
     m.Decided(((ENTRY, m.Committed(3, 7, b"d", ((2, b"s"),))),)),
     m.ChangeRequest(FOUR, 0, b"s"),
     m.HardState(4, False, view_change(4, 2), 2, (CERTIFIED,), CERTIFIED.proof),

@@ -8,8 +8,8 @@ from ostraka.consensus.pbft.certificates import digest_of, no_op
 from ostraka.consensus.pbft.messages import (
     Commit,
     Decided,
-    Entries,
     EntriesRequest,
+    EntriesResponse,
     NewView,
     Prepare,
     PrePrepare,
@@ -127,7 +127,7 @@ def test_missing_entries_with_known_digests_are_requested_and_sent() -> None:
     asked = lone.said(EntriesRequest)
     assert asked.wanted == ((1, digest_of(A)),)
     other.receive(4, asked, EntriesRequest(((9, b"?"),)))
-    assert other.said(Entries).entries == (A,)
+    assert other.said(EntriesResponse).entries == (A,)
 
 
 def test_an_accepted_entry_stays_until_its_checkpoint_is_stable() -> None:
@@ -137,7 +137,7 @@ def test_an_accepted_entry_stays_until_its_checkpoint_is_stable() -> None:
     lone.receive(3, new_view(2, 3, digest_of(no_op(1)), digest_of(B), of=[prepared(B)]))
     assert lone.said(Prepare).digest == digest_of(no_op(1))
     lone.receive(2, EntriesRequest(((1, digest_of(A)),)))
-    assert lone.said(Entries).entries == (A,)
+    assert lone.said(EntriesResponse).entries == (A,)
 
 
 def test_a_member_that_hears_no_quorum_knows_no_leader() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.consensus.pbft.certificates import Kind, digest_of, no_op, opening_of
 from ostraka.consensus.pbft.messages import (
-    Entries,
+    EntriesResponse,
     HardState,
     NewView,
     Prepare,
@@ -186,7 +186,7 @@ def test_an_entry_that_is_proposed_again_is_prepared_once_it_arrives() -> None:
     lone = Lone(own_id=4)
     lone.receive(3, new_view(2, 3, digest_of(A), of=[prepared(A)]))
     assert not lone.sends(Prepare)
-    lone.receive(1, Entries((A,)))
+    lone.receive(1, EntriesResponse((A,)))
     assert lone.said(Prepare).view == 2
 
 

@@ -184,7 +184,7 @@ def test_a_leader_ignores_candidates() -> None:
     assert (replica.role, replica.term) == ("leader", 4)
 
 
-# PreVoteResponse.
+# PreVote.
 
 
 def test_a_pre_vote_changes_nothing() -> None:

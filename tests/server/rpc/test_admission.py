@@ -425,7 +425,7 @@ def test_long_writes_wait_unparsed(world):
     proposed_of(
         world, world.connect("a"), etcd.TxnRequest(success=list(LOCK.success)[1:] * 100 + [LOCK.success[0]]), 30
     )
-    assert [each.rpc.ask is None for each in world.member.gates.waiting.calls].count(False) == 1
+    assert [each.rpc.request is None for each in world.member.gates.waiting.calls].count(False) == 1
 
 
 def test_a_cap_holds_for_a_burst_of_writes(world):

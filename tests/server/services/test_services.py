@@ -278,7 +278,7 @@ def test_a_handler_is_annotated_with_the_request_of_its_method(monkeypatch):
     checked = set()
     for path, handler in registered.items():
         for function in (handler, *getattr(handler, "args", ())):  # A `partial` has the function for the request.
-            if (annotation := getattr(function, "__annotations__", {}).get("ask", "")).startswith("etcd."):
+            if (annotation := getattr(function, "__annotations__", {}).get("request", "")).startswith("etcd."):
                 assert annotation == f"etcd.{METHODS[path].request.__name__}", path
                 checked.add(path)
     assert len(checked) > len(registered) / 2

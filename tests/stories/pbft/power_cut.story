@@ -98,8 +98,8 @@ n4 follower → candidate, term 1000000001
 n2 candidate → leader, term 1000000001
 n1 candidate → follower, term 1000000001
 n4 candidate → follower, term 1000000001
-n1 → n4 Entries(entries=[1000000000.7 "g"])
-n2 → n4 Entries(entries=[1000000000.7 "g"])
+n1 → n4 EntriesResponse(entries=[1000000000.7 "g"])
+n2 → n4 EntriesResponse(entries=[1000000000.7 "g"])
 n2 commits 1000000001.8 noop
 n2 holds snapshot 1000000001.8
 n1 commits 1000000001.8 noop

@@ -12,7 +12,7 @@ import pytest
 
 from ostraka.transport.http2 import PREFACE, ErrorCode, Status
 from ostraka.transport.http2 import frames as f
-from ostraka.transport.http2.connection import CONNECTION_WINDOW, MAX_OVERHEAD_FRAMES, MAX_UNREAD_ANSWERS
+from ostraka.transport.http2.connection import CONNECTION_WINDOW, MAX_OVERHEAD_FRAMES, MAX_UNREAD_REPLIES
 from ostraka.transport.http2.headers import literal
 from ostraka.transport.http2.server import MAX_STREAMS
 from ostraka.transport.http2.stream import MAX_UNSENT_BYTES, STREAM_WINDOW
@@ -357,7 +357,7 @@ def test_a_few_overhead_frames_each_second_are_allowed(client: RawClient) -> Non
 
 def test_unread_answers_are_bounded() -> None:
     client = RawClient()
-    for n in range(MAX_UNREAD_ANSWERS + 1):
+    for n in range(MAX_UNREAD_REPLIES + 1):
         client.server.feed(call(3 + 2 * n) + f.ping(bytes(8), ack=False), 0)
     assert goaway_code(client.hear()) == E.ENHANCE_YOUR_CALM
 

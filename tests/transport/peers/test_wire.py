@@ -7,7 +7,7 @@ import pytest
 
 from ostraka.model.events import Message
 from ostraka.transport.peers import wire
-from ostraka.transport.peers.wire import AskChunk, Chunk, Hello, NoChunk
+from ostraka.transport.peers.wire import Chunk, ChunkRequest, Hello, NoChunk
 
 HELLO = Hello("ostraka", 1, 1, 0xC1, 2, 0xD2, "raft", 0)
 
@@ -25,9 +25,9 @@ class Ping(Message, frozen=True, tag=7):
             wire.encode_message(1, Ping(5), 9, 1, 3, 4, wire.Era(6, 2, 7), 8, (wire.Era(1, 1, 0),)),
             "9c010192070509010304" + "00909306020708" + "9193010100",
         ),
-        (wire.encode(wire.Witnessed(1, 9, 1, 4)), "950801090104"),
-        (wire.encode(AskChunk(1, 3, 40, 2, None)), "98020103" + "2802c001c0"),
-        (wire.encode(AskChunk(1, 3, 40, 2, b"k", 4)), "98020103" + "2802c4016b04c0"),
+        (wire.encode(wire.RollbackReport(1, 9, 1, 4)), "950801090104"),
+        (wire.encode(ChunkRequest(1, 3, 40, 2, None)), "98020103" + "2802c001c0"),
+        (wire.encode(ChunkRequest(1, 3, 40, 2, b"k", 4)), "98020103" + "2802c4016b04c0"),
         (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "99030103c0c4019009c3c2c2"),
         (wire.encode(NoChunk(1, 3)), "9404010300"),
         (wire.encode(wire.Departure(1, True)), "932101c3"),
@@ -41,16 +41,16 @@ def test_the_encoding_of_frames_does_not_change(data: bytes, expected: str) -> N
 
 
 def test_frames_of_snapshots_from_release_0_5_0_name_no_room_and_no_format() -> None:
-    assert wire.decode_frame(bytes.fromhex("970201032802c4016b04")) == AskChunk(1, 3, 40, 2, b"k", 4, room=None)
+    assert wire.decode_frame(bytes.fromhex("970201032802c4016b04")) == ChunkRequest(1, 3, 40, 2, b"k", 4, room=None)
     assert wire.decode_frame(bytes.fromhex("98030103c0c4019009c3c2")) == Chunk(1, 3, None, b"\x90", 9, True)
 
 
 def test_frames_of_snapshots_from_release_0_4_0_are_about_one_piece() -> None:
-    assert wire.decode_frame(bytes.fromhex("960201032802c0")) == AskChunk(1, 3, 40, 2, None, pieces=1)
+    assert wire.decode_frame(bytes.fromhex("960201032802c0")) == ChunkRequest(1, 3, 40, 2, None, pieces=1)
     assert wire.decode_frame(bytes.fromhex("97030103c0c4019009c3")) == Chunk(1, 3, None, b"\x90", 9, True, more=False)
 
 
-@pytest.mark.parametrize("frame", [AskChunk(1, 3, 40, 2, b"k"), Chunk(1, 3, None, b"\x90", 9, True), NoChunk(1, 3)])
+@pytest.mark.parametrize("frame", [ChunkRequest(1, 3, 40, 2, b"k"), Chunk(1, 3, None, b"\x90", 9, True), NoChunk(1, 3)])
 def test_frames_are_decoded_to_the_same_values(frame: wire.AnyFrame) -> None:
     assert wire.decode_frame(wire.encode(frame)) == frame
 

@@ -32,7 +32,7 @@ from ostraka.database import mvcc
 from ostraka.database.cluster.keyspaces import first_revision
 from ostraka.database.commands import Keyspace
 from ostraka.model.ids import GroupId, Index
-from ostraka.model.machine import Machine, Query, QueryAnswer, Table
+from ostraka.model.machine import Machine, Query, QueryResult, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis, pack
 from ostraka.node.sharding.keyspaces import machines
@@ -214,8 +214,8 @@ class SurvivingKeyspace:
                 return pair.mod_revision - 1
         return snapshot.timestamp
 
-    def _ask(self, group: GroupId, query: Query[QueryAnswer]) -> QueryAnswer:
-        result: QueryAnswer = self._machines[group].read(query, self._tables[group])
+    def _ask(self, group: GroupId, query: Query[QueryResult]) -> QueryResult:
+        result: QueryResult = self._machines[group].read(query, self._tables[group])
         return result
 
     def _resolve(self, group: GroupId) -> None:

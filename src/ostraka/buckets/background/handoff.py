@@ -110,12 +110,12 @@ class _Round:
             return HandOff(number, replica.epoch, bucket, self._partition, self._lives.get(owner, 0), rows, seen)
 
         transfer = max([replica.peers.windows[each].time_for(self._size()) for each in self._owners])
-        poll(replica, self._owners, question, self._on_answers, POLL_TIMEOUT + MAX_ROUNDS * transfer)
+        poll(replica, self._owners, question, self._on_responses, POLL_TIMEOUT + MAX_ROUNDS * transfer)
 
     def _size(self) -> int:
         return sum([len(stored_key) + len(value) for stored_key, value in self._batch])
 
-    def _on_answers(self, responses: Answers) -> None:
+    def _on_responses(self, responses: Answers) -> None:
         replica, hints = self._replica, self._replica.durable_hints
         for owner in self._owners:
             if owner not in responses:

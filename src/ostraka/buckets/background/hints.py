@@ -106,7 +106,7 @@ class _Delivery(Task):
                 size += len(value)
         return batch
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Stored) and self._sent:
             self._replica.peers.windows[self._home].answered(_size_of(self._sent), self._replica.now - self._sent_at)
             self._replica.hints.remove(self._sent)

@@ -64,7 +64,7 @@ class _Poll(Task):
         for node in sorted(self._missing):
             replica.send(node, self._question(self.number, node))
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if sender in self._missing and not isinstance(message, NewerRing):
             self._missing.remove(sender)
             self._answers[sender] = message

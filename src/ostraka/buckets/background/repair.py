@@ -157,7 +157,7 @@ class Comparison(OpenComparison):
         self._most_received_bytes = max(self._most_received_bytes, size)
         self._replica.peers.windows[self._peer].answered(self._sent_bytes + size, self._replica.now - self._asked_at)
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if not isinstance(message, Compared) or message.step != self._step or self._bucket not in self._replica.buckets:
             return
         if self._epoch != self._replica.epoch:  # Rows of earlier answers may be dropped. The clocks would count them.

@@ -32,8 +32,8 @@ from ostraka.buckets.serving.fetching import when_fetched
 from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
 from ostraka.buckets.serving.rights import spends
 from ostraka.buckets.serving.stand_ins import StandIn
+from ostraka.buckets.state.client_requests import NO_CLIENT
 from ostraka.buckets.state.data import MAX_ROW_BYTES
-from ostraka.buckets.state.open_asks import NO_CLIENT
 from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.tasks import MAX_TASKS, Task
 from ostraka.buckets.values.types import stored_size
@@ -298,7 +298,7 @@ class _Forwarding(Task):
 
     def _ask(self, node: NodeId) -> None:
         replica, waited = self._replica, self._replica.now - self._began
-        if replica.asks.is_withdrawn(self._token):
+        if replica.client_requests.is_withdrawn(self._token):
             replica.tasks.end(self)
             return
         if isinstance(self._request, Change) and (self._sent or _was_executed(replica, self._request)):
@@ -318,7 +318,7 @@ class _Forwarding(Task):
             replica.tasks.wake(self, replica.now + BEAT_TIMEOUT)
             return
         self._sent += 1
-        replica.asks.note_sent(self._token)
+        replica.client_requests.note_sent(self._token)
         if isinstance(request, Change) and request.may_be_retry:  # The owner may be cut off before it tells anyone.
             request_key = request_key_of(request.bucket, request.key, request.request)
             if not replica.requests.was_retried(request_key):  # A claim would hide that the id is forgotten.
@@ -329,7 +329,7 @@ class _Forwarding(Task):
             pause += 2 * SLOPPY_TIMEOUT  # The coordinator may wait for silent members before and after its write.
         replica.tasks.wake(self, replica.now + max(min(pause, REQUEST_TIMEOUT - waited), ATTEMPT_TIMEOUT))
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Beat) and sender in self._candidates and not self._life:
             self._candidates.remove(sender)
             self._ask(sender)

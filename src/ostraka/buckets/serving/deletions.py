@@ -46,7 +46,7 @@ class _Announcement(Task):
             replica.send(node, AskDeleted(self.number, replica.epoch, self._bucket, (), is_whole_bucket=True))
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Deleted):
             self._missing.discard(sender)
             if not self._missing:

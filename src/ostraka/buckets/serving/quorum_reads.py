@@ -19,7 +19,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Instant, NodeId
 READ_TIMEOUT: Final = 2 * SECOND
 SLOPPY_TIMEOUT: Final = 1 * SECOND
 """The time after which a request with a sloppy quorum goes on without the members that are silent."""
-RACE_INTERVAL: Final = 200 * MILLISECOND
+BROADCAST_INTERVAL: Final = 200 * MILLISECOND
 """A read that asks all owners finds the quickest R. For this time, further reads ask only those."""
 HEDGE_DELAY: Final = 25 * MILLISECOND
 """The time after which such a read asks the other owners, too."""
@@ -80,11 +80,11 @@ class QuorumRead(Task):
 
     def _quickest(self, owners: Owners, reachable: set[NodeId]) -> set[NodeId] | None:
         """The R owners that have just answered first; None: all must be asked."""
-        race = self._replica.peers.quickest.get(owners.everyone)
-        if race is None or self._waits or owners.before:
+        quickest = self._replica.peers.quickest.get(owners.everyone)
+        if quickest is None or self._waits or owners.before:
             return None
-        nodes, time = race
-        is_recent = self._replica.now < time + RACE_INTERVAL
+        nodes, time = quickest
+        is_recent = self._replica.now < time + BROADCAST_INTERVAL
         return nodes if is_recent and len(nodes) == self._count and nodes <= reachable else None
 
     def on_due(self) -> None:
@@ -103,7 +103,7 @@ class QuorumRead(Task):
         self._sent += 1
         replica.tasks.wake(self, min(replica.now + resend_pause(self._sent), self._deadline))
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, NewerRing):
             self._ask()
 

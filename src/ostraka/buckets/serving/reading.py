@@ -45,8 +45,8 @@ class _Reading(QuorumRead):
         digest = digest_of(number, key, self._rows[self._replica.id])
         return Read(self.number, self._replica.epoch, number, key, digest)
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
-        super().on_answer(sender, message)
+    def on_response(self, sender: NodeId, message: Message) -> None:
+        super().on_response(sender, message)
         if not isinstance(message, ReadDone) or self.has_answered(sender):
             return
         self._rows[sender] = self._rows[self._replica.id] if message.same else message.row

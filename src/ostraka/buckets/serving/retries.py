@@ -29,7 +29,7 @@ from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 
-ANSWER_TIMEOUT: Final = 1000 * MILLISECOND
+RESPONSE_TIMEOUT: Final = 1000 * MILLISECOND
 CLAIM_TIMEOUT: Final = 4000 * MILLISECOND  # As for a write: owners that are fast enough for one must get its claim.
 CLAIM_GRACE: Final = 100 * MILLISECOND
 """The maximum wait of a claim for members that its write does not need."""
@@ -100,7 +100,7 @@ class _Inquiry(Task):
         self._check()
 
     def _timeout(self) -> Duration:
-        return ANSWER_TIMEOUT
+        return RESPONSE_TIMEOUT
 
     def _stop_waiting(self) -> None:
         self._conclude(is_certain=False)
@@ -111,7 +111,7 @@ class _Inquiry(Task):
             return tuple(self._replica.ring_members())
         return self._replica.owners(self._bucket, partition_of(self._request.key)).everyone
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, NewerRing):
             self._replica.tasks.wake(self, self._replica.now)
         if not isinstance(message, RequestKnown):

@@ -137,7 +137,7 @@ class _Gathering(Task):
         replica.send(others[0], question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         own, replica = self._own, self._own.replica
         if isinstance(message, RightsGiven):
             self._answered.add(sender)

@@ -57,8 +57,8 @@ class _Scanning(QuorumRead):
         request, epoch = self._request, self._replica.epoch
         return ReadRows(self.number, epoch, request.bucket, request.partition, request.after, request.limit)
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
-        super().on_answer(sender, message)
+    def on_response(self, sender: NodeId, message: Message) -> None:
+        super().on_response(sender, message)
         if isinstance(message, RowsRead) and not self.has_answered(sender):
             self._add(sender, message.whole, message.rows, message.ended)
 

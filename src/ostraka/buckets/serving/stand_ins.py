@@ -33,8 +33,8 @@ from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT, Reply
 from ostraka.buckets.serving.retries import when_new
 from ostraka.buckets.serving.writing import clock_refusal
 from ostraka.buckets.sessions import after_seeing
+from ostraka.buckets.state.client_requests import NO_CLIENT
 from ostraka.buckets.state.data import changed_by, merged, new_row
-from ostraka.buckets.state.open_asks import NO_CLIENT
 from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.values import Cell, Delta, change, value
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
@@ -106,9 +106,9 @@ class StandIn:
             found = replica.value(bucket, self._row)
             replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session(), 0)))
             return
-        if replica.asks.is_withdrawn(self._token):
+        if replica.client_requests.is_withdrawn(self._token):
             return
-        replica.asks.note_sent(self._token)
+        replica.client_requests.note_sent(self._token)
         try:
             dot, delta = self._execute_once(request, has_claim)
         except OstrakaError as error:

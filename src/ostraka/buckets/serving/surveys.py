@@ -64,7 +64,7 @@ class Survey(Task):
             replica.send(owner, Read(self.number, replica.epoch, number, key, digest, is_survey=True))
         replica.tasks.wake(self, min(replica.now + _RESEND_INTERVAL, self._deadline))
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, NewerRing):
             self._replica.tasks.wake(self, self._replica.now)
         if not isinstance(message, ReadDone):

@@ -32,10 +32,10 @@ from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
 from ostraka.buckets.serving.retries import when_new
 from ostraka.buckets.serving.rights import Rights, spends
 from ostraka.buckets.sessions import after_seeing, dependencies
+from ostraka.buckets.state.client_requests import NO_CLIENT
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import changed_by
 from ostraka.buckets.state.formats import StoredDelta
-from ostraka.buckets.state.open_asks import NO_CLIENT
 from ostraka.buckets.state.request_ids import request_key_of
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, is_deleted, value
@@ -97,13 +97,13 @@ def _proceed(
     found: OstrakaError | Dot | None,
 ) -> None:
     """Continue `begin` with the result of `when_new`."""
-    if replica.asks.is_withdrawn(token):
+    if replica.client_requests.is_withdrawn(token):
         return
     again = partial(begin, replica, bucket, request, wall_clock, reply, True, token)
     if isinstance(found, OstrakaError):
         reply(found)
     elif found is not None:
-        replica.asks.note_sent(token)
+        replica.client_requests.note_sent(token)
         row = replica.data.row(bucket.number, request.key)
         origin = Origin(*found, previous=found[1] - 1, request=request.request)
         made = OwnWrite(origin, row or Row(Cell({})), None, dependencies(request.session), needs_row=True)
@@ -197,7 +197,7 @@ def _execute(
     except NotExecuted as error:
         reply(error)
         return
-    replica.asks.note_sent(token)
+    replica.client_requests.note_sent(token)
     _replicate(replica, bucket, request, made, reply)
 
 
@@ -294,7 +294,7 @@ class Writing(Task):
         )
         replica.send(to, write)
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Written):
             if message.home:
                 self._hinted.add(message.home)
@@ -400,11 +400,11 @@ class SloppyWriting(Writing):
         self._asked: Final[set[NodeId]] = set()  # The stand-ins that were asked since the last repetition.
         self._keepers: Final[set[NodeId]] = set()  # The nodes that have the hint on disk.
 
-    def on_answer(self, sender: NodeId, message: Message) -> None:
+    def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Stored):
             self._keepers.add(sender)
             self._check()
-        super().on_answer(sender, message)
+        super().on_response(sender, message)
 
     def on_due(self) -> None:
         replica, deadline = self._replica, self._began + SLOPPY_TIMEOUT

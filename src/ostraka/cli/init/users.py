@@ -26,7 +26,7 @@ from ostraka.database.mirror.actions import CLOSED
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 
 _AUTH: Final = "/etcdserverpb.Auth/"
-ASKING_TIMEOUT: Final = 2.0  # Seconds for the answer of a cluster that is being replaced.
+PROBE_TIMEOUT: Final = 2.0  # Seconds for the answer of a cluster that is being replaced.
 _NOT_UPGRADED: Final = "the cluster refuses revoked keys only when all its nodes are upgraded"
 
 
@@ -199,7 +199,7 @@ def with_revocations(issuer: Issuer, directory: Path, client: Client) -> Issuer:
 def with_revocations_of_its_cluster(issuer: Issuer, admin: Path) -> Issuer:
     """Add the revocations that an older copy of the administrator's folder lacks, if its cluster still runs."""
     try:
-        with Client(config=admin / CLIENT_FILE, timeout=ASKING_TIMEOUT) as client:
+        with Client(config=admin / CLIENT_FILE, timeout=PROBE_TIMEOUT) as client:
             roles = client.call(f"{_AUTH}RoleList", etcd.AuthRoleListRequest()).roles
     except OstrakaError:
         print(f"The cluster of {admin} does not answer, so only the revocations in that folder are taken over.")

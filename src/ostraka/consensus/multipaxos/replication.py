@@ -48,7 +48,7 @@ from ostraka.model.events import LinkDown, LinkUp, RetainedLoaded
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind
 
-MAX_SLOTS_PER_ANSWER: Final = 1000
+MAX_SLOTS_PER_RESPONSE: Final = 1000
 """Maximum number of slots in one answer to Learn."""
 
 
@@ -366,7 +366,7 @@ def on_learn(replica: Replica, sender: NodeId, message: Learn) -> None:
     elif message.first > replica.chosen:
         replica.discard(sender, "a request for slots that are not known as chosen")
     elif message.first >= replica.log.first:
-        values = list(replica.log.values(message.first, min(replica.chosen, message.first + MAX_SLOTS_PER_ANSWER)))
+        values = list(replica.log.values(message.first, min(replica.chosen, message.first + MAX_SLOTS_PER_RESPONSE)))
         teach(replica, sender, values)
     elif replica.retained.has(message.first):
         replica.retained.load(replica.effects, sender, message.first, replica.log.base, transfer.window.size)

@@ -210,8 +210,8 @@ class EntriesRequest(Message, frozen=True, gc=False, tag=10):
     wanted: tuple[tuple[Index, Digest], ...]
 
 
-class Entries(Message, frozen=True, gc=False, tag=11):
-    """The answer to `EntriesRequest`. The receiver ignores entries that it did not request, or whose digest is wrong."""
+class EntriesResponse(Message, frozen=True, gc=False, tag=11):
+    """The receiver ignores entries that it did not request, or whose digest is wrong."""
 
     entries: tuple[Entry, ...]
 
@@ -247,7 +247,7 @@ PbftMessage = (
     | NewView
     | Report
     | EntriesRequest
-    | Entries
+    | EntriesResponse
     | Decided
     | ChangeRequest
 )

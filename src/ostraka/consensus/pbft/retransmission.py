@@ -20,8 +20,8 @@ from ostraka.consensus.pbft.messages import (
     Committed,
     Decided,
     Digest,
-    Entries,
     EntriesRequest,
+    EntriesResponse,
     Kept,
     NewView,
     PrePrepare,
@@ -95,10 +95,10 @@ def on_entries_request(replica: Replica, sender: NodeId, message: EntriesRequest
         if entry is not None:
             found.append(entry)
     if found and (part := to_repeat(replica, replica.reports.transfers[sender].requested, found)):
-        replica.send_now((sender,), Entries(tuple(part)))
+        replica.send_now((sender,), EntriesResponse(tuple(part)))
 
 
-def on_entries(replica: Replica, sender: NodeId, message: Entries) -> None:
+def on_entries_response(replica: Replica, sender: NodeId, message: EntriesResponse) -> None:
     """Save entries whose digests are known. They may come from any member, because the digest proves the content."""
     for entry in message.entries:
         slot, digest = replica.log.get(entry.index), digest_of(entry)

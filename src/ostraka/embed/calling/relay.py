@@ -28,7 +28,7 @@ from ostraka.transport.peers.wire import MAX_FRAME
 
 FIRST_TIMEOUT: Final[Duration] = 200 * MILLISECOND  # For an answer. It doubles with each repetition of the question.
 MAX_SILENCE: Final[Duration] = SECOND  # Without an answer for this time, the active code may not run anywhere.
-MAX_ANSWER_BYTES: Final = MAX_FRAME // 2
+MAX_RESPONSE_BYTES: Final = MAX_FRAME // 2
 RESULTS_LOST: Final = "the call may have been executed, but no member has its result"
 
 
@@ -117,5 +117,5 @@ class Relay:
 
     def _answer(self, question: AskObjects) -> None:
         results = self._own_results(question)
-        encoded = encode(results) if results is not None and results.size() <= MAX_ANSWER_BYTES else b""
+        encoded = encode(results) if results is not None and results.size() <= MAX_RESPONSE_BYTES else b""
         self._propose(AnswerObjects(self._host.identity.member, hash_of(encode(question)), encoded))

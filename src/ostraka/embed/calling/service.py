@@ -53,7 +53,7 @@ class ObjectService:
         if request.call:
             envelope, name, level = self._parse(request)
             key = b"" if is_worker else (PERMISSION_PREFIX + name).encode()
-            rpc.ask = Range(key)  # A denial names this key.
+            rpc.request = Range(key)  # A denial names this key.
             results = (
                 yield from self._write(rpc, envelope, key) if request.client else self._read(rpc, envelope, key, level)
             )

@@ -24,13 +24,13 @@ from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record, Why
 from ostraka.model.engine import Consensus, Engine, Settings, Sign, Status
-from ostraka.model.ids import DEFAULT_GROUP, Dice, Epoch, Index, Instant, NodeId, Token
+from ostraka.model.ids import DEFAULT_GROUP, Epoch, Index, Instant, NodeId, Rng, Token
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Members, Request, SnapshotMeta
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait, Waits
-from ostraka.transport.peers.wire import AskCatalog, CatalogRows, RequestEnded, encode
+from ostraka.transport.peers.wire import CatalogRequest, CatalogRows, RequestEnded, encode
 
 ROLE: Final = "data node"
 QUESTIONS_PER_TIMEOUT: Final = 3  # Questions to the source in an election timeout.
@@ -85,7 +85,7 @@ class CatalogFollower:
         self,
         own_id: NodeId,
         settings: Settings,
-        rng: Dice,
+        rng: Rng,
         sign: Sign,
         records: Sequence[Record],
         applied: SnapshotMeta,
@@ -180,7 +180,7 @@ class CatalogFollower:
 
     def _ask(self, member: NodeId, token: Token = 0, request: Request | None = None) -> None:
         checked = self._checked.get(member, 0) if lineage.present(self.group.table).identity else None
-        frame = AskCatalog(
+        frame = CatalogRequest(
             DEFAULT_GROUP, self._life, self._source_incarnation, self._meta.index, token, request, checked
         )
         self._host.network.send(member, encode(frame))

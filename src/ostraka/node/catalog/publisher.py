@@ -21,7 +21,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.transport.peers.wire import AskCatalog, CatalogRows, RequestEnded, encode
+from ostraka.transport.peers.wire import CatalogRequest, CatalogRows, RequestEnded, encode
 
 MAX_CHANGES = 10_000
 """Maximum number of changes that a member remembers."""
@@ -37,11 +37,11 @@ class CatalogPublisher:
         self._rows: dict[bytes, bytes] = {}
         self._changes: Final[deque[tuple[Index, bytes]]] = deque()  # The keys of all changes after `_oldest`.
         self._oldest: Index = 0
-        self._followers: Final[dict[NodeId, AskCatalog]] = {}  # The last question of each, until it gets a change.
+        self._followers: Final[dict[NodeId, CatalogRequest]] = {}  # The last question of each, until it gets a change.
         self._proposed: Final[dict[tuple[NodeId, int], Token]] = {}  # The last proposal of each life of a data node.
-        host.links.handlers[AskCatalog] = self._asked
+        host.links.handlers[CatalogRequest] = self._asked
 
-    def _asked(self, node: NodeId, request: AskCatalog) -> None:
+    def _asked(self, node: NodeId, request: CatalogRequest) -> None:
         if node not in self._host.links.directory.data_nodes:
             return
         if not self._life:
@@ -57,7 +57,7 @@ class CatalogPublisher:
             self._proposed[node, request.life] = request.token
             self._group.propose(request.request, partial(self._answer, node, request))
 
-    def _answer(self, node: NodeId, request: AskCatalog, reply: bytes | None, error: OstrakaError | None) -> None:
+    def _answer(self, node: NodeId, request: CatalogRequest, reply: bytes | None, error: OstrakaError | None) -> None:
         ended = RequestEnded(request.token, reply if error is None else None, isinstance(error, NotExecuted))
         self._host.attempt(partial(self._send, node, request, ended))
 
@@ -89,7 +89,7 @@ class CatalogPublisher:
             self._oldest = self._changes.popleft()[0]
         return has_changed
 
-    def _send(self, node: NodeId, request: AskCatalog, ended: RequestEnded | None = None) -> None:
+    def _send(self, node: NodeId, request: CatalogRequest, ended: RequestEnded | None = None) -> None:
         self._note_changes()
         group, is_whole = self._group, request.version < self._oldest or request.checked_life not in (None, self._life)
         recent = takewhile(lambda change: change[0] > request.version, reversed(self._changes))

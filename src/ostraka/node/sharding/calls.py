@@ -26,7 +26,7 @@ from ostraka.transport.peers import wire
 
 WINDOW_BYTES: Final = 4 << 20
 """Size of the unanswered calls to a node, or of the unconfirmed answers to it, above which further ones wait."""
-MAX_WAITING_ANSWERS: Final = 100_000
+MAX_WAITING_REPLIES: Final = 100_000
 """Maximum number of answers that wait for one caller. Further ones are lost."""
 REMEMBERED_FRAMES: Final = 256
 """A frame may be dropped if this number of later frames have overtaken it."""
@@ -266,7 +266,7 @@ class _Caller:
         return True
 
     def respond(self, number: int, build: Callable[[], bytes]) -> None:
-        if len(self._waiting) < MAX_WAITING_ANSWERS:
+        if len(self._waiting) < MAX_WAITING_REPLIES:
             self._waiting.append((number, build))
             self._flush_soon()
 

@@ -30,8 +30,8 @@ from ostraka.node.sharding.step_times import StepTimes
 from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadLoad, ReadProgress, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (
-    ANSWER_DECODERS,
     QUERY_NUMBERS,
+    RESULT_DECODERS,
     Action,
     Fate,
     RemoteResult,
@@ -437,7 +437,7 @@ class GroupRoute:
         if step.action is Action.PROPOSE:
             return result.body
         if step.action is Action.ASK:
-            return ANSWER_DECODERS[QUERY_NUMBERS[type(step.subject)]](result.body)
+            return RESULT_DECODERS[QUERY_NUMBERS[type(step.subject)]](result.body)
         if step.action is Action.READ_CLOCK:
             return self._snapshot
         self._had_read_index = True

@@ -48,7 +48,7 @@ class GroupSnapshots:
         self._certified: Final = certified
         self._descriptor = stored_descriptor(host.descriptors, group.id)
         self._held: Final[list[HeldSnapshot]] = []  # The latest one is the last.
-        self._asked: Final[dict[NodeId, wire.AskChunk]] = {}  # The last request of each member.
+        self._asked: Final[dict[NodeId, wire.ChunkRequest]] = {}  # The last request of each member.
         self._pull: SnapshotPull | None = None
         self._pulling: Task | None = None
 
@@ -76,10 +76,12 @@ class GroupSnapshots:
         if self._descriptor.generation:
             self._host.store.drop(self._descriptor.before().prefix(self._group.id))
 
-    def received(self, sender: NodeId, frame: wire.AskChunk | wire.Chunk | wire.NoChunk, meta: SnapshotMeta) -> None:
+    def received(
+        self, sender: NodeId, frame: wire.ChunkRequest | wire.Chunk | wire.NoChunk, meta: SnapshotMeta
+    ) -> None:
         """Handle a frame about a snapshot. `meta` describes the group's applied state."""
         match frame:
-            case wire.AskChunk():
+            case wire.ChunkRequest():
                 if frame.room is not None and frame.room < (needed := self._host.store.live_size(self.prefix)):
                     refusal = wire.NoChunk(frame.group, frame.pull, needed)
                     self._host.network.send(sender, wire.encode(refusal), Channel.BULK)
@@ -102,7 +104,7 @@ class GroupSnapshots:
 
     # Snapshots for other members.
 
-    def _answer(self, sender: NodeId, request: wire.AskChunk) -> Waits[None]:
+    def _answer(self, sender: NodeId, request: wire.ChunkRequest) -> Waits[None]:
         """Send the requested pieces as background work, until their receiver makes another request."""
         host, rest = self._host, request
         while self._asked[sender] is request and host.runs(self._group):

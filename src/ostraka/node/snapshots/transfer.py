@@ -69,11 +69,11 @@ class HeldSnapshot:
         self.used = now  # Time of the last request.
         self._pinned: Final = pinned
 
-    def chunk(self, request: wire.AskChunk, now: Instant) -> wire.Chunk:
+    def chunk(self, request: wire.ChunkRequest, now: Instant) -> wire.Chunk:
         """The piece after the key `ask.after`, with at least one row if there is any."""
         return self.chunk_and_rest(request, now)[0]
 
-    def chunk_and_rest(self, request: wire.AskChunk, now: Instant) -> tuple[wire.Chunk, wire.AskChunk | None]:
+    def chunk_and_rest(self, request: wire.ChunkRequest, now: Instant) -> tuple[wire.Chunk, wire.ChunkRequest | None]:
         """The first piece of a request, and the request for its other pieces."""
         self.used = now
         if request.after is None and self._pieces is not None:
@@ -105,7 +105,7 @@ class SnapshotPull:
         self.meta: Final = wanted.meta
         self.table: Final = table
         self.complete = False
-        self.room: int | None = None  # See `AskChunk.room`.
+        self.room: int | None = None  # See `ChunkRequest.room`.
         self._host: Final = host
         self._group: Final = group
         self._sources: Final = list(wanted.sources)  # The first one is the present source.
@@ -194,7 +194,7 @@ class SnapshotPull:
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
         free_bytes = self.room if self._after is None else None
-        request = wire.AskChunk(
+        request = wire.ChunkRequest(
             self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, free_bytes
         )
         for source in self._sources if everybody else self._sources[:1]:

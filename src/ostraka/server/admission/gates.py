@@ -35,7 +35,7 @@ class Gates:
 
     def choose_window(self, rpc: Rpc) -> WriteWindow:
         """The window for a parsed write: see `slow_groups`. Raises CallRefused if there is no memory for its wait."""
-        group = slow_group_of(rpc, rpc.ask)
+        group = slow_group_of(rpc, rpc.request)
         if not group:
             return self.window
         has_memory = self.large_requests.set_aside(rpc.call)

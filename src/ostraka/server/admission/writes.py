@@ -46,9 +46,9 @@ class _Write(RpcApplicant):
     def slow_group(self) -> GroupId:
         """A slow group that it needs; 0: none. An unparsed write may need any."""
         slow = slow_groups(self.rpc)
-        if slow and self.rpc.ask is not None:
+        if slow and self.rpc.request is not None:
             if self._needed is None:
-                self._needed = needed_groups(self.rpc, self.rpc.ask)
+                self._needed = needed_groups(self.rpc, self.rpc.request)
             slow = slow & self._needed
         return min(slow) if slow else 0
 

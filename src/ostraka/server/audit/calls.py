@@ -88,11 +88,11 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
     A call that only reads has no line, and a batch of signed commands has several.
     """
     path = rpc.tally.path
-    if path == SIGNED_EXECUTE and isinstance(rpc.ask, tuple):
-        return _describe_signed(line, rpc, rpc.ask[0], reply)
+    if path == SIGNED_EXECUTE and isinstance(rpc.request, tuple):
+        return _describe_signed(line, rpc, rpc.request[0], reply)
     if path == SIGNED_CHECKPOINT and reply == b"":  # The caller has got nothing, and must ask again.
         return []
-    request = _request_of(path, rpc.ask)
+    request = _request_of(path, rpc.request)
     if isinstance(request, etcd.LockRequest | etcd.CampaignRequest) and result is not None and result.token:
         return [_describe_waiter(line, result, is_held=reply is not None)]
 
@@ -134,7 +134,7 @@ def _describe_waiter(line: Line, waiter: Any, is_held: bool) -> Line:
 
 
 def _request_of(path: str, request: Any) -> Any:
-    """The message or command in an `Rpc.ask`; None if the call has ended before it was parsed, or is malformed."""
+    """The message or command in an `Rpc.request`; None if the call has ended before it was parsed, or is malformed."""
     if isinstance(request, bytes):
         with suppress(DecodeError):
             return METHODS[path].request.FromString(request)

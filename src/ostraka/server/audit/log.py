@@ -114,9 +114,9 @@ class AuditLog:
         if opened is None:
             return
         rpc, user = opened
-        if type(rpc.ask) is Put and (user or not self._access.enabled):
+        if type(rpc.request) is Put and (user or not self._access.enabled):
             del self._open[call]
-            self._add((self._wall_clock(), (call.head, user, rpc.flow.address), rpc.ask, reply))
+            self._add((self._wall_clock(), (call.head, user, rpc.flow.address), rpc.request, reply))
         else:
             self._end(call, reply, None)
 
@@ -137,7 +137,9 @@ class AuditLog:
         rpc, user = self._open.pop(call)
         result = self._results.pop(call, None)
         try:
-            if not user and self._access.enabled and rpc.ask is not None:  # This node may have learned of a new token.
+            if (
+                not user and self._access.enabled and rpc.request is not None
+            ):  # This node may have learned of a new token.
                 user = self._proven_user(call, error)
             path = rpc.tally.path
             line = self._line_of(call.head, path, LISTED[path], user, rpc.flow.address)

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.api.services import DATA_NODE, METHODS, SICK
+from ostraka.api.services import DATA_NODE, DEGRADED, METHODS
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
@@ -134,7 +134,7 @@ def _trailers_for_client(rpc: Rpc, outcome: Outcome) -> list[tuple[str, str]]:
     """
     trailers, member = outcome.trailers, rpc.member
     if member.id in member.host.health.avoided and rpc.call.path == _MEMBER_LIST:
-        trailers = {**trailers, SICK: "true"}
+        trailers = {**trailers, DEGRADED: "true"}
     return list(trailers.items())
 
 
@@ -236,7 +236,7 @@ class _Relay:
         self.rpc: Final = rpc
         self.upstream: Final = upstream
         upstream.add(self)
-        rpc.ask = request
+        rpc.request = request
         if rpc.member.audit is not None:
             rpc.member.audit.forget(call)
         metadata = {**call.metadata, **dict(added)}.items()

@@ -80,4 +80,6 @@ def _user_of(rpc: Rpc) -> str:
 
 
 def _keys_of(rpc: Rpc) -> str:
-    return shown_keys(named_ranges(rpc.tally.path, rpc.ask), rpc.keyspace.name or getattr(rpc.ask, "bucket", ""))
+    return shown_keys(
+        named_ranges(rpc.tally.path, rpc.request), rpc.keyspace.name or getattr(rpc.request, "bucket", "")
+    )

@@ -99,7 +99,6 @@ class Rpc:
     """A call, with what the router has found out about it."""
 
     __slots__ = (
-        "ask",
         "call",
         "cost",
         "flow",
@@ -110,6 +109,7 @@ class Rpc:
         "level",
         "member",
         "mirror_loaded",
+        "request",
         "sent",
         "size",
         "tally",
@@ -127,7 +127,7 @@ class Rpc:
         self.mirror_loaded = 0  # For a read of a closed mirror: the `MirrorProgress.loaded` that it relies on.
         self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
         self.is_held = False  # See `Committer`.
-        self.ask: Any = None  # The parsed request of a unary call, once its handler has it.
+        self.request: Any = None  # The parsed request of a unary call, once its handler has it.
         self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
         self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
         self.is_long_read = False  # True once it has asked for a seat.
@@ -207,7 +207,7 @@ class Rpc:
         if self.writes:
             self._settle(now)
         self._end(refusal[0], now - self.call.started)
-        self.report_refusal(refusal, self.ask, error)
+        self.report_refusal(refusal, self.request, error)
         refuse(self.call, self.tally, refusal, detail, error)
 
     def report_refusal(self, refusal: Refusal, request: Any, error: str = "") -> None:

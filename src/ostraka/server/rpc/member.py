@@ -10,7 +10,7 @@ from ostraka.api.packing import Packer
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
-from ostraka.model.machine import Query, QueryAnswer
+from ostraka.model.machine import Query, QueryResult
 from ostraka.model.requesters import GONE
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -318,7 +318,7 @@ class Member:
         for keyspace in self.served.all():
             keyspace.end_streams(SERVER_STOPPED)
 
-    def query(self, query: Query[QueryAnswer]) -> QueryAnswer | None:
+    def query(self, query: Query[QueryResult]) -> QueryResult | None:
         """Read the applied state. Return None if it can't be read: then this member stops."""
         if self.group.has_partial_entry:
             return None
@@ -328,7 +328,7 @@ class Member:
             self.host.fail(failure)
             return None
 
-    def read(self, query: Query[QueryAnswer]) -> QueryAnswer:
+    def read(self, query: Query[QueryResult]) -> QueryResult:
         """Read the applied state for a handler. Raises CallRefused if it can't be read."""
         found = self.query(query)
         if found is None:

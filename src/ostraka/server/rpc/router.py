@@ -182,7 +182,7 @@ class Pipeline:
         """Let the log of slow requests name the keys of a call that may never reach its handler."""
         if len(message) <= MAX_EARLY_PARSE_BYTES:
             with suppress(DecodeError, CallRefused):  # `_handle` reports them.
-                rpc.ask = self._parse(message)
+                rpc.request = self._parse(message)
 
     def _wait_for_turn(self, rpc: Rpc, message: bytes) -> Steps[Result]:
         self._parse_early(rpc, message)
@@ -223,7 +223,7 @@ class Pipeline:
                 pauses += 1
                 yield Pause(OPENING_CHECK_INTERVAL)
             elif is_current or refusal[0] == Status.UNIMPLEMENTED:
-                rpc.ask = message  # No handler will parse it, but a denial names its keys.
+                rpc.request = message  # No handler will parse it, but a denial names its keys.
                 is_denied = refusal[0] == Status.PERMISSION_DENIED
                 return ((yield from self._earlier_result(rpc, message)) if is_denied else None) or refusal
             else:
@@ -245,7 +245,7 @@ class Pipeline:
             window = self._member.gates.window
             if may_be_costly and window.expects(rpc) and self._must_wait(window, rpc, message):
                 return
-            rpc.ask = request = self._parse(message) if rpc.ask is None else rpc.ask
+            rpc.request = request = self._parse(message) if rpc.request is None else rpc.request
             self._admit(rpc, request)
             if may_be_costly is None or not self._waits_for_window(rpc, message, may_be_costly(request)):
                 answer(rpc, self._handler(rpc, request))

@@ -3,7 +3,7 @@
 A handler gets a call and its parsed request, and returns the result. One that must wait is a generator. It yields a
 step, and `runner` resumes it with the step's result:
 
-    def leases(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def leases(self, rpc: Rpc, request: Any) -> Steps[Result]:
         yield ReadIndex()
         return pack(self.member.read(ListLeases()))
 

@@ -30,6 +30,6 @@ def send_checkpoint(rpc: Rpc, request: etcd.CheckpointRequest) -> Steps[Result]:
         if held is None:
             return b""
         reply.certified, reply.configuration = encode((held.meta, stable)), len(states) - 1
-    chunk = wire.AskChunk(group.id, 0, held.meta.index, held.meta.epoch, request.after or None)
+    chunk = wire.ChunkRequest(group.id, 0, held.meta.index, held.meta.epoch, request.after or None)
     reply.rows = held.chunk(chunk, rpc.member.host.clock.now()).pairs
     return bytes(reply.SerializeToString())

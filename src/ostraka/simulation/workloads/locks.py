@@ -16,7 +16,7 @@ from typing import Final
 
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Instant, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -28,7 +28,7 @@ from ostraka.simulation.cluster.computer import MILLION
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.translation.locks import if_created_in
 
-ANSWER_TIMEOUT: Final = 300 * MILLISECOND
+RESPONSE_TIMEOUT: Final = 300 * MILLISECOND
 """After this time without an answer, a worker asks another node."""
 
 
@@ -80,10 +80,10 @@ class Locks:
 
     trusts_clocks = True
 
-    def __init__(self, world: Simulation, rng: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
-        self._dice: Final = rng
+        self._rng: Final = rng
         self._workers: Final = 2 + roll(rng, 4)
         self._locks: Final = 1 + roll(rng, 2)
         self._resources: Final = [Resource() for _ in range(self._locks)]
@@ -101,7 +101,7 @@ class Locks:
 
     def begin(self) -> None:
         for worker in range(self._workers)[: self._world.scenario.clients or None]:
-            self._schedule(1 + roll(self._dice, 100), partial(self._request_lease, worker))
+            self._schedule(1 + roll(self._rng, 100), partial(self._request_lease, worker))
 
     @property
     def _fastest(self) -> int:
@@ -145,9 +145,9 @@ class Locks:
         Returns None if its process is down.
         """
         nodes = self._world.nodes
-        if self._dice.getrandbits(1):
+        if self._rng.getrandbits(1):
             nodes = [node for node in nodes if node not in self.served] or nodes
-        node = nodes[roll(self._dice, len(nodes))]
+        node = nodes[roll(self._rng, len(nodes))]
         return node if self._world.members[node].group is not None else None
 
     def _new_request(self, node: NodeId, what: str) -> str:
@@ -197,10 +197,10 @@ class Locks:
         called = self._world.now
         grant = commands.LeaseGrant(lease.id, lease.ttl)
         self._propose(node, grant, f"{lease}: grant", partial(self._was_granted, lease, node, called))
-        self._world.at(self._world.now + ANSWER_TIMEOUT, partial(self._check_granted, lease))
+        self._world.at(self._world.now + RESPONSE_TIMEOUT, partial(self._check_granted, lease))
 
     def _new_lease(self, worker: int) -> WorkerLease:
-        ttl, lock, lazy = 1 + roll(self._dice, 2), roll(self._dice, self._locks), roll(self._dice, 2) == 0
+        ttl, lock, lazy = 1 + roll(self._rng, 2), roll(self._rng, self._locks), roll(self._rng, 2) == 0
         return WorkerLease(worker, len(self._leases) + 1, ttl, lock, lazy)
 
     def _was_granted(self, lease: WorkerLease, node: NodeId, called: Instant, result: object) -> None:
@@ -220,7 +220,7 @@ class Locks:
     def _replace_lease(self, lease: WorkerLease) -> None:
         if not lease.stopped:
             self._stop_using(lease)
-            self._schedule(1 + roll(self._dice, 300), partial(self._request_lease, lease.worker))
+            self._schedule(1 + roll(self._rng, 300), partial(self._request_lease, lease.worker))
 
     def _stop_using(self, lease: WorkerLease) -> None:
         """Send no more requests with this lease. The worker still believes that it holds its lock."""
@@ -247,7 +247,7 @@ class Locks:
         """Check that a lease is renewed only while it exists."""
         if lease.stopped:
             return
-        wait = lease.ttl * (900 if lease.lazy else 100) + roll(self._dice, lease.ttl * (150 if lease.lazy else 200))
+        wait = lease.ttl * (900 if lease.lazy else 100) + roll(self._rng, lease.ttl * (150 if lease.lazy else 200))
         self._schedule(wait, partial(self._keep_alive, lease))
         node = self._pick()
         if node is None:
@@ -293,7 +293,7 @@ class Locks:
                 self._lock_acquired(lease, waiter.token)
             else:
                 self._world.note(f"{lease}: the lock is refused: {result}")
-                self._schedule(1 + roll(self._dice, 50), partial(self._request_lock, lease))
+                self._schedule(1 + roll(self._rng, 50), partial(self._request_lock, lease))
 
         def send() -> None:
             if not lease.stopped and lock_request == lease.lock_requests:
@@ -324,7 +324,7 @@ class Locks:
         world.counts["a lock held"] += 1
         first = self._tokens.setdefault((lease.lock, token), lease)
         assert first is lease, f"{lease} and {first} were both granted token {token}"
-        lease.token, lease.writes = token, 1 + roll(self._dice, 5)
+        lease.token, lease.writes = token, 1 + roll(self._rng, 5)
         for other in self._leases.values():
             if other is not lease and other.token and other.lock == lease.lock:
                 both = self._is_safe(other) and self._is_safe(lease)
@@ -344,12 +344,12 @@ class Locks:
             assert not self._is_safe(lease), f"{lease} is safe, but its token {lease.token} was refused"
         lease.writes -= 1
         if accepted and lease.writes > 0:
-            self._schedule(1 + roll(self._dice, 200), partial(self._write, lease))
-        elif self._dice.getrandbits(1) or lease.stopped:
+            self._schedule(1 + roll(self._rng, 200), partial(self._write, lease))
+        elif self._rng.getrandbits(1) or lease.stopped:
             # The worker still believes that it holds the lock, so nobody may get the lock before the lease expires.
             self._world.counts["a lock holder that stopped"] += 1
             self._replace_lease(lease)
-            self._schedule(roll(self._dice, 3000), partial(self._write_late, lease))
+            self._schedule(roll(self._rng, 3000), partial(self._write_late, lease))
         else:
             self._release(lease)
 

@@ -25,7 +25,7 @@ from ostraka.database.features import Feature
 from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Members, SnapshotMeta
-from ostraka.server.process.membership.join_answers import JoinAnswers, JoinInfo
+from ostraka.server.process.membership.join_answers import JoinInfo, JoinResponses
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED, MemberReplace
 from ostraka.simulation.cluster.keys import is_valid, key_of
 from ostraka.simulation.cluster.member import CLUSTER, peer_url
@@ -162,7 +162,7 @@ class SlowOrganisations(Verifying):
         ):  # The worst plain list: as if the new key had replaced that of a correct member.
             keys = keys - {key_of(world.nodes[0])} | {key_of(SUCCESSOR)}
         trusted = Voters(CLUSTER, 0, keys, self._has_bootstrap_file, _is_valid)
-        answers, believed = JoinAnswers(trusted, key_of(SUCCESSOR)), list[JoinInfo]()
+        answers, believed = JoinResponses(trusted, key_of(SUCCESSOR)), list[JoinInfo]()
 
         def told(roster: wire.Roster | None) -> None:
             if roster is not None and isinstance(joined := answers.add(CLUSTER, roster), JoinInfo):

@@ -14,7 +14,7 @@ from ostraka.checkers.history import Operation, Type
 from ostraka.checkers.linearizability import check
 from ostraka.database import commands
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
-from ostraka.model.ids import MILLISECOND, Dice, Duration, Epoch, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, Duration, Epoch, Instant, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -23,7 +23,7 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 
-ANSWER_TIMEOUTS: Final = (50, 200, 700)
+RESPONSE_TIMEOUTS: Final = (50, 200, 700)
 """Milliseconds after which a client stops waiting for an answer. Each run draws one value for all clients."""
 
 
@@ -106,18 +106,18 @@ class StagedWorkload(Protocol):
 class Registers:
     """The workload of puts and gets. Clients use any node. Implements `Workload`."""
 
-    def __init__(self, world: Simulation, dice: Dice, clients: int, keys: int, size: int, pause: Duration) -> None:
+    def __init__(self, world: Simulation, rng: Rng, clients: int, keys: int, size: int, pause: Duration) -> None:
         self.operations: Final[list[ClientOperation]] = []
         self.executed: Final[dict[bytes, int]] = {}  # The revision of each executed put, by value.
         self.served: Final[dict[NodeId, int]] = {}  # Count of successful answers, by node.
         self._world: Final = world
-        self._dice: Final = dice
-        self._clients: Final = [Client(number, dice.getrandbits(1) == 1) for number in range(1, clients + 1)]
+        self._rng: Final = rng
+        self._clients: Final = [Client(number, rng.getrandbits(1) == 1) for number in range(1, clients + 1)]
         self._keys: Final = keys
         self._size: Final = size  # Maximum size of a value in bytes.
         self._pause: Final = pause
         self._open: Final[dict[NodeId, list[Attempt]]] = defaultdict(list)
-        self._answer_timeout: Final[Duration] = ANSWER_TIMEOUTS[roll(dice, 3)] * MILLISECOND
+        self._answer_timeout: Final[Duration] = RESPONSE_TIMEOUTS[roll(rng, 3)] * MILLISECOND
         self._called = 0  # Count of operations.
         self._over = False
 
@@ -143,7 +143,7 @@ class Registers:
     # Requests.
 
     def _schedule_next(self, client: Client, retry: ClientOperation | None = None) -> None:
-        delay = 1 + roll(self._dice, 2 * self._pause)
+        delay = 1 + roll(self._rng, 2 * self._pause)
         self._world.at(self._world.now + delay, partial(self._start_next, client, retry))
 
     def _start_next(self, client: Client, retry: ClientOperation | None) -> None:
@@ -153,7 +153,7 @@ class Registers:
             self._schedule_next(client)
             return
         nodes = self._world.nodes
-        node = nodes[client.number % len(nodes) if self._dice.getrandbits(1) else roll(self._dice, len(nodes))]
+        node = nodes[client.number % len(nodes) if self._rng.getrandbits(1) else roll(self._rng, len(nodes))]
         if self._world.members[node].group is None:
             self._schedule_next(client, retry)
             return
@@ -176,11 +176,11 @@ class Registers:
         now = self._world.now
         if client.uses_session and not client.session:
             return ClientOperation(client, None, True, None, now)
-        write = self._dice.getrandbits(1) == 1
+        write = self._rng.getrandbits(1) == 1
         value = (
-            (b"%d.%d " % (client.number, len(self.operations))).ljust(roll(self._dice, self._size)) if write else None
+            (b"%d.%d " % (client.number, len(self.operations))).ljust(roll(self._rng, self._size)) if write else None
         )
-        operation = ClientOperation(client, roll(self._dice, self._keys), write, value, now)
+        operation = ClientOperation(client, roll(self._rng, self._keys), write, value, now)
         operation.epoch = self._world.epoch
         if write and client.session:
             client.requests += 1
@@ -192,7 +192,7 @@ class Registers:
         operation, group = attempt.operation, self._world.members[attempt.node].group
         assert group is not None, "called in a turn of its process"
         if operation.key is None:
-            command: commands.Command = commands.RegisterSession(self._dice.getrandbits(32))
+            command: commands.Command = commands.RegisterSession(self._rng.getrandbits(32))
         elif operation.write:
             assert operation.value is not None, "a put has a value"
             command = commands.Put(b"k%d" % operation.key, operation.value)

@@ -47,7 +47,7 @@ MAX_SENT_FRAME_SIZE: Final = 1 << 16
 STREAM_TURN_BYTES: Final = 4 * DEFAULT_FRAME_SIZE
 """Bytes that one stream may send before the next waiting stream has its turn."""
 
-MAX_UNREAD_ANSWERS: Final = 2_000
+MAX_UNREAD_REPLIES: Final = 2_000
 """Maximum number of acknowledgements and RST_STREAM frames that wait until the peer reads them."""
 
 MAX_OVERHEAD_FRAMES: Final = 1_000
@@ -469,8 +469,8 @@ class Connection(FrameReader, Generic[StreamType]):
 
     def _count_answer(self) -> None:
         self._unread_answers += 1
-        if self._unread_answers > MAX_UNREAD_ANSWERS:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"the peer has not read {MAX_UNREAD_ANSWERS} answers")
+        if self._unread_answers > MAX_UNREAD_REPLIES:
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"the peer has not read {MAX_UNREAD_REPLIES} answers")
 
     def _count_overhead(self) -> None:
         """Count an overhead frame. Raises ConnectionFault if there are too many.

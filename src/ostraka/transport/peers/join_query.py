@@ -20,8 +20,8 @@ from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import explain
 from ostraka.transport.urls import endpoint, ip_address
 
-ANSWER_TIMEOUT: Final = 6.0  # Seconds until the answer. The asked member may have to wait for a leader.
-_MAX_ANSWER_BYTES: Final = 1 << 20
+RESPONSE_TIMEOUT: Final = 6.0  # Seconds until the answer. The asked member may have to wait for a leader.
+_MAX_RESPONSE_BYTES: Final = 1 << 20
 
 
 class PeerRefusal(ConnectionRefusedError):
@@ -90,7 +90,7 @@ async def _greeted(
             raise
 
     try:
-        async with asyncio.timeout(ANSWER_TIMEOUT):
+        async with asyncio.timeout(RESPONSE_TIMEOUT):
             host = ip or endpoint(url)[0]
             response, reader, transport = await race_addresses(host, attempt, lambda greeted: greeted[2].abort())
             try:
@@ -117,6 +117,6 @@ def _decode_answer(frame: bytes) -> Hello:
 
 async def _read_frame(reader: asyncio.StreamReader) -> bytes:
     length = int.from_bytes(await reader.readexactly(wire.LENGTH_BYTES), "big")
-    if length > _MAX_ANSWER_BYTES:
+    if length > _MAX_RESPONSE_BYTES:
         raise ConnectionRefusedError("this is not an Ostraka peer port")
     return await reader.readexactly(length)

@@ -175,7 +175,7 @@ class Usage(Frame, frozen=True, gc=False, tag=41):
     shares_room: bool = False  # True if `room` is that of its disk, which all processes of its server use.
 
 
-class AskChunk(Frame, frozen=True, gc=False, tag=2):
+class ChunkRequest(Frame, frozen=True, gc=False, tag=2):
     """A request for the next pieces of a snapshot."""
 
     group: GroupId
@@ -201,11 +201,11 @@ class Chunk(Frame, frozen=True, gc=False, tag=3):
 
 
 class NoChunk(Frame, frozen=True, gc=False, tag=4):
-    """The answer to `AskChunk` if the sender doesn't have this snapshot, or if it would not fit."""
+    """The answer to `ChunkRequest` if the sender doesn't have this snapshot, or if it would not fit."""
 
     group: GroupId
     pull: int
-    needed: int = 0  # The approximate size of the snapshot's files, if it exceeds `AskChunk.room`.
+    needed: int = 0  # The approximate size of the snapshot's files, if it exceeds `ChunkRequest.room`.
 
 
 NEWCOMER: Final = 0xFF
@@ -286,7 +286,7 @@ class Answers(Frame, frozen=True, gc=False, tag=21):
     answers: list[tuple[int, bytes]]  # Each with the number of its call.
 
 
-class AskCatalog(Frame, frozen=True, gc=False, tag=30):
+class CatalogRequest(Frame, frozen=True, gc=False, tag=30):
     """A data node asks a member for the changes of the catalog: see `node.catalog.follower`."""
 
     group: GroupId  # The default group.
@@ -299,7 +299,7 @@ class AskCatalog(Frame, frozen=True, gc=False, tag=30):
 
 
 class RequestEnded(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The outcome of the request or read index of an `AskCatalog`."""
+    """The outcome of the request or read index of an `CatalogRequest`."""
 
     token: Token
     reply: bytes | None  # None: it has failed.
@@ -307,7 +307,7 @@ class RequestEnded(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CatalogRows(Frame, frozen=True, gc=False, tag=31):
-    """The answer to `AskCatalog`."""
+    """The answer to `CatalogRequest`."""
 
     group: GroupId
     life: int  # That of the question.
@@ -351,12 +351,12 @@ AnyFrame = (
     | Answers
     | ReplicaMessage
     | Usage
-    | AskChunk
+    | ChunkRequest
     | Chunk
     | NoChunk
     | CheckDisk
     | DiskChecked
-    | AskCatalog
+    | CatalogRequest
     | CatalogRows
     | Departure
     | Probe

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from ostraka.errors import ConfigurationError, Corruption, Removed, Unavailable, WrongIdentity
-from ostraka.model.ids import SECOND, Dice, NodeId
+from ostraka.model.ids import SECOND, NodeId, Rng
 from ostraka.model.timeouts import extra_election_time
 from ostraka.server.connections.sockets import ALL_ADDRESSES
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership.adoption import has_etcd_data
-from ostraka.server.process.membership.join_answers import JoinAnswers
 from ostraka.server.process.membership.join_answers import JoinInfo as JoinInfo
+from ostraka.server.process.membership.join_answers import JoinResponses
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
@@ -148,7 +148,7 @@ def load_client_credentials(config: ServerConfig) -> Credentials | None:
     return load_credentials(config, config.client_tls, (*listened, *config.advertise_client_urls))
 
 
-def _signed_answers(config: ServerConfig) -> JoinAnswers | None:
+def _signed_answers(config: ServerConfig) -> JoinResponses | None:
     """The counter for a new member's answers; None if nothing is signed. Raises ConfigurationError."""
     if config.node_key is None or config.cluster_keys is None:
         return None
@@ -157,7 +157,7 @@ def _signed_answers(config: ServerConfig) -> JoinAnswers | None:
 
     file = read_key_file(config.cluster_keys)
     trusted = Voters(file.cluster_id if file.is_founding else 0, 0, frozenset(file.members.values()), file.is_founding)
-    return JoinAnswers(trusted, read_node_key(config.node_key).public)
+    return JoinResponses(trusted, read_node_key(config.node_key).public)
 
 
 def bootstrap_file(config: ServerConfig) -> KeyFile | None:
@@ -220,7 +220,7 @@ def read_keys(config: ServerConfig) -> tuple[NodeKey | None, Mapping[NodeId, byt
 def load_or_create_identity(
     config: ServerConfig,
     disk: Disk,
-    rng: Dice,
+    rng: Rng,
     joined: JoinInfo | None,
     keys: Mapping[NodeId, bytes] = MappingProxyType({}),
 ) -> tuple[Identity, Birth]:

@@ -30,7 +30,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     is_founder: bool = False  # True if `members` found the cluster, in place of those that the flags list.
 
 
-class JoinAnswers:
+class JoinResponses:
     """The signed lists of members that a new member has received."""
 
     def __init__(self, trusted: Voters, own_key: bytes) -> None:

@@ -43,7 +43,7 @@ from ostraka.database.mvcc import current_rows, decode_pair
 from ostraka.database.ranges.creation_order import CreationOrder
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.ids import Instant
-from ostraka.model.machine import Outcome, Query, QueryAnswer
+from ostraka.model.machine import Outcome, Query, QueryResult
 from ostraka.model.requesters import GONE, NO_DEADLINE
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
@@ -122,7 +122,7 @@ class LockQueue:
     def release(self, call: ServerCall) -> None:
         self._reserved_bytes -= self._reserved.pop(call, 0)
 
-    def query(self, query: Query[QueryAnswer]) -> QueryAnswer | None:
+    def query(self, query: Query[QueryResult]) -> QueryResult | None:
         """Read the applied state. Return None if it can't be read: then this member stops."""
         try:
             return self.group.query(query)

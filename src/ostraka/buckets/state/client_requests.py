@@ -12,7 +12,7 @@ from ostraka.model.requesters import NOT_SENT
 NO_CLIENT: Final[Token] = -1  # The token of a change that another member has forwarded, or that no client has made.
 
 
-class OpenAsks:
+class OpenClientRequests:
     """A change is *held* until it is written or forwarded. Until then, it can be withdrawn: see `events.Withdraw`."""
 
     def __init__(self) -> None:

@@ -62,8 +62,8 @@ def main() -> None:
             [measure(system, callers, options.seconds) for system in ("PySyncObj", "Ostraka")]
             for _ in range(options.rounds)
         ]
-        rival, ours = map(statistics.median, zip(*rounds, strict=True))
-        print(f"{callers} callers: Ostraka makes {ours / rival:.1f} times as many calls (medians)", flush=True)
+        competitor, ours = map(statistics.median, zip(*rounds, strict=True))
+        print(f"{callers} callers: Ostraka makes {ours / competitor:.1f} times as many calls (medians)", flush=True)
 
 
 def member_flags(cluster: Cluster, node: MemberProcess) -> list[str]:

@@ -52,7 +52,7 @@ MODULES: Final = {
     "ostraka.embed.service": "ostraka.embed.calling.service",
     "ostraka.embed.signals": "ostraka.embed.replica.signals",
     "ostraka.embed.sources": "ostraka.embed.classes.sources",
-    "ostraka.embed.witness": "ostraka.embed.replica.witness",
+    "ostraka.embed.witness": "ostraka.embed.replica.outcome_record",
     "ostraka.simulation.explore": "ostraka.simulation.tools.explore",
     "ostraka.simulation.misfortunes": "ostraka.simulation.faults.faults",
     "ostraka.simulation.own": "ostraka.simulation.workloads.own_machine",
@@ -141,7 +141,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "ostraka.model.effects": {
         "Refilled": "LogRecovered", "Stranded.refilling": "recovering", "Why.REFILLING": "RECOVERING_LOG",
     },
-    "ostraka.model.engine": {"Consensus.refills": "can_recover_log", "Status.refilling": "recovering_log"},
+    "ostraka.model.engine": {
+        "Consensus.refills": "can_recover_log", "Dice": "Rng", "Status.refilling": "recovering_log",
+    },
+    "ostraka.model.ids": {"Dice": "Rng"},
     "ostraka.model.machine": {
         "Machine.count": "update_pieces", "Machine.derive": "rebuild_indexes", "Outcome.moved": "members_changed",
         "View": "TableView",
@@ -151,18 +154,20 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "ostraka.simulation.cluster.world": {
         "BOUND": "RECOVERY_TIMEOUT", "MOSTLY_FOUR": "PBFT_CLUSTER_SIZES", "MOSTLY_THREE": "CLUSTER_SIZES",
         "MOST_EVENTS": "MAX_EVENTS", "World.absence": "max_restart_delay", "World.arrive": "add_node",
-        "World.at_peace": "faults_ended", "World.atlas": "damage_limits", "World.betray": "make_traitor",
+        "World.at_peace": "faults_ended", "World.atlas": "damage_limits", "World.betray": "make_byzantine",
         "World.census": "member_churn", "World.depart": "remove_node", "World.double": "add_twin",
         "World.hand_over": "transfer_leadership", "World.leaves_out": "is_left_out",
         "World.light_fuse": "crash_after_effects", "World.misfortunes": "faults",
         "World.relapses": "crash_again_permille", "World.tell": "deliver", "World.wires": "network",
+        "World.dice": "rng", "World.judge": "oracle", "World.make_traitor": "make_byzantine",
+        "World.traitors": "byzantine_nodes",
     },
     "ostraka.simulation.faults.faults": {
         "APART": "MAX_RELATIVE_DRIFT", "Changes": "MemberChanges", "Doubles": "Duplicates",
         "Fault.befall": "begin_on", "Fault.comes": "occurs", "Fault.only": "selected", "Fault.over": "ended",
         "Fault.strikes": "occurrences", "Forgetting": "ForgottenLeaders", "Handovers": "LeadershipTransfers",
         "MOST_DRIFT": "MAX_DRIFT", "Misfortune": "Fault", "Recurring": "RecurringFault",
-        "RecurringFault.every": "mean_interval", "RecurringFault.strike": "inject",
+        "RecurringFault.every": "mean_interval", "RecurringFault.strike": "inject", "dice_name": "seed_name",
     },
     "ostraka.simulation.tools.small_world": {
         "Left": "Remaining", "Letter": "Envelope", "SmallWorld.letters": "envelopes",
@@ -171,6 +176,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "MARK": "FIRST_BYTE", "Order": "MachineOperation",
         "OwnMachine.wishes": "operations",
     },
+    "ostraka.simulation.workloads.programs": {"Programs.dice": "rng"},
 }  # fmt: skip
 """Present module: its former names, each with its present name. `Class.name` is a method or an attribute."""
 
@@ -196,10 +202,21 @@ PARAMETERS: Final[dict[str, dict[str, dict[str, str]]]] = {
         "Status": {"refilling": "recovering_log"},
     },
     "ostraka.simulation.cluster.world": {
+        "World.add_twin": {"traitor": "byzantine_node"},
         "World.run": {"rough": "fault_duration"},
         "World.transfer_leadership": {"heir": "target"},
     },
-    "ostraka.simulation.workloads.own_machine": {"OwnMachine.execute": {"kept": "encoded_state"}},
+    "ostraka.simulation.faults.faults": {
+        "Fault.__init__": {"dice": "rng"},
+    },
+    "ostraka.simulation.workloads.own_machine": {
+        "OwnMachine.ask": {"dice": "rng"},
+        "OwnMachine.__init__": {"dice": "rng"},
+        "OwnMachine.execute": {"kept": "encoded_state"},
+    },
+    "ostraka.simulation.workloads.programs": {
+        "Programs.__init__": {"dice": "rng"},
+    },
 }
 """Present module: its functions, each with the former and the present names of its parameters.
 

@@ -24,8 +24,8 @@ class World:
     """Clusters with equal ids and names, and with clocks that jump."""
 
     def __init__(self, saver, monkeypatch, seed):
-        self.saver, self.monkeypatch, self.dice = saver, monkeypatch, Random(seed)
-        self.hours = self.dice.sample(range(500), 500)
+        self.saver, self.monkeypatch, self.rng = saver, monkeypatch, Random(seed)
+        self.hours = self.rng.sample(range(500), 500)
         self.past = {Cluster(saver): set()}  # The ancestors of each cluster and backup.
         self.clusters = list(self.past)
         self.owners = {}  # The clusters that may delete a backup: its saver, and later copies of that one's volumes.
@@ -34,15 +34,15 @@ class World:
         return {each.name for each in self.saver.place.glob("*.manifest.json")}
 
     def step(self):
-        cluster = self.dice.choice(self.clusters)
-        self.dice.choices([self.save, self.crash, Cluster.restart, self.found], [10, 2, 2, 2])[0](cluster)
+        cluster = self.rng.choice(self.clusters)
+        self.rng.choices([self.save, self.crash, Cluster.restart, self.found], [10, 2, 2, 2])[0](cluster)
 
     def found(self, source):
-        kind = self.dice.choice(["empty", "restore", "files", "volumes"])
+        kind = self.rng.choice(["empty", "restore", "files", "volumes"])
         if kind == "empty" or not source.series.newest:
             new, past = Cluster(self.saver), set()
         elif kind == "restore":
-            name = self.dice.choice(sorted(self.present()))
+            name = self.rng.choice(sorted(self.present()))
             new, past = Cluster.restored(self.saver, name), {name, *self.past[name]}
         else:
             new, past = source.copy(kind == "volumes"), set(self.past[source])
@@ -50,11 +50,11 @@ class World:
         for owners in self.owners.values():
             if kind == "volumes" and past and source in owners:
                 owners.add(new)
-        self.clusters = [*self.dice.sample(self.clusters, min(self.dice.randrange(3), len(self.clusters))), new]
+        self.clusters = [*self.rng.sample(self.clusters, min(self.rng.randrange(3), len(self.clusters))), new]
 
     def crash(self, cluster):
         """Let a save die at one of its changes of the location."""
-        remaining = iter(range(self.dice.randrange(8)))
+        remaining = iter(range(self.rng.randrange(8)))
 
         def mortal(method):
             def call(*arguments):
@@ -73,7 +73,7 @@ class World:
     def save(self, cluster):
         before = self.present()
         with suppress(Killed):
-            cluster.save(self.hours.pop(), member=self.dice.choice("aab"))
+            cluster.save(self.hours.pop(), member=self.rng.choice("aab"))
             self.check_retention(cluster)
         after = self.present()
         for name in after - before:

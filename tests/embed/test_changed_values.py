@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.embed.classes.definition import Definition
-from ostraka.embed.replica import objects, witness
+from ostraka.embed.replica import objects, outcome_record
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import MILLISECOND
 from tests.embed.banks import source
@@ -177,11 +177,11 @@ def test_a_cluster_repeats_no_unverified_call_with_another_agreed_value(program,
 def test_checksums_take_a_bounded_share_of_the_time(tmp_path, monkeypatch):
     costs = []
     clock = SimpleNamespace(monotonic=lambda: 100 + call / 100, thread_time=lambda: sum(costs))
-    monkeypatch.setattr(witness, "time", clock)
-    own = witness.Witness(tmp_path / "calls", [], "", "")
+    monkeypatch.setattr(outcome_record, "time", clock)
+    own = outcome_record.OutcomeRecord(tmp_path / "calls", [], "", "")
     for call in range(1000):
         own.note_state(call.to_bytes(8), lambda: costs.append(0.01))
-    assert sum(costs) == pytest.approx(witness.CHECKSUM_BURST + 10 * witness.CHECKSUM_SHARE, abs=0.02)
+    assert sum(costs) == pytest.approx(outcome_record.CHECKSUM_BURST + 10 * outcome_record.CHECKSUM_SHARE, abs=0.02)
 
 
 def test_an_object_that_can_not_be_stored_starts_on_another_pod_after_a_crash(started, program):

@@ -29,11 +29,11 @@ def test_rolling_deploys_under_load_and_faults(seed, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 300)
     monkeypatch.setattr(checkpointer, "MAX_PASSIVE_BYTES", 3000)
     service = Service(seed, 5 if seed % 5 == 4 else 3, (Crashes, Partitions), ("raft", "multipaxos")[seed % 2])
-    dice = service.dice("deploys")
+    rng = service.rng("deploys")
     service.workload.run(40 * MILLISECOND)
-    for edit in (*dice.sample(list(EDITS), 2), ""):
-        for node in dice.sample(service.nodes, len(service.nodes)):
-            service.deploy(edit, node, crashes=dice.random() < 0.5)
+    for edit in (*rng.sample(list(EDITS), 2), ""):
+        for node in rng.sample(service.nodes, len(service.nodes)):
+            service.deploy(edit, node, crashes=rng.random() < 0.5)
             service.wait_for_calls()
     service.check()
 
@@ -347,7 +347,7 @@ def test_calls_wait_while_they_need_a_member_that_has_announced_its_stop():
     call = service.send(2, "pay", 10)
     service.run_for(deploys.DRAIN_TIME)
     assert not call.done()
-    assert "a member has stopped" in service.queues[2].deploys.obstacle()
+    assert "a member has stopped" in service.queues[2].deploys.blocker()
     service.roll("", 1)
     assert service.run_until(call.done, SECOND) and call.result() == 10
     service.check()

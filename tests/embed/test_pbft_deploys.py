@@ -34,11 +34,11 @@ seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 1000)
     service = pbft(seed, nodes=7 if seed % 7 == 1 else 4, faults=(Crashes, Partitions) if seed % 3 == 0 else ())
-    dice = service.dice("deploys")
+    rng = service.rng("deploys")
     service.workload.run(80 * MILLISECOND)
     for edit in (list(EDITS)[seed % len(EDITS)], ""):
-        for node in dice.sample(service.nodes, len(service.nodes)):
-            service.roll(edit, node, crashes=dice.random() < 0.5)
+        for node in rng.sample(service.nodes, len(service.nodes)):
+            service.roll(edit, node, crashes=rng.random() < 0.5)
         service.wait_until_all_execute()
     service.check()
 

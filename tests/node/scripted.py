@@ -240,7 +240,7 @@ class Scene:
         members: Members = MEMBERS,
         can_recover_log: bool = True,
         largest_row: int = 0,
-        **upkeep: int,
+        **flush_policy: int,
     ) -> None:
         self.clock = ManualClock()
         self.disk = disk or ManualDisk()
@@ -256,9 +256,9 @@ class Scene:
             disk=self.disk,
             store=self.store,
             network=self.network,
-            dice=random.Random(1),
+            rng=random.Random(1),
             addresses={member: f"http://{member}" for member in members.voters},
-            upkeep=FlushPolicy(**upkeep),
+            flush_policy=FlushPolicy(**flush_policy),
             largest_row=largest_row,
             say=self.said.append,
             on_failure=self.failures.append,
@@ -268,7 +268,7 @@ class Scene:
         self.host.start()
         self.clock.run()
 
-    def _restore(self, own_id, settings, dice, sign, records, applied, now, damaged):  # type: ignore[no-untyped-def]
+    def _restore(self, own_id, settings, rng, sign, records, applied, now, damaged):  # type: ignore[no-untyped-def]
         self.engine.settings = settings
         self.engine.records = records
         self.engine.applied_at_start = applied.index

@@ -239,17 +239,17 @@ def test_a_second_process_is_a_clone_only_if_the_first_one_answers(monkeypatch):
     gate, first = site.nodes[1].host.network.gate, site.nodes[4].host.network.gate.greeting()
     disk = site.nodes[4].host.identity.disk
     for _ in range(2):  # At the first probe, the linked process begins to call its own URL.
-        assert gate.objection(4, disk, replace(first, life=2, age=0)) is Rejection.PROBING
+        assert gate.rejection(4, disk, replace(first, life=2, age=0)) is Rejection.PROBING
         site.wait(0.5)
     older = replace(first, life=2, age=first.age + 9 * SECOND, is_at_url=True)
-    assert not gate.objection(4, disk, older)
+    assert not gate.rejection(4, disk, older)
     for loser in (replace(older, is_at_url=False), replace(older, age=SECOND)):
-        assert gate.objection(4, disk, loser) is Rejection.CLONE
+        assert gate.rejection(4, disk, loser) is Rejection.CLONE
     assert "a clone of n4" in site.problems(1)
     site.machines[4].pause()  # As after a power cut, its connections stay open.
-    assert gate.objection(4, disk, replace(first, life=3, age=0)) is Rejection.PROBING
+    assert gate.rejection(4, disk, replace(first, life=3, age=0)) is Rejection.PROBING
     site.wait(3)
-    assert not gate.objection(4, disk, replace(first, life=3, age=3 * SECOND)) and not site.problems(1)
+    assert not gate.rejection(4, disk, replace(first, life=3, age=3 * SECOND)) and not site.problems(1)
 
 
 def test_a_clone_with_changes_of_its_own_is_stopped_and_suspends_nothing():
@@ -257,7 +257,7 @@ def test_a_clone_with_changes_of_its_own_is_stopped_and_suspends_nothing():
     site = Site()
     gate, first = site.nodes[4].host.network.gate, site.nodes[1].host.network.gate.greeting()
     clone = replace(first, life=2, age=0, is_at_url=False, lineage=replace(first.lineage, hash=1))
-    for objection in (Rejection.PROBING, Rejection.PROBING, Rejection.CLONE):
-        assert gate.objection(1, site.nodes[1].host.identity.disk, clone) is objection
+    for rejection in (Rejection.PROBING, Rejection.PROBING, Rejection.CLONE):
+        assert gate.rejection(1, site.nodes[1].host.identity.disk, clone) is rejection
         site.wait(0.5)
     assert not site.nodes[4].host.suspension

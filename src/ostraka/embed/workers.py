@@ -160,7 +160,7 @@ class Worker:
                     if not self._has_yielded:
                         await self._try_member()
                 except Exception as error:  # noqa: BLE001 - a start runs the user's classes.
-                    self._remote.obstacle = f"this worker can't start the member: {error}"
+                    self._remote.blocker = f"this worker can't start the member: {error}"
                     if str(error) != reported:
                         reported = str(error)
                         log.error("this worker can't take over the member, and will try again: %s", error)

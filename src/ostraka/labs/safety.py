@@ -114,25 +114,27 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
     cluster.connect_only(third, *rest)
     cluster.crash(first)
     cluster.until(lambda: cluster.leader() in (third, *rest))
-    rival = cluster.leader()
+    contender = cluster.leader()
     cluster.connect_only()
-    cluster.until(lambda: cluster.replica(rival).saved == cluster.replica(rival).log.last.index)
+    cluster.until(lambda: cluster.replica(contender).saved == cluster.replica(contender).log.last.index)
     yield cluster.explain(
-        f"n{first} crashes, and the other three members elect n{rival}. Each leader begins its term with an empty "
-        f"entry, the no-op. n{rival} is disconnected before another member gets this entry.",
-        look_at=f"the logs of n{second} and n{rival}: at the same index they have different entries.",
+        f"n{first} crashes, and the other three members elect n{contender}. Each leader begins its term with an empty "
+        f"entry, the no-op. n{contender} is disconnected before another member gets this entry.",
+        look_at=f"the logs of n{second} and n{contender}: at the same index they have different entries.",
         function=election.become_leader,
         paper="Raft §5.4.2, Figure 8 (b)",
-        node=rival,
+        node=contender,
         messages=["Vote", "Append"],
     )
-    yield from _count_copies(cluster, (first, second, next(each for each in (third, *rest) if each != rival)), rival)
+    yield from _count_copies(
+        cluster, (first, second, next(each for each in (third, *rest) if each != contender)), contender
+    )
 
 
-def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], rival: NodeId) -> Iterator[Step]:
+def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], contender: NodeId) -> Iterator[Step]:
     """Steps (c) and (d) of Figure 8: an old entry spreads to a majority, and its rival replaces it."""
     first, second, third = three
-    cluster.crash(rival)
+    cluster.crash(contender)
     cluster.restart(first)
     cluster.connect_only(*three)
     cluster.until(lambda: cluster.leader() in three and cluster.position(third, "y=b"))
@@ -157,18 +159,18 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], rival: N
     )
     cluster.connect_only()
     cluster.crash(leader)
-    cluster.restart(rival)
+    cluster.restart(contender)
     cluster.connect_only(*[node for node in cluster.nodes if node not in (first, second)])
-    cluster.until(lambda: cluster.leader() == rival and not cluster.position(third, "y=b"))
+    cluster.until(lambda: cluster.leader() == contender and not cluster.position(third, "y=b"))
     yield cluster.explain(
-        f"n{leader} crashes, and n{rival} restarts. Its last entry has a later term than y=b, so it wins the election, "
+        f"n{leader} crashes, and n{contender} restarts. Its last entry has a later term than y=b, so it wins the election, "
         f"and replaces y=b on n{third}. So an entry of an earlier term can be lost although a majority had it. An "
         "entry of the leader's own term can't: when it is on a majority, no member without it can win an election. "
         "Then all entries before it are committed, too.",
         look_at=f"the log of n{third}: y=b is gone.",
         function=replication.append_missing,
         paper="Raft §5.4.2, Figure 8 (d)",
-        node=rival,
+        node=contender,
         messages=["Vote", "Append"],
     )
 

@@ -71,7 +71,7 @@ class Flusher:
 
     def flush_if_due(self, now: Instant) -> None:
         """Flush if the applied changes have reached a limit of the policy."""
-        drivers, policy = self._host.drivers.values(), self._host.upkeep
+        drivers, policy = self._host.drivers.values(), self._host.flush_policy
         unflushed = sum(driver.unflushed_bytes for driver in drivers)
         behind = any(driver.flushed < driver.applied for driver in drivers)
         work = sum(driver.unflushed_time for driver in drivers)
@@ -85,7 +85,7 @@ class Flusher:
 
     def flush_soon(self) -> None:
         """Let the next round of maintenance flush the tables."""
-        self._flushed_at = self._host.clock.now() - self._host.upkeep.flush_interval
+        self._flushed_at = self._host.clock.now() - self._host.flush_policy.flush_interval
 
     def compact(self, done: Compacted) -> None:
         """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""

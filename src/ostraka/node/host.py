@@ -8,7 +8,7 @@ from typing import Final
 from ostraka.errors import MissingEntries, StorageError
 from ostraka.model import events
 from ostraka.model.engine import Consensus, Engine, Settings
-from ostraka.model.ids import DEFAULT_GROUP, Dice, GroupId, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId, Rng
 from ostraka.model.machine import Machine, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Members, SnapshotMeta
@@ -49,10 +49,10 @@ class Host(HostCore):
         disk: Disk,
         store: Store,
         network: Network,
-        dice: Dice,
+        rng: Rng,
         addresses: Mapping[NodeId, str],
         metrics: NodeMetrics | None = None,
-        upkeep: FlushPolicy | None = None,
+        flush_policy: FlushPolicy | None = None,
         signer: Signer | None = None,
         largest_row: int = 0,
         call_last: Callable[[Callable[[], None]], object] | None = None,
@@ -67,8 +67,10 @@ class Host(HostCore):
 
         Raises Corruption for a log that the others can't repair, NewerFormat, WrongIdentity, OSError.
         """
-        metrics, upkeep = metrics or NodeMetrics(), upkeep or FlushPolicy()
-        super().__init__(clock, disk, store, network, dice, addresses, metrics, upkeep, largest_row, say, on_failure)
+        metrics, flush_policy = metrics or NodeMetrics(), flush_policy or FlushPolicy()
+        super().__init__(
+            clock, disk, store, network, rng, addresses, metrics, flush_policy, largest_row, say, on_failure
+        )
         self.groups: Final[dict[GroupId, Group]] = {}
         self.signer: Final[Signer] = signer or NoSigner()
         self.read_memory: Final = ReadMemory()
@@ -104,7 +106,7 @@ class Host(HostCore):
 
         def restore(applied: SnapshotMeta) -> Engine:
             now, member, damaged = self.clock.now(), group.ids.own, damage != ""
-            return consensus.restore(member, settings, self.dice, signer.sign, records, applied, now, damaged)
+            return consensus.restore(member, settings, self.rng, signer.sign, records, applied, now, damaged)
 
         signer = GroupSigner(self.signer, self.identity.cluster, group_id)
         group = Group(
@@ -177,7 +179,7 @@ class Host(HostCore):
         self.links.connect()
         for driver in self.drivers.values():
             self.turns.schedule(driver)
-        Task(self, self._maintain, every=self.upkeep.check_interval).start(self.upkeep.check_interval)
+        Task(self, self._maintain, every=self.flush_policy.check_interval).start(self.flush_policy.check_interval)
 
     def _follow_members(self) -> None:
         self.links.connect()

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ostraka.errors import StorageError
-from ostraka.model.ids import Dice, GroupId, NodeId
+from ostraka.model.ids import GroupId, NodeId, Rng
 from ostraka.node.clock import Clock
 from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
@@ -42,7 +42,7 @@ class HostCore:
         disk: Disk,
         store: Store,
         network: Network,
-        rng: Dice,
+        rng: Rng,
         addresses: Mapping[NodeId, str],
         metrics: NodeMetrics,
         flush_policy: FlushPolicy,

@@ -100,7 +100,7 @@ class QueueWorker(AsyncQueuedKey):
         self._search = ItemSearch(self._calls, keys, skipped)  # The last search that has found no item.
         self._takes_to_announce = 0
         self._ranges: list[tuple[bytes, bytes]] = []  # These takes look for items here.
-        self._rivals = 0  # The other workers that were taking an item at the last announcement.
+        self._contenders = 0  # The other workers that were taking an item at the last announcement.
         self._returning: asyncio.Task[None] | None = None
         self._taking: Final = asyncio.Lock()  # Held while one caller takes an item: see `_reserve`.
 
@@ -183,7 +183,7 @@ class QueueWorker(AsyncQueuedKey):
 
     async def _first_range(self, prefix: bytes) -> tuple[bytes, bytes]:
         """A range with enough items for the next takes. A transaction counts all keys of a range, despite a limit."""
-        start, end, limit = prefix + b"0", prefix + b":", ANNOUNCED_TAKES * (self._rivals + SPARE_CANDIDATES)
+        start, end, limit = prefix + b"0", prefix + b":", ANNOUNCED_TAKES * (self._contenders + SPARE_CANDIDATES)
         found = await read_uncounted(self._calls, Get(start, end, limit=limit, keys_only=True))
         return start, found.kvs[-1].key if found.more else end
 
@@ -196,14 +196,14 @@ class QueueWorker(AsyncQueuedKey):
         An announcement is only a hint. That of a dead worker hides the first item, until a take without one finds it.
         """
         keys, lease = self._keys, self._own_lease.id
-        own, limit = keys.taking + b"%x" % lease, self._rivals + SPARE_CANDIDATES
+        own, limit = keys.taking + b"%x" % lease, self._contenders + SPARE_CANDIDATES
         firsts = [Get(start, end, limit=limit, keys_only=True) for start, end in self._ranges]
         found = await self._commit(Txn().then(*firsts, Get(prefix=keys.taking, keys_only=True), Put(own, b"", lease)))
         delayed, ready, announced = ([pair.key for pair in _range(found, index).kvs] for index in range(3))
-        self._rivals = sum(key != own and is_key_of(keys.taking, key) for key in announced)
+        self._contenders = sum(key != own and is_key_of(keys.taking, key) for key in announced)
         items = sorted((key for key in delayed + ready if keys.is_due(key) and key not in self._skipped), key=name_of)
-        if self._rivals < min(len(items), limit):
-            for pair in (await self._read(Get(items[self._rivals]))).kvs:
+        if self._contenders < min(len(items), limit):
+            for pair in (await self._read(Get(items[self._contenders]))).kvs:
                 return await self._take(pair, Delete(own))
         await self._commit(Txn().then(Delete(own)))
         return None

@@ -188,8 +188,8 @@ class Run:
         """The record for the next attempt. If this program must leave the run alone, the record gets the reason."""
         progress = self.progress
         try:
-            if obstacle := self._blocker(progress):
-                raise ConfigurationError(f"{self.stored.key} {obstacle}")
+            if blocker := self._blocker(progress):
+                raise ConfigurationError(f"{self.stored.key} {blocker}")
             completed = self.values.completed(progress)
         except ConfigurationError as error:
             if not progress.is_waiting and not seconds_until(progress.wake_at):

@@ -103,25 +103,25 @@ def let_two_candidates_compete(
     if not winner:
         return False
     cluster.delay(winner)
-    rival = cluster.await_role("candidate", cluster.others(winner), FIRST_ELECTION)
-    if not rival:
+    contender = cluster.await_role("candidate", cluster.others(winner), FIRST_ELECTION)
+    if not contender:
         return False
-    (voter,) = cluster.others(winner, rival)
-    cluster.delay(rival)
+    (voter,) = cluster.others(winner, contender)
+    cluster.delay(contender)
     cluster.connect((winner, voter))
     cluster.release(winner, voter)
     cluster.await_role("leader", [winner], ROUND_TRIPS)
 
     # No entry of the winner has arrived yet. With one, a member would refuse the rival because of its log.
     asked = winner if restart == "winner" else voter
-    cluster.connect((rival, asked))
+    cluster.connect((contender, asked))
     if restart != "nobody":
         cluster.restart(asked)
     cluster.delay()
-    cluster.release(rival, asked)
-    cluster.await_role("leader", [rival], ROUND_TRIPS)
+    cluster.release(contender, asked)
+    cluster.await_role("leader", [contender], ROUND_TRIPS)
 
-    for leader in (winner, rival):
+    for leader in (winner, contender):
         cluster.connect((leader, voter))
         cluster.write(leader)
         cluster.run(ROUND_TRIPS)

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.services import SICK
-from ostraka.client.connections.races import MEMBER_LIST
+from ostraka.api.services import DEGRADED
+from ostraka.client.connections.outliers import MEMBER_LIST
 from ostraka.transport.http2.errors import Status
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import until, virtual_cluster
@@ -20,7 +20,7 @@ MAX_DELAY = 5  # Virtual seconds. The silent connection is closed only after ten
 def is_in_quarantine(node):
     connection = Connection(node)
     outcomes = connection.call(MEMBER_LIST, etcd.MemberListRequest())
-    return SICK in connection.until(lambda: outcomes)[0].trailers
+    return DEGRADED in connection.until(lambda: outcomes)[0].trailers
 
 
 def put_in_quarantine(node):

@@ -114,15 +114,15 @@ def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
         calls.append(path.rpartition("/")[2])
         return unary(self, path, *args, **options)
 
-    def append(t, rivals):
+    def append(t, contenders):
         value = t.get("k").value
-        if rivals:
-            own.put("k", value + rivals.pop())
+        if contenders:
+            own.put("k", value + contenders.pop())
         t.put("k", value + b".")
 
-    def calls_with(*rivals):
+    def calls_with(*contenders):
         calls.clear()
-        own.transactional(append)(list(rivals))
+        own.transactional(append)(list(contenders))
         return " ".join(each for each in calls if each not in ("Put", "Register"))
 
     if is_sharded:

@@ -182,11 +182,11 @@ def test_repeated_puts_share_leases_that_never_end_early(client, monkeypatch, ji
         client.transactional(put)(key, ttl) if in_transaction else put(client, key, ttl)
         return client.get(key).lease
 
-    now, ends, dice = 0.0, {}, random.Random(1)
+    now, ends, rng = 0.0, {}, random.Random(1)
     monkeypatch.setattr(lease, "clock", lambda: now)
     for _ in range(100):
         now += 0.1
-        ttl = DAY + dice.randint(0, jitter)
+        ttl = DAY + rng.randint(0, jitter)
         if (used := lease_after_put("k", ttl)) not in ends:
             granted = client.call("/etcdserverpb.Lease/LeaseTimeToLive", etcd.LeaseTimeToLiveRequest(ID=used))
             ends[used] = now + granted.grantedTTL

@@ -189,14 +189,14 @@ def test_version_14_deletes_the_addresses_that_one_member_has_piled_up(before, a
 
 @pytest.mark.medium
 def test_no_commands_of_one_member_make_the_state_grow_for_ever(four):
-    dice, sizes = Random(1), []
+    rng, sizes = Random(1), []
     for _ in range(3):
         for _ in range(2 * MAX_STATEMENTS):
-            urls, key = (f"{dice.getrandbits(64):020}",), dice.randbytes(32)
+            urls, key = (f"{rng.getrandbits(64):020}",), rng.randbytes(32)
             four.do(1, c.AddMember(signer_id(urls, key), urls, False, key))
             four.do(1, c.ChangeMembership(0, key, urls))
             four.sign(1, c.RoleAdd(urls[0]))
-            for command in [arbitrary(c.AnyCommand, dice) for _ in range(5)]:
+            for command in [arbitrary(c.AnyCommand, rng) for _ in range(5)]:
                 if not isinstance(command, c.MarkTime):  # Its slots take years to fill: see `time_map`.
                     four.do(1, command)
                     four.sign(1, command)

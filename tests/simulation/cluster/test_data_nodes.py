@@ -52,8 +52,8 @@ def test_a_data_node_meets_a_member_that_has_replaced_all_voters(knows_learner):
     links = [link for node in (1, 12) for link in ((node, FIRST_ID), (FIRST_ID, node))]
     if not knows_learner:
         world.network.cut(links)
-    witness = away if knows_learner else world.members[1]
-    change(1, MemberAdd, 12, (peer_url(12),), True, until=lambda: witness.group.meta.members.learners == (12,))
+    observer = away if knows_learner else world.members[1]
+    change(1, MemberAdd, 12, (peer_url(12),), True, until=lambda: observer.group.meta.members.learners == (12,))
     world.boot(12)
     world.network.cut(links)
     change(1, MemberPromote, 12, until=lambda: churn.members.voters == (1, 12))

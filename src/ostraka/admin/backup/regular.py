@@ -30,7 +30,7 @@ from ostraka.backup.complete.links import Chains, chain_of
 from ostraka.backup.complete.locations import Directory, Location, location_of
 from ostraka.backup.complete.lost import own_backups
 from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, ScheduleState
-from ostraka.backup.complete.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
+from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, UNFINISHED, backup_name, backup_of, files_by_backup
 from ostraka.backup.complete.schedule import (
     JOB_VARIABLE,
     BackupJob,
@@ -193,7 +193,7 @@ def _reserve_name(location: Location, found: Survey, job: BackupJob, marker: byt
             continue
         with suppress(FileExistsError):
             location.create(name + UNFINISHED, marker)
-            if {name + WHOLE, name + INCOMPLETE}.isdisjoint(location.names(name)):  # A save may have come between.
+            if {name + COMPLETE, name + INCOMPLETE}.isdisjoint(location.names(name)):  # A save may have come between.
                 return name
     raise Refused(f"{job.location} has a backup {name} already: give each cluster its own --backup-dir")
 
@@ -218,7 +218,7 @@ def _store_manifest(location: Location, name: str, manifest: Manifest, series: S
         manifest.members = SavedMembers(job.flags.token, job.flags.peer_urls)
     if manifest.is_incremental:
         manifest.name = name
-    location.create(name + (INCOMPLETE if manifest.missing else WHOLE), manifest.encode())
+    location.create(name + (INCOMPLETE if manifest.missing else COMPLETE), manifest.encode())
 
 
 def _remember(record: BackupRecord, name: str, manifest: Manifest, job: BackupJob) -> None:

@@ -54,7 +54,7 @@ class WriterMemory(msgspec.Struct):
 
 
 class ChainEnd(NamedTuple):
-    """The last link of a chain, with the facts from its backup's `Upkeep`."""
+    """The last link of a chain, with the facts from its backup's `ScheduleState`."""
 
     part: Part
     time: int = 0  # 0: an earlier release has saved it.
@@ -117,7 +117,7 @@ class ChainWriter:
         return self._memory
 
     def rows_of(self, parts: list[Part]) -> str:
-        """The value of `Upkeep.rows` for these saved parts."""
+        """The value of `ScheduleState.rows` for these saved parts."""
         return ",".join([_digest_of(self._rows[each.file]) if each.file in self._rows else "" for each in parts])
 
     def _scrub(self) -> None:

@@ -99,7 +99,7 @@ class SavedDataNodes(msgspec.Struct):
     sha256: str = ""
 
 
-class Upkeep(msgspec.Struct, omit_defaults=True):
+class ScheduleState(msgspec.Struct, omit_defaults=True):
     """The facts that a regular backup leaves for the next one. As `Origin`, they have their own digest."""
 
     time: int  # See `series_time`.
@@ -133,7 +133,7 @@ class Manifest(_Format):
     settings: SavedSettings | UnsetType = UNSET
     members: SavedMembers | UnsetType = UNSET
     data_nodes: SavedDataNodes | UnsetType = UNSET
-    upkeep: Upkeep | UnsetType = UNSET
+    upkeep: ScheduleState | UnsetType = UNSET
     series: Series | UnsetType = UNSET
     name: str | UnsetType = UNSET  # Of an incremental backup, whose files may have the names of earlier ones.
 

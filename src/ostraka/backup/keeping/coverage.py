@@ -13,7 +13,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from ostraka.backup.complete.manifest import Manifest, Upkeep
+from ostraka.backup.complete.manifest import Manifest, ScheduleState
 from ostraka.backup.complete.schedule import SeenBackups
 from ostraka.backup.complete.series_time import DAY, HOUR, times_of
 from ostraka.backup.keeping.rules import Point, Rule, kept
@@ -27,7 +27,7 @@ class Coverage:
         times = times_of(list(backups.values()))
         self._series = series
         self._rule = rule
-        self._upkeep = [*backups.values()][-1].upkeep if backups else None
+        self._schedule_state = [*backups.values()][-1].upkeep if backups else None
         self._points = [Point(name, time) for name, time in zip(backups, times, strict=True)]
         self._present = [each for each in self._points if not backups[each.name].missing]
         self._lost: list[Point] = []
@@ -48,13 +48,13 @@ class Coverage:
         times = {each.name: each.time for each in self._with(self._lost)}
         return SeenBackups(self._series, self._rule.keep, self._rule.period, times)
 
-    def with_losses(self, upkeep: Upkeep) -> Upkeep:
+    def with_losses(self, schedule_state: ScheduleState) -> ScheduleState:
         """Record in the next manifest how far the lost backups reached back, so that any later saver knows it."""
-        if not (self._lost and upkeep.period):
-            return upkeep
+        if not (self._lost and schedule_state.period):
+            return schedule_state
         # They are older than this backup, even if the clock has gone back.
-        oldest = min([upkeep.time - 1, *[each.time for each in self._lost]])
-        return replace(upkeep, owed_since=min(upkeep.owed_since, oldest))
+        oldest = min([schedule_state.time - 1, *[each.time for each in self._lost]])
+        return replace(schedule_state, owed_since=min(schedule_state.owed_since, oldest))
 
     def shortfall(self) -> str:
         """A text for users if the backups cover less than they once did, and than the settings ask for."""
@@ -67,7 +67,9 @@ class Coverage:
             return f"only {count} of {owed} backups are left" if count < owed else ""
         # The manifests record the beginning, too, for a member that has never saved.
         oldest, now = self._points[0].time, self._points[-1].time
-        owed_since = min([self._upkeep.owed_since if self._upkeep else oldest, *[each.time for each in self._lost]])
+        owed_since = min(
+            [self._schedule_state.owed_since if self._schedule_state else oldest, *[each.time for each in self._lost]]
+        )
         if oldest > max(owed_since, now - rule.period):
             return f"the backups reach back only {shown(now - oldest)} of {shown(rule.period)}"
         if count < owed:

@@ -35,10 +35,10 @@ def with_exported_directory(
         note_address(exported)
         return config
     try:
-        objection = _rejection_reason(config, settings.get("data-dir"), exported)
+        rejection = _rejection_reason(config, settings.get("data-dir"), exported)
     except (OSError, StorageError) as error:
-        objection = f"one of them can't be read: {error}"
-    if not objection:
+        rejection = f"one of them can't be read: {error}"
+    if not rejection:
         note_address(exported)
         warnings.append(
             f"this server uses the directory in OSTRAKA_ENDPOINTS: add `--data-dir {shlex.quote(str(exported))}`, or a "
@@ -46,7 +46,7 @@ def with_exported_directory(
         )
         return replace(config, data_dir=exported)
     warnings.append(
-        f"OSTRAKA_ENDPOINTS names {exported}, but this server uses {config.data_dir.absolute()}, since {objection}. "
+        f"OSTRAKA_ENDPOINTS names {exported}, but this server uses {config.data_dir.absolute()}, since {rejection}. "
         "Programs with that address use another database than this server and its backups: give the server their "
         "directory as --data-dir, or give them its endpoints"
     )

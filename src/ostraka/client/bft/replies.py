@@ -90,7 +90,7 @@ class Replies:
         raise OutcomeUnknown(f"no {members.voters.faulty + 1} members sent the same reply in time ({replies})")
 
     def _learn(self, signers: list[Endpoint], took: float, is_broadcast: bool) -> None:
-        """Choose the first members, and their timeout. `is_race`: all were asked at once.
+        """Choose the first members, and their timeout. `is_broadcast`: all were asked at once.
 
         Only a race can raise the timeout, since f members can't delay it.
         """

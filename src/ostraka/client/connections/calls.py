@@ -27,7 +27,7 @@ from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.inline import is_inline, loop_time, to_loop
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
-from ostraka.client.connections.races import Attempt, OutlierDetector
+from ostraka.client.connections.outliers import Attempt, OutlierDetector
 from ostraka.client.connections.routing import Routing, routing_key
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level

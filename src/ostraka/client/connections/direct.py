@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, Endpoint
-from ostraka.client.connections.races import STALL, Attempt, OutlierDetector
+from ostraka.client.connections.outliers import STALL, Attempt, OutlierDetector
 from ostraka.transport import clocks
 
 if TYPE_CHECKING:
@@ -50,12 +50,12 @@ class DirectAttempt:
     channel: DirectChannel
     outcome: Outcome | None  # None: it is pending, and the attempt owns the channel.
 
-    async def finish(self, watched: Attempt, races: OutlierDetector) -> Outcome:
+    async def finish(self, watched: Attempt, outliers: OutlierDetector) -> Outcome:
         """Await the outcome in the loop."""
         if self.outcome is not None:
             return self.outcome
         self.endpoint.own(self.channel)
-        guard = asyncio.create_task(races.guard_direct(watched, self.channel))
+        guard = asyncio.create_task(outliers.guard_direct(watched, self.channel))
         try:
             return await self.channel.finish(watched.sent)
         finally:
@@ -97,10 +97,10 @@ class DirectConnections:
     """The second connections of one client. Only its properties and `attempt` may be used inline."""
 
     def __init__(
-        self, races: OutlierDetector, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+        self, outliers: OutlierDetector, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
     ) -> None:
         """`start` runs a task until the client is closed."""
-        self._outliers: Final = races
+        self._outliers: Final = outliers
         self._start: Final = start
         self._lenders: Final[dict[Endpoint, _Lender]] = {}
         self._tasks: Final[dict[Endpoint, asyncio.Task[None]]] = {}

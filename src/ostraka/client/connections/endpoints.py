@@ -1,7 +1,7 @@
 """Endpoints: connections to the servers, and the choice of the server for the next call.
 
 The first call connects to all endpoints at once. Calls are then distributed among the connected ones in turn, except
-for those that are avoided as slow or failing: see `races`. A client without calls does not try to connect.
+for those that are avoided as slow or failing: see `outliers`. A client without calls does not try to connect.
 """
 
 from __future__ import annotations

@@ -43,12 +43,12 @@ class Spares:
         try:
             await asyncio.wait(tasks, timeout=delay)
             if not _has_passed(own) and channel.usable:
-                tasks.append(rival := loop.create_task(self._replace(endpoint, channel, check, delay)))
+                tasks.append(replacement := loop.create_task(self._replace(endpoint, channel, check, delay)))
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 if _has_passed(own) and endpoint.channel is channel:
                     self._false_alarm_at = loop.time()
                 else:
-                    await rival
+                    await replacement
             return _has_passed(own) and endpoint.channel is channel
         finally:
             for task in tasks:

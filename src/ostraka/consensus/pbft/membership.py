@@ -83,7 +83,7 @@ def with_keys(members: Members, known: Members) -> Members:
     )
 
 
-def objection(members: Members, now: Members) -> Why | None:
+def rejection_reason(members: Members, now: Members) -> Why | None:
     """The reason why these members can't replace the present ones; None if they can.
 
     A new voter must be a learner in the present configuration, unless it is the only one, and takes the place of
@@ -103,4 +103,4 @@ def objection(members: Members, now: Members) -> Why | None:
 
 def is_acceptable(members: Members, now: Members) -> bool:
     """True if these members can replace the present ones, and differ from them."""
-    return objection(members, now) is None and not same(members, now)
+    return rejection_reason(members, now) is None and not same(members, now)

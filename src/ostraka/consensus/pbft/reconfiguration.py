@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ostraka.consensus.pbft import agreement, certificates, membership, requests
-from ostraka.consensus.pbft.membership import objection, same, with_keys
+from ostraka.consensus.pbft.membership import rejection_reason, same, with_keys
 from ostraka.consensus.pbft.messages import Certified, ChangeRequest, Signatures
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Primary, Stopped
@@ -42,7 +42,7 @@ def on_change_members(replica: Replica, event: ChangeMembers) -> None:
     """
     now = replica.configuration.members
     members = with_keys(event.members, now)
-    why = objection(members, now)
+    why = rejection_reason(members, now)
     if isinstance(replica.role, Stopped):
         why = Why.FINISHED
     elif event.base is not None and not same(event.base, now):

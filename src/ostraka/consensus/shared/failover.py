@@ -63,7 +63,7 @@ def take_attempt(replica: BaseReplica) -> bool:
     return True
 
 
-def give_way(replica: BaseReplica, rival: NodeId) -> bool:
+def give_way(replica: BaseReplica, contender: NodeId) -> bool:
     """Postpone the next attempt after granting a pre-vote. Return whether to withdraw an attempt in progress, too.
 
     If two voters ask at the same moment, each grants the other's request. Only one may go on, or the votes would split.
@@ -72,4 +72,4 @@ def give_way(replica: BaseReplica, rival: NodeId) -> bool:
     if failover is None:
         return False
     failover.attempt_at = max(failover.attempt_at, replica.now + failover.period)
-    return rival < replica.id
+    return contender < replica.id

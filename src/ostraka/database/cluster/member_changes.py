@@ -45,7 +45,7 @@ def new_member(change: ChangeMembership) -> NodeId:
 def target_of(change: ChangeMembership, now: Members) -> Members | None:
     """The members after a change; None if it is made already, or is impossible.
 
-    The engine accepts each result: see `pbft.membership.objection`.
+    The engine accepts each result: see `pbft.membership.rejection_reason`.
     """
     old, new = change.member, new_member(change)
     voters, learners, keys = set(now.voters), set(now.learners), dict(now.keys)

@@ -73,14 +73,14 @@ class CodeChoice:
 
     def __init__(self, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> None:
         self._members: Final = members
-        self._liars: Final = liars
+        self._max_faulty: Final = liars
         self._announced: Final = [each for each in announced.values() if each.fingerprint.name]
         self._running: Final = [each for each in self._announced if not each.is_leaving]
         self._edited: Final = {part for each in self._announced for part in each.edited}
 
     def has_objects(self) -> bool:
         """True if the program of a correct member has replicated objects."""
-        return len(self._announced) > self._liars
+        return len(self._announced) > self._max_faulty
 
     def first(self) -> CodeVersion | None:
         """The first active code. None: too few members have the same."""
@@ -95,36 +95,36 @@ class CodeChoice:
             if code != active and (self.has_majority(code) or self._is_halfway(code, former)):
                 return code
         # PBFT can't wait for a member that leaves: the others would answer calls, and its state would be outdated.
-        staying = self._running if self._liars else self._announced
-        is_abandoned = len(_with_code(active, staying)) <= self._liars
+        staying = self._running if self._max_faulty else self._announced
+        is_abandoned = len(_with_code(active, staying)) <= self._max_faulty
         return candidates[0] if candidates and is_abandoned else active
 
     def is_run(self, code: CodeVersion) -> bool:
         """True if enough members run a code to confirm its results."""
-        return len(_with_code(code, self._running)) > self._liars
+        return len(_with_code(code, self._running)) > self._max_faulty
 
     def has_majority(self, code: CodeVersion) -> bool:
         return 2 * len(_with_code(code, self._running)) > self._members
 
     def _is_refused(self, code: CodeVersion) -> bool:
-        return len([each for each in _with_code(code, self._announced) if each.objection]) > self._liars
+        return len([each for each in _with_code(code, self._announced) if each.objection]) > self._max_faulty
 
     def _is_halfway(self, code: CodeVersion, former: Collection[int]) -> bool:
         """True if a deploy has reached two of PBFT's four members. After the third, only one would have the state."""
         runners = _with_code(code, self._running)
-        is_last_chance = self._liars > 0 and self._members - len(runners) <= self._liars + 1
+        is_last_chance = self._max_faulty > 0 and self._members - len(runners) <= self._max_faulty + 1
         return is_last_chance and any(each.member in former for each in runners)
 
     def _candidates(self, current_excluded: tuple[str, ...]) -> list[CodeVersion]:
         """The codes that could become active, the most frequent first."""
         excluded = self._excluded(set(current_excluded))
         running = [each.fingerprint for each in self._running]
-        if len([each for each in self._announced if each.fingerprint.former_name]) > self._liars:
+        if len([each for each in self._announced if each.fingerprint.former_name]) > self._max_faulty:
             # The upgrade has ended. A former fingerprint must not return, since members with any values match it.
             # A name from the user has no hashes, and no former form.
             running = [each for each in running if each.former_name or not any(each.parts.values())]
         counts = Counter([version_of(each, excluded) for each in running])
-        return [code for code, count in counts.most_common() if count > self._liars and not self._is_refused(code)]
+        return [code for code, count in counts.most_common() if count > self._max_faulty and not self._is_refused(code)]
 
     def _excluded(self, current: set[str]) -> tuple[str, ...]:
         fingerprints = [each.fingerprint for each in self._announced]
@@ -133,18 +133,18 @@ class CodeChoice:
         programs: dict[tuple[tuple[str, str], ...], list[Fingerprint]] = {}
         for each in fingerprints:
             programs.setdefault(counted_parts(Fingerprint("", each.parts), excluded), []).append(each)
-        own = own_values(list(programs.values()), current, self._members, self._liars)
+        own = own_values(list(programs.values()), current, self._members, self._max_faulty)
         return tuple(sorted({*excluded, *own}))
 
     def _is_excluded(self, part: str, was_excluded: bool) -> bool:
         values = Counter([each.fingerprint.parts.get(part) for each in self._announced])
         agreeing = max(values.values(), default=0)
-        if was_excluded and self._liars:  # A liar could agree with some members only to exclude the others.
+        if was_excluded and self._max_faulty:  # A liar could agree with some members only to exclude the others.
             return agreeing < self._members
         if 2 * agreeing > self._members:  # These are enough to execute the calls.
             return False
         # Two values are what any deploy has. More can come from several deploys, but then a member has left one.
-        return was_excluded or (len(values.keys() - {None}) > max(2, self._liars + 1) and part not in self._edited)
+        return was_excluded or (len(values.keys() - {None}) > max(2, self._max_faulty + 1) and part not in self._edited)
 
 
 def _with_code(code: CodeVersion, announced: list[AnnounceCode]) -> list[AnnounceCode]:

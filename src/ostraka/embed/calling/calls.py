@@ -442,7 +442,7 @@ class CallQueue:
         if not self.is_supported:
             reason = "not all members have started yet, or one has an older version of Ostraka"
         elif self._group.leader:
-            reason = self.deploys.obstacle() or reason
+            reason = self.deploys.blocker() or reason
         error = TimedOut(f"no answer within {limit:g} s, since {reason}")
         for number, request in list(self._requests.items()):
             if request.deadline <= now:
@@ -462,7 +462,7 @@ class CallQueue:
         while self._requests:
             with contextlib.suppress(OstrakaError):
                 if self.is_supported:
-                    done = decode_reply((yield proposal(self._group, RegisterSession(self._host.dice.getrandbits(62)))))
+                    done = decode_reply((yield proposal(self._group, RegisterSession(self._host.rng.getrandbits(62)))))
                     if isinstance(done, SessionBegun):
                         self._session = done.client
                         break

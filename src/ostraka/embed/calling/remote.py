@@ -41,7 +41,7 @@ class RemoteQueue:
     def __init__(self, calls: Calls, secret: bytes = b"") -> None:
         self.refusal: OstrakaError | None = None
         self.seen = SessionToken(0, 0)  # The newest state that a reply has shown.
-        self.obstacle = ""  # The reason why no member runs, if this process knows it.
+        self.blocker = ""  # The reason why no member runs, if this process knows it.
         self._calls: Final = calls
         self._secret: Final = secret
         self._after_fork()
@@ -131,8 +131,8 @@ class RemoteQueue:
                 failure = error
                 await clocks.sleep(RETRY_PAUSE / SECOND)
             else:
-                self.obstacle = ""
+                self.blocker = ""
                 if reply.cluster_id != self.seen.cluster or reply.index > self.seen.revision:
                     self.seen = SessionToken(reply.cluster_id, reply.index)
                 return reply
-        raise Unavailable(self.obstacle) if self.obstacle else failure
+        raise Unavailable(self.blocker) if self.blocker else failure

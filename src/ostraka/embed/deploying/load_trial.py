@@ -73,8 +73,8 @@ class LoadTrial:
 
     def _awaits_its_turn(self, active: ActiveCode) -> bool:
         """True if this member has restarted with its old code, while the rollout has passed the majority."""
-        witness = self._context.objects.witness
-        is_unedited = witness is not None and not witness.is_blank and not witness.has_other_code
+        outcome_record = self._context.objects.outcome_record
+        is_unedited = outcome_record is not None and not outcome_record.is_blank and not outcome_record.has_other_code
         return is_unedited and self._context.member not in active.former
 
     def _may_ask(self, active: ActiveCode) -> bool:

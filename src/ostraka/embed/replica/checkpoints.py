@@ -10,8 +10,8 @@ import msgspec
 
 from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.replica.outcome_record import OutcomeRecord
 from ostraka.embed.replica.results import Results
-from ostraka.embed.replica.witness import Witness
 from ostraka.embed.state.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming, require_whole_tuples
 from ostraka.embed.state.layouts import Layout
 from ostraka.embed.state.snapshots import Snapshot
@@ -58,7 +58,7 @@ class Checkpoint(msgspec.Struct):
         return hash_of(encode((sorted(self.snapshots.items()), self.header and self.header.checksum)))
 
     def snapshots_for(
-        self, definitions: Sequence[Definition], code: str, byzantine: bool, witness: Witness | None
+        self, definitions: Sequence[Definition], code: str, byzantine: bool, outcome_record: OutcomeRecord | None
     ) -> list[Snapshot]:
         """The state of each object for this code. Raises ConfigurationError, and what the class's conversion raises."""
         added = [each for each in definitions if each.name not in self.snapshots]
@@ -66,7 +66,7 @@ class Checkpoint(msgspec.Struct):
             for each in added:
                 self._refuse_renamed_class(name, each)
             log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
-        return [self._snapshot_for(each, code, byzantine, witness) for each in definitions]
+        return [self._snapshot_for(each, code, byzantine, outcome_record) for each in definitions]
 
     def _refuse_renamed_class(self, removed: str, added: Definition) -> None:
         """A program may replace one object by another. Only the same class under a new name is a mistake."""
@@ -80,12 +80,14 @@ class Checkpoint(msgspec.Struct):
                 f'replicate to keep that state, or name="{added.name}" to begin with a new object'
             )
 
-    def _snapshot_for(self, definition: Definition, code: str, byzantine: bool, witness: Witness | None) -> Snapshot:
+    def _snapshot_for(
+        self, definition: Definition, code: str, byzantine: bool, outcome_record: OutcomeRecord | None
+    ) -> Snapshot:
         saved = self.snapshots.get(definition.name)
         if saved is None:
-            return definition.initial if witness is None else witness.initial_state(definition)
+            return definition.initial if outcome_record is None else outcome_record.initial_state(definition)
         if self.header is None:
-            return with_foreign_fields(definition, saved, byzantine, witness)
+            return with_foreign_fields(definition, saved, byzantine, outcome_record)
         return saved if self.header.code == code else _of_other_code(definition, saved, self.header)
 
 
@@ -107,7 +109,9 @@ def _of_other_code(definition: Definition, saved: Snapshot, header: Header) -> S
     return definition.snapshot(value)
 
 
-def with_foreign_fields(definition: Definition, saved: Snapshot, byzantine: bool, witness: Witness | None) -> Snapshot:
+def with_foreign_fields(
+    definition: Definition, saved: Snapshot, byzantine: bool, outcome_record: OutcomeRecord | None
+) -> Snapshot:
     """The state with the fields that this code lacks. Raises ConfigurationError if a new edit would lose them."""
     if saved.version != definition.version:
         return saved
@@ -118,7 +122,11 @@ def with_foreign_fields(definition: Definition, saved: Snapshot, byzantine: bool
         # PBFT's checkpoints are certified, so they can't depend on the codes that a member has run before.
         refuse_foreign_fields(getattr(value, "__dict__", {}))
     except (TypeError, ConfigurationError) as error:
-        if isinstance(error, Renamed | LostFields) and witness is not None and witness.is_new_loss(bytes(saved.state)):
+        if (
+            isinstance(error, Renamed | LostFields)
+            and outcome_record is not None
+            and outcome_record.is_new_loss(bytes(saved.state))
+        ):
             raise ConfigurationError(str(error)) from None
         log.warning("the class of %s does not fit its stored state: %s", definition.name, error)
     return saved

@@ -29,8 +29,8 @@ from ostraka.embed.replica.envelopes import Envelope, Unfit, adapted_calls, unpa
 from ostraka.embed.replica.instance import ReplicatedObject
 from ostraka.embed.replica.instances import Instances
 from ostraka.embed.replica.mode import Mode
+from ostraka.embed.replica.outcome_record import OutcomeRecord
 from ostraka.embed.replica.results import KeptResults, LocalResults, Results
-from ostraka.embed.replica.witness import Witness
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 
@@ -51,13 +51,18 @@ class Executor:
     """Executes requests, if this member's role allows it."""
 
     def __init__(
-        self, program: Program, mode: Mode, table: TrackedTable, awaited: WeakSet[LocalResults], witness: Witness | None
+        self,
+        program: Program,
+        mode: Mode,
+        table: TrackedTable,
+        awaited: WeakSet[LocalResults],
+        outcome_record: OutcomeRecord | None,
     ) -> None:
         self._program: Final = program
         self._mode: Final = mode
         self._table: Final = table
         self._awaited: Final = awaited
-        self._witness: Final = witness
+        self._outcome_record: Final = outcome_record
         self.role = Role.PASSIVE
         self.failure: OstrakaError | None = None
         self.instances = Instances(program, mode, {})
@@ -82,7 +87,7 @@ class Executor:
     def objects_in(self, checkpoint: Checkpoint) -> dict[str, ReplicatedObject]:
         """Restore the objects of a checkpoint. Raises ConfigurationError, NewerFormat, and the class's own errors."""
         definitions = self._program.definitions
-        snapshots = checkpoint.snapshots_for(definitions, self._mode.code, self._mode.byzantine, self._witness)
+        snapshots = checkpoint.snapshots_for(definitions, self._mode.code, self._mode.byzantine, self._outcome_record)
         return {each.name: ReplicatedObject(each, saved) for each, saved in zip(definitions, snapshots, strict=True)}
 
     def take_objects(self, checkpoint: Checkpoint) -> None:
@@ -181,14 +186,14 @@ class Executor:
 
     def check_outcome(self, key: bytes) -> None:
         """Check the outcome of the journal up to this row. Raises ConfigurationError."""
-        if self._witness is None or not self.executes or not key:
+        if self._outcome_record is None or not self.executes or not key:
             return
         total = self.checksum if self._mode.replays else None
-        if not self._witness.check(key, self.journal_checksum, total, self.instances.values()):
+        if not self._outcome_record.check(key, self.journal_checksum, total, self.instances.values()):
             self.note_other_outcome()
-        if self._witness.has_other_code and not self._mode.replays:
+        if self._outcome_record.has_other_code and not self._mode.replays:
             return  # In an unfinished upgrade, an edited class may store the same state in another form.
-        is_same = self._witness.has_same_state(key, self.instances.checksums)
+        is_same = self._outcome_record.has_same_state(key, self.instances.checksums)
         if is_same:
             self.verified_row = key
         elif is_same is not None:

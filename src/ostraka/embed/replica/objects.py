@@ -35,11 +35,11 @@ from ostraka.embed.replica.executor import Executor, Role
 from ostraka.embed.replica.instance import ReplicatedObject
 from ostraka.embed.replica.journal import Journal
 from ostraka.embed.replica.mode import Mode, Rules
+from ostraka.embed.replica.outcome_record import OutcomeRecord
 from ostraka.embed.replica.recovery import Recovery
 from ostraka.embed.replica.repeating import JournalRepeater
 from ostraka.embed.replica.results import LocalResults
 from ostraka.embed.replica.saving import CheckpointWriter
-from ostraka.embed.replica.witness import Witness
 from ostraka.embed.upgrading.earlier_replies import contradicts_earlier_release
 from ostraka.model.ids import Index
 
@@ -65,7 +65,7 @@ class ReplicatedObjects:
         checkpoint_bytes: int = CHECKPOINT_BYTES,
         code: str = "",
         replays: bool = False,
-        witness: Witness | None = None,
+        outcome_record: OutcomeRecord | None = None,
     ) -> None:
         """Restore the objects. Raises NewerFormat if a newer version of a class has written them.
 
@@ -75,7 +75,7 @@ class ReplicatedObjects:
         self.fingerprint: Final = self.program.fingerprint
         self.codes: Final = Codes(table, byzantine)
         self.stops: Final = StopRows(table.table, byzantine)
-        self.witness: Final = witness
+        self.outcome_record: Final = outcome_record
         self.awaited: Final[WeakSet[LocalResults]] = WeakSet()  # One for each open request of this member's program.
         self._table: Final = table
         self._byzantine: Final = byzantine
@@ -103,14 +103,14 @@ class ReplicatedObjects:
         """Build all parts anew, so that nothing remains of an earlier code."""
         active, table = self.codes.active(), self._table
         self.mode = mode = Mode(self.fingerprint, active, self._byzantine, self._replays)
-        self.executor: Executor = Executor(self.program, mode, table, self.awaited, self.witness)
+        self.executor: Executor = Executor(self.program, mode, table, self.awaited, self.outcome_record)
         self.executor.has_other_outcome = has_other_outcome
         self.journal = Journal(self.codes.rows, mode, self._checkpoint_bytes)
         self.writer = CheckpointWriter(mode, self.executor, self.journal, self.stops)
         self.confirmed = ConfirmedCheckpoints(self.executor, self.journal, self.writer)
         self._stored_checksum = int.from_bytes(table.get(CHECKSUM) or b"", "big")
 
-        recovery = Recovery(self.program, mode, table.table, self.witness)
+        recovery = Recovery(self.program, mode, table.table, self.outcome_record)
         first_checksum = self._stored_checksum if active is None else active.first_checksum
         found = recovery.load_checkpoint(self.codes.rows, first_checksum)
         self.journal.start_from(found.checkpoint.size(), found.code)
@@ -129,13 +129,13 @@ class ReplicatedObjects:
 
     def _record_outcome(self, last_replies: list[bytes]) -> None:
         """Record the outcome of the repeated journal."""
-        if self.witness is None or not self.executes or self.mode.replays or not self.journal.keys:
+        if self.outcome_record is None or not self.executes or self.mode.replays or not self.journal.keys:
             return
         checksum = self.executor.journal_checksum
-        is_upgrade = self.mode.rules is Rules.OWN_CODE and self.witness.is_blank
+        is_upgrade = self.mode.rules is Rules.OWN_CODE and self.outcome_record.is_blank
         if is_upgrade and contradicts_earlier_release(self._table, self.journal, checksum, last_replies):
             self.executor.note_other_outcome()
-        self.witness.note(self.journal.keys[-1], checksum)
+        self.outcome_record.note(self.journal.keys[-1], checksum)
 
     # A log entry.
 
@@ -167,10 +167,12 @@ class ReplicatedObjects:
             self.confirmed.prepare()
             self.storing.limit_journal()
         self.executor.check_outcome(key)
-        if self.witness is not None:
+        if self.outcome_record is not None:
             if self.journal.state_size <= MAX_CHECKSUM_BYTES:
-                self.witness.note_state(key, self.executor.instances.checksums)
-            self.witness.note(key, self.executor.journal_checksum, self.checksum if self.mode.active_code else None)
+                self.outcome_record.note_state(key, self.executor.instances.checksums)
+            self.outcome_record.note(
+                key, self.executor.journal_checksum, self.checksum if self.mode.active_code else None
+            )
         is_exact = bool(self.mode.active_code) or Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
         if self.mode.rules is not Rules.CONFIRMED and self.journal.is_checkpoint_due(version, requests):
             self.writer.write(is_exact)
@@ -195,8 +197,8 @@ class ReplicatedObjects:
         journal, executor = self.journal, self.executor
         if not self.executes or not (journal.keys or journal.checkpoint_size or self.mode.active_code):
             return
-        if self.witness is not None and journal.keys:
-            self.witness.note_stop(journal.keys[-1], executor.journal_checksum, executor.instances.values())
+        if self.outcome_record is not None and journal.keys:
+            self.outcome_record.note_stop(journal.keys[-1], executor.journal_checksum, executor.instances.values())
         stored = self.writer.exported() if journal.is_unsaved else b""
         stop = Stop(
             runs,
@@ -216,21 +218,23 @@ class ReplicatedObjects:
         if not old or self.program.given_code:
             return None
         has_checkpoint = self.journal.checkpoint_code == self.mode.active_code
-        knows_first_state = has_checkpoint or (self.witness is not None and self.witness.has_initial_states)
+        knows_first_state = has_checkpoint or (
+            self.outcome_record is not None and self.outcome_record.has_initial_states
+        )
         changed = self.program.changes_in_reach(old, self.journal.called_methods(), with_init=not knows_first_state)
         return sorted(changed.difference(self.mode.excluded))
 
     def replayed(self, accepts_changes: bool = False) -> ReplicatedObjects:
         """The objects after this code has executed the journal of another one. Raises what that raises."""
-        if accepts_changes and self.witness is not None:
-            self.witness.accept_changes()
+        if accepts_changes and self.outcome_record is not None:
+            self.outcome_record.accept_changes()
         return ReplicatedObjects(
             self.program.definitions,
             self._table,
             self._byzantine,
             code=self.program.given_code,
             replays=True,
-            witness=self.witness,
+            outcome_record=self.outcome_record,
         )
 
 

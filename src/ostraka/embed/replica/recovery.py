@@ -15,8 +15,8 @@ from ostraka.embed.replica.clean_stops import Stop, StopRows
 from ostraka.embed.replica.executor import Executor
 from ostraka.embed.replica.journal import Journal
 from ostraka.embed.replica.mode import Mode, Rules
+from ostraka.embed.replica.outcome_record import OutcomeRecord
 from ostraka.embed.replica.results import KeptResults
-from ostraka.embed.replica.witness import Witness
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.model.machine import Table
 
@@ -41,11 +41,11 @@ class FoundStop(NamedTuple):
 class Recovery:
     """Finds the saved states in the table. It changes neither the executor nor the journal."""
 
-    def __init__(self, program: Program, mode: Mode, table: Table, witness: Witness | None) -> None:
+    def __init__(self, program: Program, mode: Mode, table: Table, outcome_record: OutcomeRecord | None) -> None:
         self._program: Final = program
         self._mode: Final = mode
         self._table: Final = table
-        self._witness: Final = witness
+        self._outcome_record: Final = outcome_record
 
     def load_checkpoint(self, rows: ObjectRows, first_checksum: int) -> FoundCheckpoint:
         """Read the checkpoint. `first_checksum`: of all replies from before the first active code.
@@ -95,7 +95,8 @@ class Recovery:
         """The states at another code's stop. The repeated calls have skipped the fields that this code lacks."""
         own = [each for each in self._program.definitions if each.name in saved]
         return {
-            each.name: with_foreign_fields(each, saved[each.name], self._mode.byzantine, self._witness) for each in own
+            each.name: with_foreign_fields(each, saved[each.name], self._mode.byzantine, self._outcome_record)
+            for each in own
         }
 
 

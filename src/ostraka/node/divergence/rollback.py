@@ -2,7 +2,7 @@
 
 The copy is consistent, so the member itself can't see the loss. But each of its messages names the last durable record
 of its write-ahead log, and the others remember that. If a later process of the member begins with a shorter log, they
-tell it (`wire.Witnessed`), and drop its messages until it has begun to recover its log.
+tell it (`wire.RollbackReport`), and drop its messages until it has begun to recover its log.
 
 The member compares each report with the log that it found at its start. An intact log has every record that was ever
 durable, so a late or repeated report raises no false alarm. A log that has lost records continues in a higher

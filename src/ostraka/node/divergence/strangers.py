@@ -44,7 +44,7 @@ _ORPHANED: Final = Problem(
 
 class _Stranger(NamedTuple):
     name: str
-    objection: Rejection
+    rejection: Rejection
     is_competitor: bool  # True if it has led a cluster that expects another disk at this node's place.
     met_at: Instant
 
@@ -62,18 +62,18 @@ class Strangers:
         catalog.on_installed.append(self._update)
         self._update()
 
-    def add(self, peer: NodeId, greeting: Greeting, objection: Rejection) -> None:
+    def add(self, peer: NodeId, greeting: Greeting, rejection: Rejection) -> None:
         if self._catalog.byzantine:  # The peer may lie. So it must count for no more than a member that is down.
-            objection, greeting = Rejection.OTHER_CLUSTER, replace(greeting, name=f"a caller with the id {peer:x}")
+            rejection, greeting = Rejection.OTHER_CLUSTER, replace(greeting, name=f"a caller with the id {peer:x}")
         known = self._met.get(peer)
         is_competitor = (
-            objection is Rejection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
+            rejection is Rejection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
         )
         is_competitor = (is_competitor and peer not in self._host.links.directory.removed) or bool(
             known and known.is_competitor
         )
         if known or len(self._met) < nodes.MAX_NODES:
-            self._met[peer] = _Stranger(greeting.name, objection, is_competitor, self._host.clock.now())
+            self._met[peer] = _Stranger(greeting.name, rejection, is_competitor, self._host.clock.now())
             self._host.attempt(self._update)
 
     def add_distrusted(self, peer: NodeId, address: str) -> None:
@@ -97,9 +97,9 @@ class Strangers:
         host, forked = self._host, self._forked()
         if not self._is_orphaned and self._has_lost_members():
             self._set_orphaned(True)
-        rivals = [each.name for each in self._met.values() if each.is_competitor]
+        contenders = [each.name for each in self._met.values() if each.is_competitor]
         others = [each.name for peer, each in self._met.items() if peer not in forked] + list(self._callers)
-        total = _ORPHANED if self._is_orphaned else _replaced(rivals) if rivals else None
+        total = _ORPHANED if self._is_orphaned else _replaced(contenders) if contenders else None
         host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
         host.report("strangers", _refused(others) if others and total is None else None)
         if self._met or self._callers or host.suspension:
@@ -108,7 +108,7 @@ class Strangers:
     def _forked(self) -> dict[NodeId, str]:
         """The names of the forked nodes that were not removed."""
         table = self._catalog.table
-        names = {peer: each.name for peer, each in self._met.items() if each.objection is Rejection.FORKED}
+        names = {peer: each.name for peer, each in self._met.items() if each.rejection is Rejection.FORKED}
         names |= {each.id: each.name for each in lineage.forked_nodes(table).values()}
         return {peer: name for peer, name in names.items() if not nodes.is_removed(table, peer)}
 

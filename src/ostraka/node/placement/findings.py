@@ -11,7 +11,7 @@ from ostraka.api.monitoring import Finding
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import DEFAULT_REPLICAS, Placement, ReplicaState
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
-from ostraka.node.placement.planner import obstacles
+from ostraka.node.placement.planner import blockers
 from ostraka.node.placement.ring import dead_owners
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 
@@ -47,7 +47,7 @@ def missing_replicas(overview: Overview) -> dict[GroupId, int]:
 def stuck_nodes(overview: Overview) -> dict[NodeId, str]:
     """The full and the draining nodes that can give no more data away, each with the reason."""
     nodes = overview.nodes.items()
-    return obstacles(overview, [node for node, view in nodes if view.is_draining or state_of(view) == "full"])
+    return blockers(overview, [node for node, view in nodes if view.is_draining or state_of(view) == "full"])
 
 
 def problems(overview: Overview) -> Iterator[Finding]:

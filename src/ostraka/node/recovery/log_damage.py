@@ -35,7 +35,7 @@ def open_log(
 
     `copy`: the second copy of the hard states. `hard_state_records`: the records with which a new segment begins.
     """
-    disk, size = host.disk, host.upkeep.segment_size
+    disk, size = host.disk, host.flush_policy.segment_size
     try:
         wal, replay = Wal.open(disk, identity, hard_state_records, size)
     except Corruption as damage:

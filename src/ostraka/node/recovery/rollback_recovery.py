@@ -9,7 +9,7 @@ from typing import Final
 
 from ostraka.consensus.quorum import weak
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
-from ostraka.node.divergence.rollback import OLDER_COPY, Witness
+from ostraka.node.divergence.rollback import OLDER_COPY, RollbackDetector
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
@@ -21,7 +21,7 @@ class RollbackRecovery:
     """Sends and handles the reports that a member's log was longer."""
 
     def __init__(self, host: HostCore, log: DurableLog, groups: dict[GroupId, Group]) -> None:
-        self.witness: Final = Witness()
+        self.detector: Final = RollbackDetector()
         self._host: Final = host
         self._log: Final = log
         self._groups: Final = groups
@@ -34,22 +34,22 @@ class RollbackRecovery:
 
     def testify(self, peer: NodeId) -> None:
         """Send a member the longest log that it has shown."""
-        report = self.witness.reports.get(peer)
+        report = self.detector.reports.get(peer)
         if report is not None and not self._host.stopped:
             self._host.network.send(peer, wire.encode(report))
 
-    def check(self, witness: NodeId, report: wire.Witnessed) -> None:
+    def check(self, reporter: NodeId, report: wire.RollbackReport) -> None:
         """Begin to recover all logs if the report proves a rollback. The new generation is saved with this fact."""
         copy, own = self._log.hard_states, self._log.own
         if not own.lacks(report) or copy.generation != own.generation:
             return
-        self._accusers.add(witness)
+        self._accusers.add(reporter)
         if self._host.peers_may_lie:
             voters = self._groups[DEFAULT_GROUP].status().members.voters
             if own.was_told or not weak(voters)(self._accusers):
                 return  # Once is enough, and a liar could send many reports.
         own.was_told = True
-        damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
+        damage = f"{OLDER_COPY}: member {reporter:x} has seen later records of this member's log"
         if copy.damage:
             damage += f", or the log only seems older because of this damage: {copy.damage}"
         for group in self._groups.values():

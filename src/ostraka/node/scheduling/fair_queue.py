@@ -59,8 +59,8 @@ class _Branch:
         self._virtual_time = max(self._virtual_time, child.used)
         if child.is_new:
             child.is_new = False
-            rivals = min(len(self.children), self.size)
-            self._virtual_time += amount / (rivals + 1)
+            contenders = min(len(self.children), self.size)
+            self._virtual_time += amount / (contenders + 1)
         child.used += amount
 
     def first(self, is_ready: Callable[[Any], bool] | None) -> Any:

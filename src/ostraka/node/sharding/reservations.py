@@ -67,14 +67,14 @@ class _Reservation:
         self.id: Final = command.id
         self.age: Final = command.first_revision, command.id
         self.reads = self.writes = _Keys(())
-        self.rivals: Final[dict[_Reservation, None]] = {}  # One of two rivals writes what the other reads.
+        self.contenders: Final[dict[_Reservation, None]] = {}  # One of two rivals writes what the other reads.
         self.is_held = False
         self.passes = 0  # The number of younger rivals that went first.
         self.deadline: Instant = 0
         self.waiting: list[Callable[[], None]] = []  # Called when it is granted, or when it ends.
 
-    def blocks(self, rival: _Reservation) -> bool:
-        return self.is_held or (self.passes >= MAX_PASSES and self.age < rival.age)
+    def blocks(self, contender: _Reservation) -> bool:
+        return self.is_held or (self.passes >= MAX_PASSES and self.age < contender.age)
 
 
 class Reservations:
@@ -139,15 +139,15 @@ class Reservations:
         new.reads, new.writes = _Keys(command.reads), _Keys((key, b"") for key in command.writes)
         for other in self.by_id.values():
             if other is not new and (new.writes.overlaps(other.reads) or other.writes.overlaps(new.reads)):
-                new.rivals[other] = other.rivals[new] = None
+                new.contenders[other] = other.contenders[new] = None
         self._unblocked[new] = None
 
     def _grant(self) -> None:
         for reservation in sorted(self._unblocked, key=lambda each: each.age):
-            if not reservation.is_held and not any(each.blocks(reservation) for each in reservation.rivals):
+            if not reservation.is_held and not any(each.blocks(reservation) for each in reservation.contenders):
                 reservation.is_held, reservation.deadline = True, self._clock.now() + RESERVATION_TIMEOUT
-                for rival in reservation.rivals:
-                    rival.passes += rival.age < reservation.age
+                for contender in reservation.contenders:
+                    contender.passes += contender.age < reservation.age
                 self._wake(reservation)
         self._unblocked.clear()
 
@@ -155,10 +155,10 @@ class Reservations:
         del self.by_id[reservation.id]
         reservation.is_held = False
         self._wake(reservation)
-        for rival in reservation.rivals:
-            del rival.rivals[reservation]
+        for contender in reservation.contenders:
+            del contender.contenders[reservation]
         self._unblocked.pop(reservation, None)
-        self._unblocked.update(reservation.rivals)
+        self._unblocked.update(reservation.contenders)
 
     def _wake(self, reservation: _Reservation) -> None:
         for callback in reservation.waiting:

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from ostraka.backup.complete.names import WHOLE
+from ostraka.backup.complete.names import COMPLETE
 from ostraka.backup.complete.schedule import BackupRecord
 from ostraka.backup.complete.series import ForeignBackups, Writer, foreign_backups, next_save, with_earlier
 from ostraka.backup.complete.survey import Survey
@@ -29,7 +29,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.model.paths import is_url
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
-from ostraka.server.backup.rivals import ForeignBackupFindings
+from ostraka.server.backup.foreign_backups import ForeignBackupFindings
 from ostraka.server.monitoring.records import BackupState
 from ostraka.server.rpc.member import Member
 
@@ -92,7 +92,7 @@ class SeriesWriter:
     def has_last_backup(self) -> Waits[bool]:
         """True if the location still has this member's last whole backup, with its files. Raises OstrakaError."""
         found = yield from self._survey()
-        last = found.manifests.get(self.record.series.newest + WHOLE)
+        last = found.manifests.get(self.record.series.newest + COMPLETE)
         return last is not None and found.has_files(last)
 
     def shortfall(self) -> Waits[str]:
@@ -171,7 +171,7 @@ class SeriesWriter:
     def _watch(self) -> Waits[None]:
         """Look for the backups of other clusters. If the location fails, the next save reports that."""
         found = yield from self._survey()
-        if self._rivals(self._past(found), found).manifests:
+        if self._foreign_backups(self._past(found), found).manifests:
             yield from self.catch_up()  # A stale record lacks the newest backups of the other members.
         if (series := self._past(found)).id:
             self._report_foreign_backups(series, found)
@@ -194,13 +194,13 @@ class SeriesWriter:
         except OSError as error:
             raise NotExecuted(str(error)) from error
 
-    def _rivals(self, series: Series, found: Survey) -> ForeignBackups:
+    def _foreign_backups(self, series: Series, found: Survey) -> ForeignBackups:
         return foreign_backups(series, f"{self._member.cluster_id:x}", found)
 
     def _report_foreign_backups(self, series: Series, found: Survey) -> None:
-        rivals = self._rivals(series, found)
-        self.findings.update(rivals, series, self.record.location)
-        if rivals.hide_own:
-            self._hidden_by = rivals.branches
+        foreign = self._foreign_backups(series, found)
+        self.findings.update(foreign, series, self.record.location)
+        if foreign.hide_own:
+            self._hidden_by = foreign.branches
         else:
             self._hidden_by = self._answered = []

@@ -109,18 +109,18 @@ class WaitQueue:
         `is_instant`: it commits in this entry, without locks. So it can only harm a waiter that reads what it writes.
         """
         waiter = waiter_of(txn)
-        rivals = self._reads.waiters_in(writes) if is_instant else self._rivals(reads, writes)
-        return self._last_before(rivals, waiter, self.ages.get(waiter))
+        contenders = self._reads.waiters_in(writes) if is_instant else self._contenders(reads, writes)
+        return self._last_before(contenders, waiter, self.ages.get(waiter))
 
     def predecessor(self, entry: Enqueue) -> Busy | None:
         """The last conflicting waiter before a place, or None. If each waits for that one, a release wakes no herd."""
-        return self._last_before(self._rivals(entry.reads, entry.writes), entry.waiter, entry.age)
+        return self._last_before(self._contenders(entry.reads, entry.writes), entry.waiter, entry.age)
 
-    def _rivals(self, reads: Sequence[KeyRange], writes: Sequence[KeyRange]) -> set[TxnId]:
+    def _contenders(self, reads: Sequence[KeyRange], writes: Sequence[KeyRange]) -> set[TxnId]:
         return self._writes.waiters_in([*reads, *writes]) | self._reads.waiters_in(writes)
 
-    def _last_before(self, rivals: set[TxnId], waiter: TxnId, age: Age | None) -> Busy | None:
-        ranks = [(self.ages[each], each) for each in rivals]
+    def _last_before(self, contenders: set[TxnId], waiter: TxnId, age: Age | None) -> Busy | None:
+        ranks = [(self.ages[each], each) for each in contenders]
         older = [rank for rank in ranks if age is None or rank < (age, waiter)]
         if not older:
             return None

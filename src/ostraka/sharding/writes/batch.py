@@ -22,8 +22,8 @@ MAX_BATCH_BYTES: Final = 256 << 10
 
 
 class Batch:
-    def __init__(self, obstacle: Blocker | None = None) -> None:
-        self.obstacle: Final = obstacle  # None: it needs no turn.
+    def __init__(self, blocker: Blocker | None = None) -> None:
+        self.blocker: Final = blocker  # None: it needs no turn.
         self.has_claim = False  # True once its places are chosen. They may lack keys of later tickets.
         self.waits_for: Final[set[bytes]] = set()  # Later writers of these keys join it.
         self.turn: QueuedAttempt | None = None

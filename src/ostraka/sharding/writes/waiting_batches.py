@@ -44,14 +44,14 @@ class WaitingBatches:
     def blocker_of(self, key: bytes) -> Blocker | None:
         """The obstacle of a write of this key, if a batch waits for it."""
         batch = self._by_key.get(key)
-        if batch is None or batch.obstacle is None:
+        if batch is None or batch.blocker is None:
             return None
-        return Blocker(key, batch.obstacle.group, batch.obstacle.busy)
+        return Blocker(key, batch.blocker.group, batch.blocker.busy)
 
-    def batch_for(self, ticket: Ticket, obstacle: Blocker) -> Batch:
+    def batch_for(self, ticket: Ticket, blocker: Blocker) -> Batch:
         """The batch that a refused ticket must join. If it is empty, the caller must run `wait` for it."""
-        keys = [obstacle.key, *[key for key, _ in ticket.writes]]
-        batch = self._choose(ticket, obstacle, keys)
+        keys = [blocker.key, *[key for key, _ in ticket.writes]]
+        batch = self._choose(ticket, blocker, keys)
 
         # Later writes of these keys will join the batch without trying their locks. That is wrong for an overdue batch
         # that has its places already. If it waits for a lasting lock on x, and this ticket writes x and y, all writers
@@ -66,7 +66,7 @@ class WaitingBatches:
         ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
         return batch
 
-    def _choose(self, ticket: Ticket, obstacle: Blocker, keys: list[bytes]) -> Batch:
+    def _choose(self, ticket: Ticket, blocker: Blocker, keys: list[bytes]) -> Batch:
         """An overdue batch that waits for one of the keys, or else a common batch, or else a new one.
 
         A ticket that needs the key of an overdue batch must wait for that batch anyway. In the common batch, it would
@@ -81,12 +81,12 @@ class WaitingBatches:
             if _may_share(batch, ticket):
                 return batch
 
-        batch = Batch(obstacle)
+        batch = Batch(blocker)
         if may_join_common:
             self._common.append(batch)
         return batch
 
-    def wait(self, batch: Batch, obstacle: Blocker, decision_time: Duration) -> Work[None]:
+    def wait(self, batch: Batch, blocker: Blocker, decision_time: Duration) -> Work[None]:
         """Wait until the batch should try to lock its keys. It takes further tickets meanwhile."""
         try:
             yield Pause(0)  # For the other tickets that were refused together.
@@ -98,7 +98,7 @@ class WaitingBatches:
             else:
                 start = _age_of(batch).first_start
                 rank = start, self._queuing.new_txn(start)
-                yield from wait_for_holder(self._ledger, obstacle.group, obstacle.busy, rank)
+                yield from wait_for_holder(self._ledger, blocker.group, blocker.busy, rank)
         except (NotExecuted, OutcomeUnknown):
             pass  # Some tickets may not need the group that has failed.
         finally:

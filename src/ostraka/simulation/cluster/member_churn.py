@@ -14,7 +14,7 @@ from ostraka.consensus.quorum import weak
 from ostraka.database.cluster.members import signer_id
 from ostraka.database.commands import AddMember, ListBuckets, ListKeyspaces, encode
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId, Rng, roll
 from ostraka.model.requests import Members, Request
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Waits
@@ -42,7 +42,7 @@ CHANGE_TIMEOUT: Final[Duration] = 2 * SECOND  # A requested change is abandoned 
 class MemberChurn:
     """The members of the latest decided configuration, and the removed members that are still running."""
 
-    def __init__(self, world: BaseCluster, dice: Dice) -> None:
+    def __init__(self, world: BaseCluster, rng: Rng) -> None:
         self.members = world.config.members
         self.removed: Final[set[NodeId]] = set()
         self.replacing: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
@@ -50,7 +50,7 @@ class MemberChurn:
         self.starts_added = True  # False: the workload starts the added members.
         self._leaving: Final[set[NodeId]] = set()  # With PBFT, a consent to their removal may still count much later.
         self._world: Final = world
-        self._dice: Final = dice
+        self._rng: Final = rng
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.
         self._removals_end: Instant = 0  # All requested removals are abandoned by this time. 0: there were none.
 
@@ -75,8 +75,8 @@ class MemberChurn:
         for node in sorted(set(members.everyone()) - set(before.everyone())):
             world.counts["a member added"] += 1
             world.add_node(node)
-            delay = 1 + roll(self._dice, 100 * MILLISECOND)
-            if self.starts_added and (world.faults_ended or roll(self._dice, UNSTARTED_ONE_IN)):
+            delay = 1 + roll(self._rng, 100 * MILLISECOND)
+            if self.starts_added and (world.faults_ended or roll(self._rng, UNSTARTED_ONE_IN)):
                 world.at(world.now + delay, partial(world.boot, node))
         for node in sorted(set(before.everyone()) - set(members.everyone())):
             world.counts["a member removed"] += 1
@@ -111,15 +111,15 @@ class MemberChurn:
         if self._world.consensus.signs:
             self._request_change_of_all()
             return
-        world, dice = self._world, self._dice
-        asked = world.nodes[roll(dice, len(world.nodes))]
+        world, rng = self._world, self._rng
+        asked = world.nodes[roll(rng, len(world.nodes))]
         node = self._choose_member(asked)
         size = len(self.members.everyone())
-        choice = roll(dice, 8)
+        choice = roll(rng, 8)
         if size >= MAX_MEMBERS or (size > MIN_MEMBERS and choice < 3):
             self._request(asked, MemberRemove, node)
         elif choice < 5:
-            new, learner = self._new_id(), dice.getrandbits(2) == 0
+            new, learner = self._new_id(), rng.getrandbits(2) == 0
             new_urls = (peer_url(new),)
             self._request(asked, MemberAdd, new, new_urls, learner)
         elif choice == 5:
@@ -127,13 +127,13 @@ class MemberChurn:
         elif choice == 6:
             self._request(asked, MemberPromote, node)
         else:
-            urls = (peer_url(node), f"{peer_url(node)}{dice.getrandbits(3)}")
+            urls = (peer_url(node), f"{peer_url(node)}{rng.getrandbits(3)}")
             self._request(asked, MemberUpdate, node, urls)
 
     def replace(self, node: NodeId) -> None:
         """Request the removal of a member whose disk is lost, and then another member."""
         others = [each for each in self._world.nodes if each != node]
-        asked = others[roll(self._dice, len(others))]
+        asked = others[roll(self._rng, len(others))]
         if node in self.members.everyone():
             self._request(asked, MemberRemove, node)
         else:
@@ -145,19 +145,19 @@ class MemberChurn:
 
         PBFT requires this: one member can't change the membership alone.
         """
-        world, dice = self._world, self._dice
+        world, rng = self._world, self._rng
         members = self.members
-        node = members.everyone()[roll(dice, len(members.everyone()))]
+        node = members.everyone()[roll(rng, len(members.everyone()))]
         min_voters = max(MIN_MEMBERS, 3 * len({abs(traitor) for traitor in world.traitors}) + 1)
         change: tuple[Any, ...]  # Its class and arguments.
-        match choice := roll(dice, 5):
+        match choice := roll(rng, 5):
             case 0 if members.learners:
                 change = MemberPromote, members.learners[0]
             case 1 if len({*members.voters} - (self._leaving - {node})) > min_voters:
                 self._leaving.add(node)
                 change = MemberRemove, node
             case 2:
-                change = MemberUpdate, node, (peer_url(node), f"{peer_url(node)}{dice.getrandbits(3)}")
+                change = MemberUpdate, node, (peer_url(node), f"{peer_url(node)}{rng.getrandbits(3)}")
             case _ if len(members.everyone()) < MAX_MEMBERS:
                 new = self._new_id()
                 urls, key = (peer_url(new),), key_of(new)
@@ -172,13 +172,13 @@ class MemberChurn:
         """Choose a random member. The leader, and the node that receives the request, are chosen more often."""
         everyone = self.members.everyone()
         leaders = [node for node in everyone if self._world.members[node].computer and self._world.leads(node)]
-        match roll(self._dice, 4):
+        match roll(self._rng, 4):
             case 0 if leaders:
                 return leaders[0]
             case 1 if asked in everyone:
                 return asked
             case _:
-                return everyone[roll(self._dice, len(everyone))]
+                return everyone[roll(self._rng, len(everyone))]
 
     def _new_id(self) -> NodeId:
         """Create a new member id, below or above the existing ones.
@@ -186,7 +186,7 @@ class MemberChurn:
         The order of two ids decides which member opens a connection.
         """
         self._ids_created += 1
-        return 100 * self._ids_created + roll(self._dice, 100) if self._dice.getrandbits(1) else 10 + self._ids_created
+        return 100 * self._ids_created + roll(self._rng, 100) if self._rng.getrandbits(1) else 10 + self._ids_created
 
     def _request(self, asked: NodeId, kind: type[MemberChange], *arguments: Any) -> None:
         """Request a membership change through the same code that serves etcd's clients."""
@@ -197,7 +197,7 @@ class MemberChurn:
             assert host is not None and group is not None, "called in a turn of its process"
             change, timeout = kind(host, group, *arguments), CHANGE_TIMEOUT
             if member.buckets is not None and member.buckets.known().ring and isinstance(change, MemberRemove):
-                change.obstacle = partial(member.buckets.removal_refusal, change.node)
+                change.blocker = partial(member.buckets.removal_refusal, change.node)
                 timeout += HANDOVER_TIMEOUT
             if isinstance(change, MemberRemove):
                 self._removals_end = max(self._removals_end, self._world.now + timeout)

@@ -25,7 +25,7 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.arbitrary import arbitrary
 from ostraka.simulation.faults.false_replies import FalseWatch, answer_falsely
 from ostraka.simulation.faults.faults import Fault, RecurringFault
-from ostraka.simulation.faults.traitors import traitors_of
+from ostraka.simulation.faults.traitors import byzantine_nodes_of
 from ostraka.transport.peers import wire
 
 _OF_CLIENTS: Final = (*get_args(commands.ClientCommand), commands.LeaseRenew, commands.Calls)
@@ -39,7 +39,7 @@ class NodeAttack(RecurringFault):
 
     def begin(self, world: Simulation) -> None:
         if not self.occurrences:
-            traitors_of(world)
+            byzantine_nodes_of(world)
             world.judge.on_turn.append(partial(_check_running, world))
         super().begin(world)
 
@@ -68,12 +68,12 @@ class FalseFrames(NodeAttack):
     def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
         kinds: tuple[Any, ...] = wire.AnyFrame, wire.AnyFrame, wire.ConsensusMessage, wire.Report
         for kind in kinds:
-            frame = arbitrary(kind, self._dice)
+            frame = arbitrary(kind, self._rng)
             fields: dict[str, Any] = {"group": DEFAULT_GROUP} if hasattr(frame, "group") else {}
             if isinstance(frame, wire.ConsensusMessage):
-                fields["message"] = arbitrary(world.consensus.message, self._dice)
+                fields["message"] = arbitrary(world.consensus.message, self._rng)
             elif isinstance(frame, wire.Report):
-                fields["content"] = encode(arbitrary(Report, self._dice))
+                fields["content"] = encode(arbitrary(Report, self._rng))
             data = wire.encode(msgspec.structs.replace(frame, **fields))
             for node in world.nodes:
                 world.network.transmit_unaltered((traitor.node, node), data)
@@ -88,14 +88,14 @@ class FalseHandshakes(NodeAttack):
         victim = world.members[self._pick(world.nodes)]
         if victim.group is None or (gate := victim.endpoint.gate) is None:
             return
-        victim.endpoint.refused_by(traitor.endpoint, ("", "another disk is registered")[roll(self._dice, 2)])
-        greeting = arbitrary(wire.Greeting, self._dice)
+        victim.endpoint.refused_by(traitor.endpoint, ("", "another disk is registered")[roll(self._rng, 2)])
+        greeting = arbitrary(wire.Greeting, self._rng)
 
-        def greet(objection: wire.Rejection) -> None:
-            gate.objection(traitor.id, traitor.disk_id, greeting)
-            gate.refused(traitor.id, greeting, objection)
+        def greet(rejection: wire.Rejection) -> None:
+            gate.rejection(traitor.id, traitor.disk_id, greeting)
+            gate.refused(traitor.id, greeting, rejection)
 
-        victim.post(partial(greet, arbitrary(wire.Rejection, self._dice)))
+        victim.post(partial(greet, arbitrary(wire.Rejection, self._rng)))
 
 
 class FalseCommands(NodeAttack):
@@ -105,7 +105,7 @@ class FalseCommands(NodeAttack):
 
     def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
         for _ in range(8 * _is_upgraded(group)):
-            command = arbitrary(commands.AnyCommand, self._dice)
+            command = arbitrary(commands.AnyCommand, self._rng)
             if not isinstance(command, _OF_CLIENTS):
                 submit(group, command)
 
@@ -118,7 +118,7 @@ class FalseClocks(NodeAttack):
     def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
         if _is_upgraded(group):
             step = world.config.settings.election_timeout
-            traitor.computer.jump(roll(self._dice, step) if roll(self._dice, 50) else 11 * SECOND)
+            traitor.computer.jump(roll(self._rng, step) if roll(self._rng, 50) else 11 * SECOND)
             leases = group.query(ListLeases()).ids
             submit(group, commands.LeaseExpire(leases))
             submit(group, commands.LeasesOver(leases, 1 << 62))
@@ -132,7 +132,7 @@ class FalseReplies(NodeAttack):
     def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
         assert traitor.server is not None, "its process runs"
         routes = traitor.server.router.routes
-        routes[SIGNED_EXECUTE].unary = partial(answer_falsely, group, self._dice)
+        routes[SIGNED_EXECUTE].unary = partial(answer_falsely, group, self._rng)
         routes[SIGNED_WATCH].stream = partial(FalseWatch, group)
 
 

@@ -16,16 +16,16 @@ from ostraka.node.group import Group
 from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.cluster.computer import Process
 from ostraka.simulation.cluster.member_churn import MemberChurn
-from ostraka.simulation.judges.backlogs import BacklogJudge
+from ostraka.simulation.judges.backlogs import BacklogOracle
 from ostraka.simulation.judges.log_recorder import LogRecorder, name_both
-from ostraka.simulation.judges.multipaxos import MultiPaxosJudge
-from ostraka.simulation.judges.pbft import PbftJudge
-from ostraka.simulation.judges.placement import PlacementJudge
-from ostraka.simulation.judges.raft import RaftJudge
+from ostraka.simulation.judges.multipaxos import MultiPaxosOracle
+from ostraka.simulation.judges.pbft import PbftOracle
+from ostraka.simulation.judges.placement import PlacementOracle
+from ostraka.simulation.judges.raft import RaftOracle
 from ostraka.simulation.judges.replay import Replay, is_same_outcome
 
 
-class EngineJudge(Protocol):
+class EngineOracle(Protocol):
     """Checks the replicas of one engine: its invariants, and the promises in its messages. Raises AssertionError."""
 
     @property
@@ -51,7 +51,7 @@ class EngineJudge(Protocol):
         """Check a replica after a turn that has changed its `state`."""
 
 
-class GenericJudge:
+class GenericOracle:
     """The judge for an engine without checks of its own. Only the general checks apply. Implements `EngineJudge`."""
 
     invariants: Sequence[object] = ()
@@ -67,10 +67,10 @@ class GenericJudge:
         return (replica.status(),)
 
 
-ENGINE_JUDGES: Final[Mapping[str, Callable[[BaseCluster], EngineJudge]]] = {
-    "raft": RaftJudge,
-    "multipaxos": MultiPaxosJudge,
-    "pbft": PbftJudge,
+ENGINE_ORACLES: Final[Mapping[str, Callable[[BaseCluster], EngineOracle]]] = {
+    "raft": RaftOracle,
+    "multipaxos": MultiPaxosOracle,
+    "pbft": PbftOracle,
 }
 
 
@@ -78,7 +78,7 @@ ENTRIES_PER_DIGEST: Final = 16
 """Entries between two comparisons of the nodes' states. Computing a digest costs as much as executing a few entries."""
 
 
-class Judge:
+class Oracle:
     """All nodes must execute the same entries in the same order, without gaps, and with the same results.
 
     Traitors are not checked.
@@ -98,9 +98,9 @@ class Judge:
         self._last_leader: Process | None = None
         self._generations: Final[dict[NodeId, int]] = {}  # The highest generation of each recovered node's log.
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
-        self._engine_judge: Final = ENGINE_JUDGES.get(world.consensus.name, GenericJudge)(world)
-        self.placement: Final = PlacementJudge(world)
-        self.backlogs: Final = BacklogJudge(world)
+        self._engine_oracle: Final = ENGINE_ORACLES.get(world.consensus.name, GenericOracle)(world)
+        self.placement: Final = PlacementOracle(world)
+        self.backlogs: Final = BacklogOracle(world)
         # Called with the node after each of its turns.
         self.on_turn: Final[list[Callable[[NodeId], None]]] = []
         self._log_recorder: Final = LogRecorder(world.trace) if world.trace.is_kept else None
@@ -110,10 +110,10 @@ class Judge:
         if not self.has_one_lineage:
             return {"answers and last copies": self._world.workload}
         engine = {
-            re.sub(r"\B([A-Z])", r" \1", type(each).__name__).lower(): each for each in self._engine_judge.invariants
+            re.sub(r"\B([A-Z])", r" \1", type(each).__name__).lower(): each for each in self._engine_oracle.invariants
         }
         others = {
-            "promises in messages": self._engine_judge,
+            "promises in messages": self._engine_oracle,
             "equal execution on all nodes": self,
             "effects of calls": self.effects,
             "answers to clients": self._world.workload,
@@ -149,22 +149,22 @@ class Judge:
         limits = self._world.damage_limits
         assert not group.log_damage or node in limits.damaged, f"n{node} reports a damaged log without a cause"
         self._applied[node] = group.applied
-        self._engine_judge.began(node, group.engine)
+        self._engine_oracle.began(node, group.engine)
         limits.began(node)
 
     def died(self, node: NodeId) -> None:
         """Forget the memory of a crashed process."""
         self._seen.pop(node, None)
-        self._engine_judge.died(node)
+        self._engine_oracle.died(node)
 
     def forget_promises(self, node: NodeId) -> None:
         """Forget the messages of a crashed node, since its disk goes back to an older copy."""
-        self._engine_judge.forget_promises(node)
+        self._engine_oracle.forget_promises(node)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> None:
         """Check a frame that a node sends."""
         if self._is_checked(node):
-            self._engine_judge.sent(node, to, frame)
+            self._engine_oracle.sent(node, to, frame)
 
     def applied(self, node: NodeId, entry: Entry, outcome: Outcome) -> None:
         """Check that all nodes execute the same entries in the same order, with the same results. (Raft, Figure 3)"""
@@ -222,7 +222,7 @@ class Judge:
             world.counts["damage repaired"] += 1
         if not is_member:
             return
-        now = (*self._engine_judge.state(group.engine), group.applied)
+        now = (*self._engine_oracle.state(group.engine), group.applied)
         if now == self._seen.get(node):
             return  # Most turns change no checked value.
         self._seen[node] = now
@@ -234,7 +234,7 @@ class Judge:
             world.counts["a snapshot install"] += 1
             world.note(f"n{node} installed the snapshot of entry {group.applied}")
             self._applied[node] = group.applied
-        self._engine_judge.after_turn(node, group.engine)
+        self._engine_oracle.after_turn(node, group.engine)
         world.trace.role_entered(node, group.role, group.epoch)
         if group.role == "leader" and group.epoch > world.epoch:
             world.epoch = group.epoch

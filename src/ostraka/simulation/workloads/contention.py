@@ -16,7 +16,7 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, Get, Put, Version
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, Conflict, OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
@@ -81,7 +81,7 @@ class Pattern(NamedTuple):
     """The action of each caller, and the highest number of them that need their turns one after the other."""
 
     callers: tuple[Action, ...]
-    rivals: int
+    contenders: int
 
 
 PATTERNS: Final = {
@@ -102,15 +102,15 @@ class Contention(Programs):
     client_faults = ()
     places_replicas = True
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
-        super().__init__(world, dice)
+        super().__init__(world, rng)
         world.config.use_defaults()
-        self.pattern = pick(self.dice, list(PATTERNS.values()))
-        self.splits = pick(self.dice, LAYOUTS)
-        self.sync_time = (2 + roll(self.dice, 9)) * MILLISECOND  # That of the slowest possible disk.
-        self.link_time = (1 + roll(self.dice, 4)) * MILLISECOND
+        self.pattern = pick(self.rng, list(PATTERNS.values()))
+        self.splits = pick(self.rng, LAYOUTS)
+        self.sync_time = (2 + roll(self.rng, 9)) * MILLISECOND  # That of the slowest possible disk.
+        self.link_time = (1 + roll(self.rng, 4)) * MILLISECOND
         self.calls: Final[list[TimedCall]] = []
         self._is_set_up = False
 
@@ -122,7 +122,7 @@ class Contention(Programs):
     @property
     def turns(self) -> int:
         """A call may be refused, share the turn of an earlier one in vain, and then wait for its own."""
-        return 1 + 2 * self.pattern.rivals
+        return 1 + 2 * self.pattern.contenders
 
     @property
     def min_fault_duration(self) -> Duration:
@@ -148,7 +148,7 @@ class Contention(Programs):
         self._is_set_up = True
 
     def draw_delay(self, longest: Duration) -> Duration:
-        return longest - roll(self.dice, 3 * longest // 4)
+        return longest - roll(self.rng, 3 * longest // 4)
 
     async def program(self, client: AsyncClient, number: int) -> None:
         while not self._is_set_up or self.world.faults_ended:
@@ -160,7 +160,7 @@ class Contention(Programs):
                 tasks.create_task(self._repeat(action, clients.get(SHARDED, (node,)), caller, node))
 
     async def _repeat(self, action: Action, client: AsyncClient, caller: int, node: NodeId) -> None:
-        await asyncio.sleep(roll(self.dice, ROUNDS_PER_TURN * self.round_time) / SECOND)
+        await asyncio.sleep(roll(self.rng, ROUNDS_PER_TURN * self.round_time) / SECOND)
         while not self.world.faults_ended:
             called, error = self.world.now, ""
             try:

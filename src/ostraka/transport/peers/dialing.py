@@ -24,7 +24,7 @@ dialed: Final[set[str | tuple[str, int]]] = set()
 async def dial(
     url: str, credentials: Credentials, make: Callable[[], Protocol], ip: str
 ) -> tuple[asyncio.Transport, Protocol]:
-    """Connect to the member at this URL. The caller must still ask `Credentials.find_objection`. Raises OSError.
+    """Connect to the member at this URL. The caller must still ask `Credentials.rejection_reason`. Raises OSError.
 
     `ip`: the address to use for the URL's host: see `race_addresses`. The certificate must still have the URL's name.
     """

@@ -42,10 +42,10 @@ class Gate(Protocol):
     def greeting(self) -> Greeting:
         """This node's own greeting."""
 
-    def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
+    def rejection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         """Check the greeting of a peer with the same id of the cluster."""
 
-    def refused(self, peer: NodeId, greeting: Greeting, objection: Rejection) -> None:
+    def refused(self, peer: NodeId, greeting: Greeting, rejection: Rejection) -> None:
         """The peer has refused this node, or belongs to another cluster."""
 
     def distrusted(self, peer: NodeId, address: str) -> None:

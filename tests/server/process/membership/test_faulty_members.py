@@ -85,14 +85,14 @@ async def test_a_member_cannot_pose_as_another_or_stop_it_with_an_invalid_addres
 
 async def test_a_convicted_member_is_reported_until_one_change_swaps_it_at_its_address(tmp_path):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
-        lost, witness, *others = await upgraded(machines)
-        witness.server.group._convict(Evidence(lost.id, b""))
+        lost, observer, *others = await upgraded(machines)
+        observer.server.group._convict(Evidence(lost.id, b""))
         finding = f"faulty {lost.id}"
-        await until(lambda: finding in witness.server.host.problems and any(witness.directory.glob(f"*-{lost.id:x}")))
-        assert "has broken the protocol" in await witness.command("events")
-        await witness.kill()
-        await witness.start()
-        assert finding in witness.server.host.problems
+        await until(lambda: finding in observer.server.host.problems and any(observer.directory.glob(f"*-{lost.id:x}")))
+        assert "has broken the protocol" in await observer.command("events")
+        await observer.kill()
+        await observer.start()
+        assert finding in observer.server.host.problems
 
         await lost.kill()
         shutil.rmtree(lost.directory)
@@ -103,15 +103,15 @@ async def test_a_convicted_member_is_reported_until_one_change_swaps_it_at_its_a
         (keys / "cluster.pub").write_text((keys / "cluster.pub").read_text().replace("m0 ", "# "))
         await ostraka(
             *("member", "replace", "m0", f"--peer-urls={lost.peer}", f"--key={add_key(keys, 'm0').hex()}"),
-            *(f"--endpoints={witness.url},{others[0].url}", f"--timeout={WHILE_STARTING}"),
+            *(f"--endpoints={observer.url},{others[0].url}", f"--timeout={WHILE_STARTING}"),
         )
-        await until(lambda: all(each.server.group.status().configured for each in (witness, *others)))
+        await until(lambda: all(each.server.group.status().configured for each in (observer, *others)))
         await others[1].kill()  # Now the quorum needs the new member.
-        await until(lambda: not witness.server.group.leader and not others[0].server.group.leader)
+        await until(lambda: not observer.server.group.leader and not others[0].server.group.leader)
         lost.flags.append("--initial-cluster-state=existing")
         await lost.start()
         assert await lost.has()
-        await until(lambda: finding not in witness.server.host.problems)
+        await until(lambda: finding not in observer.server.host.problems)
 
 
 async def test_a_member_with_a_changed_byte_in_its_log_heals(tmp_path, caplog):

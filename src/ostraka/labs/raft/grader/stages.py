@@ -222,20 +222,20 @@ def late_votes(cluster: ObservedCluster) -> None:
 
 def random_faults(cluster: ObservedCluster, crashes: bool = False, reads: bool = False) -> None:
     """The network splits at random. It loses, delays and duplicates messages."""
-    dice, everyone = cluster.random, list(cluster.members)
+    rng, everyone = cluster.random, list(cluster.members)
     for _ in range(6):
-        loss, slowest = dice.choice((0.0, 0.1, 0.3)), dice.choice((2, 30, 300))
+        loss, slowest = rng.choice((0.0, 0.1, 0.3)), rng.choice((2, 30, 300))
         cluster.faults = FaultRates(loss, 0.1, slowest, SLOW_SAVE if crashes else 0)
-        some = {*dice.sample(everyone, dice.randint(0, 1)), cluster.leader() or 1} if dice.random() < 0.7 else set()
+        some = {*rng.sample(everyone, rng.randint(0, 1)), cluster.leader() or 1} if rng.random() < 0.7 else set()
         cluster.connect(some, cluster.others(*some))
         for _ in range(6):
             if cluster.rules.checks_logs:
-                cluster.propose(dice.choice(everyone))
+                cluster.propose(rng.choice(everyone))
             if reads:
-                cluster.read(dice.choice(everyone))
-            cluster.run(dice.choice((5, 50, 1000)))
-            if crashes and dice.random() < 0.2:
-                crashed = dice.choice(everyone)
+                cluster.read(rng.choice(everyone))
+            cluster.run(rng.choice((5, 50, 1000)))
+            if crashes and rng.random() < 0.2:
+                crashed = rng.choice(everyone)
                 cluster.crash(crashed)  # Unlike `restart`, this may keep a part of an unfinished save.
                 cluster.start(crashed)
     cluster.heal()
@@ -342,7 +342,7 @@ def _return_with_late_replies(cluster: ObservedCluster, stale: NodeId, heartbeat
 def late_rival(cluster: ObservedCluster) -> None:
     """A member votes, hears from the winner, and is then asked by another candidate of the same term."""
     first = elect(cluster)
-    voter, winner, rival, other = cluster.others(first)
+    voter, winner, contender, other = cluster.others(first)
     cluster.connect(cluster.others(voter))  # The voter must refuse the winner's entries, or its log stops the rival.
     commit(cluster, cluster.others(voter))
     cluster.connect()
@@ -350,8 +350,8 @@ def late_rival(cluster: ObservedCluster) -> None:
     cluster.connect((winner, voter, first))
     cluster.time_out(winner)
     cluster.until(lambda: cluster.states[voter].leader_id == winner, ROUND_TRIPS)
-    cluster.connect((rival, voter, other))
-    cluster.time_out(rival)
+    cluster.connect((contender, voter, other))
+    cluster.time_out(contender)
     cluster.run(ROUND_TRIPS)
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ostraka.api import etcd
-from ostraka.api.services import METHODS, SICK
+from ostraka.api.services import DEGRADED, METHODS
 from ostraka.database.commands import MemberInfo
 from ostraka.errors import ConfigurationError
 from ostraka.server.monitoring.actors import Actor
@@ -67,7 +67,7 @@ class Cluster:
     def member_list(self, rpc: Rpc, request: etcd.MemberListRequest) -> Steps[Result]:
         """List the members by id. One that has not registered yet has no name and no client URLs."""
         if self.member.id in self.member.host.health.avoided:  # The Python client probes endpoints with this call.
-            rpc.call.reply_trailers = partial(metadata_block, [(SICK, "true")])
+            rpc.call.reply_trailers = partial(metadata_block, [(DEGRADED, "true")])
         return self._response(rpc, (yield from rpc.keyspace.members(rpc, request.linearizable)))
 
     def _change(self, make: MakeChange, rpc: Rpc, request: Any) -> Steps[Result]:

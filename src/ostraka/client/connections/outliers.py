@@ -5,7 +5,7 @@ goes to its endpoint and to two others. Endpoints that are much slower than the 
 they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes,
 except on a connection with watches that is silent for seconds. A sole endpoint races against `spares`.
 
-Evidence: tests/client/connections/test_races.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
+Evidence: tests/client/connections/test_outliers.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import SICK
+from ostraka.api.services import DEGRADED
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.client.connections.spares import Spares, answers
@@ -33,10 +33,10 @@ SLOW_FACTOR: Final = 1.5  # A call or probe is slow if it takes this multiple of
 SLOW_MARGIN: Final = 0.01  # plus these seconds.
 STALL: Final = 0.25  # Further seconds after which it is stalled: its endpoint is avoided without waiting for a race.
 STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
-SICK_PENALTY: Final = 1.0  # Seconds that a race adds to the time of a node that is sick, or in quarantine.
+DEGRADED_PENALTY: Final = 1.0  # Seconds that a race adds to the time of a node that is sick, or in quarantine.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
 MIN_ROUND_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
-SLOW_ROUND_INTERVAL: Final = 4.0  # Maximum seconds between two races if calls were only slow: see `_slow_race_at`.
+SLOW_ROUND_INTERVAL: Final = 4.0  # Maximum seconds between two races if calls were only slow: see `_slow_round_at`.
 SERIES_GAP: Final = (
     2 * SLOW_ROUND_INTERVAL
 )  # After more seconds than this without a race, a new series of races begins.
@@ -241,10 +241,10 @@ class OutlierDetector:
         return due and [*due, *random.sample(used, min(BASELINE_ENDPOINTS, len(used)))]
 
     def _slow_round_at(self) -> float:
-        """The earliest time at which a slow call starts a race. `MIN_RACE_INTERVAL` also applies.
+        """The earliest time at which a slow call starts a race. `MIN_ROUND_INTERVAL` also applies.
 
         The pause after a race equals the time from the first race of its series to that race, up to
-        `SLOW_RACE_INTERVAL`. The pauses grow because slow calls are common under load, so races must become rare.
+        `SLOW_ROUND_INTERVAL`. The pauses grow because slow calls are common under load, so races must become rare.
 
         The first pauses must be short, because a node needs about two seconds to notice that it is sick. Until then,
         it can keep up in a race by luck. It then stays in use, and its calls are slow for the whole next pause.
@@ -298,12 +298,12 @@ class OutlierDetector:
             # A node that runs only part of the time is fast now and then, so a sick one must lose against a healthy
             # one. But it must beat a silent one. Otherwise that race would have no winner, and calls would stay at a
             # dead server, only because the other one has had a pause some minutes ago.
-            totals[endpoint] = loop.time() - began + (SICK_PENALTY if SICK in outcome.trailers else 0)
+            totals[endpoint] = loop.time() - began + (DEGRADED_PENALTY if DEGRADED in outcome.trailers else 0)
 
     async def _serves(self, channel: Channel) -> bool:
         """True if the server answers a linearizable read, and is not sick."""
         outcome = await self._list_members(channel, linearizable=True)
-        return _is_answer(outcome) and SICK not in outcome.trailers
+        return _is_answer(outcome) and DEGRADED not in outcome.trailers
 
     async def _list_members(self, channel: Channel, linearizable: bool) -> Outcome:
         request = etcd.MemberListRequest(linearizable=linearizable).SerializeToString()

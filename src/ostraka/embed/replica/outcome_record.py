@@ -51,7 +51,7 @@ class _Record(msgspec.Struct, array_like=True):
     state: _State = _State()  # It lags behind `row` while the member has no time for it.
 
 
-class Witness:
+class OutcomeRecord:
     """The record of one run of a member."""
 
     def __init__(self, path: Path, definitions: Sequence[Definition], given_code: str, replay: str) -> None:

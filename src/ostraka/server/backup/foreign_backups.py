@@ -25,14 +25,14 @@ class ForeignBackupFindings:
         self._host.report("backup_writer", None)
         self._host.report("backup_branches", None)
 
-    def update(self, rivals: ForeignBackups, own: Series, location: str) -> None:
+    def update(self, foreign: ForeignBackups, own: Series, location: str) -> None:
         now = self._host.clock.now()
-        known = dict.fromkeys(rivals.manifests, now) if self._live_until is None else self._live_until
+        known = dict.fromkeys(foreign.manifests, now) if self._live_until is None else self._live_until
         self._live_until = {
-            name: known.get(name, now + live_seconds(each) * SECOND) for name, each in rivals.manifests.items()
+            name: known.get(name, now + live_seconds(each) * SECOND) for name, each in foreign.manifests.items()
         }
-        live = sorted({rivals.manifests[name].series_id for name, end in self._live_until.items() if now < end})
-        named = ", ".join((live or rivals.branches)[:MAX_NAMED_SERIES])
+        live = sorted({foreign.manifests[name].series_id for name, end in self._live_until.items() if now < end})
+        named = ", ".join((live or foreign.branches)[:MAX_NAMED_SERIES])
         both = f"the series {named}, while this cluster's is {own.id}"
         # The other cluster has the same finding, so the advice must not presume which of the two is production.
         retire = (
@@ -42,7 +42,7 @@ class ForeignBackupFindings:
         if live:
             advice = f"give one of the clusters another --backup-dir; then {retire}"
             writer = Problem(f"another cluster saves backups to {location}: {both}", advice)
-        elif rivals.branches and not rivals.hide_own:
+        elif foreign.branches and not foreign.hide_own:
             branches = Problem(f"a restore from {location} needs a choice, since it has another branch: {both}", retire)
         self._host.report("backup_writer", writer)
         self._host.report("backup_branches", branches)

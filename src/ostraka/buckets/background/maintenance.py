@@ -24,7 +24,7 @@ BUILD_ROWS: Final = 500
 _BUILD_INTERVAL: Final = 5 * MILLISECOND
 
 
-class Upkeep(Task):
+class ReplicaMaintenance(Task):
     """The regular work of a replica. It never ends."""
 
     def __init__(self, replica: BucketReplica, clear_row: tombstones.ClearRow) -> None:

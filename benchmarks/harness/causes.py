@@ -36,7 +36,7 @@ LIST_NODES = "/ostraka.v1.Nodes/List"
 class Leaders:
     """The ids of nodes. The keys are those of groups."""
 
-    present: Mapping[int, int] = field(default_factory=dict)  # 0: none is known.
+    current: Mapping[int, int] = field(default_factory=dict)  # 0: none is known.
     preferred: Mapping[int, int] = field(default_factory=dict)
     sick: Set[int] = frozenset()  # The nodes that have given up their leaderships at some time.
 
@@ -89,8 +89,8 @@ def _longest_sync(before: Reading, after: Reading) -> str:
 
 def _count_transfers(before: Leaders, after: Leaders) -> int:
     transfers = 0
-    for group, former in before.present.items():
-        leader = after.present.get(group)
+    for group, former in before.current.items():
+        leader = after.current.get(group)
         has_moved = former and leader and leader != former
         if has_moved and (leader == after.preferred.get(group) or former in after.sick):
             transfers += 1
@@ -101,7 +101,7 @@ def await_leaders(cluster: Cluster) -> None:
     """Wait until each member knows the leaders of all groups. Raises ClusterFailed."""
 
     def knows_all_leaders() -> bool | None:
-        seen = [_leaders_seen_by(node).present for node in cluster.nodes]
+        seen = [_leaders_seen_by(node).current for node in cluster.nodes]
         return all(each == seen[0] and all(each.values()) for each in seen) or None
 
     until(knows_all_leaders, 0.1)
@@ -116,6 +116,6 @@ def _leaders_seen_by(node: MemberProcess) -> Leaders:
             described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=keyspace))
             current |= {group.id: group.leader for group in described.groups}
         events = msgspec.json.decode(client.call(EVENTS, etcd.MonitoringRequest()).json, type=list[ClusterEvent])
-    sick_names = {name for event in events if event.kind == "health" and event.warning for name in event.nodes}
+    degraded_names = {name for event in events if event.kind == "health" and event.warning for name in event.nodes}
     preferred = {group.id: group.nodes[0] for group in listed.groups}
-    return Leaders(current, preferred, {each.id for each in listed.nodes if each.name in sick_names})
+    return Leaders(current, preferred, {each.id for each in listed.nodes if each.name in degraded_names})

@@ -230,8 +230,8 @@ def main() -> str | None:
     parser.add_argument("--etcd", action="store_true", help="measure etcd instead")
     options = parser.parse_args()
     size = int(options.gigabytes * GB)
-    if (room := shutil.disk_usage(DATA).free // COPIES) < size:
-        raise Missing(f"{DATA} has too little room: give at most --gigabytes {room * 10 // GB / 10}")
+    if (available_bytes := shutil.disk_usage(DATA).free // COPIES) < size:
+        raise Missing(f"{DATA} has too little room: give at most --gigabytes {available_bytes * 10 // GB / 10}")
     system = find_etcd() if options.etcd else find_ostraka()
     # Without the second flag, etcd's new member would replay the whole log instead of getting a snapshot.
     flags = [f"--quota-backend-bytes={4 * size + GB}", "--snapshot-count=100", "--snapshot-catchup-entries=100"]

@@ -18,7 +18,7 @@ from ostraka.backup.complete.schedule import BackupJob, MemberSpace, SaverCache,
 from ostraka.backup.complete.series import Writer, next_save
 from ostraka.backup.complete.survey import survey
 from ostraka.backup.etcd_file.contents import open_backup
-from ostraka.backup.keeping import room
+from ostraka.backup.keeping import space
 from ostraka.backup.saving.export import changes_since, state_at
 from ostraka.backup.saving.export_keyspace import KeyspaceState, ReceivedHistory, keyspace_changes
 from ostraka.database.commands import Series
@@ -48,8 +48,8 @@ class ChainSaver:
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(regular, "Client", lambda *_, **__: nullcontext("default"))
         monkeypatch.setattr(scheduled_saves, "another_client", lambda _, keyspace: nullcontext(keyspace))
-        monkeypatch.setattr(room, "MIN_FREE_BYTES", 0)
-        monkeypatch.setattr(room, "ACCOUNTING_TIME", 0)
+        monkeypatch.setattr(space, "MIN_FREE_BYTES", 0)
+        monkeypatch.setattr(space, "ACCOUNTING_TIME", 0)
         monkeypatch.setattr(saving, "_keyspace_ids", lambda _: {})
         monkeypatch.setattr(IncrementalSave, "run", lambda save: ChainSaver._run(self, save))
         monkeypatch.setattr(IncrementalSave, "_changes", self._changes)

@@ -91,7 +91,7 @@ def test_a_restart_of_an_idle_cluster_makes_no_backup_overdue(cluster):
 
 
 def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch):
-    def make_room(*_):
+    def free_up(*_):
         member.machine.free_bytes = member.machine.disk_bytes // 2
         return 1 << 30
 
@@ -107,7 +107,7 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
     member.stop()
     attempts = Counter()
     monkeypatch.setattr(Directory, "upload", upload_to_full_disk)
-    monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.make_room", make_room)
+    monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.free_up", free_up)
     monkeypatch.setattr("ostraka.backup.keeping.retention.Retention.spare_size", lambda *_: 1 << 30)
     monkeypatch.setattr(
         "ostraka.backup.keeping.space.BackupSpace.yield_to_member", lambda _: None

@@ -32,7 +32,7 @@ def with_three_chains(directory, monkeypatch, is_last_recorded):
     return saver
 
 
-class Thinning:
+class Pruning:
     """Reads the directory before one step of a save, and deletes all that it may."""
 
     def __init__(self, saver, monkeypatch, step, is_late):
@@ -60,7 +60,7 @@ class Thinning:
             self.delete()
 
     def delete(self):
-        self.retention.make_room(1 << 30, lambda manifest: True)
+        self.retention.free_up(1 << 30, lambda manifest: True)
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "after the save"])
@@ -72,12 +72,12 @@ def test_a_thinning_at_any_step_of_a_save_leaves_the_new_backup_whole(tmp_path, 
             (directory := tmp_path / str(step)).mkdir()
             saver = with_three_chains(directory, patch, is_last_recorded)
             oldest = min(saver.place.glob("a-*.manifest.json"))
-            thinning = Thinning(saver, patch, step, is_late)
+            pruning = Pruning(saver, patch, step, is_late)
             backup = saver.save()
-            if thinning.retention is None:
+            if pruning.retention is None:
                 break
             if is_late:
-                thinning.delete()
+                pruning.delete()
             deleted += not oldest.exists()
             assert backup._manifest.parts[0].chain.added < 10_000, "it continues a chain"
             assert {each.key for each in newest_pairs(file_of(backup))} == {b"large", b"new"}

@@ -38,7 +38,7 @@ class Disks:
     def spare_size(self, is_whole):
         return self.spare
 
-    def make_room(self, size, is_whole):
+    def free_up(self, size, is_whole):
         size = min(size, self.spare)
         self.spare -= size
         self._changes.append((time.monotonic(), size))

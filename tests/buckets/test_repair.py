@@ -633,7 +633,7 @@ def test_members_that_left_the_ring_do_not_answer_each_other_for_ever(monkeypatc
     cluster.change_ring([1, 2])
     assert cluster.run(30, cluster.finish_ring_change)
     cluster.run(3)
-    beat = cluster.members[3].replica.life
+    beat = cluster.members[3].replica.incarnation
     cluster.members[4].step(Receive(3, Beat(cluster.ring.epoch, True, 0, beat)))  # A late message.
     sent: list[tuple[int, int]] = []
     send = cluster.send

@@ -231,7 +231,7 @@ def test_a_write_during_a_round_keeps_its_clock_for_the_next_one():
     cluster.divide(homes, others)
     change(cluster, others[0], X)
     cluster.divide([*homes, others[0]], others[1:])
-    life = cluster.members[homes[0]].replica.life
+    life = cluster.members[homes[0]].replica.incarnation
     cluster.is_lost = lambda message: isinstance(message, HandOff) and message.life != life  # The round stays open.
     assert cluster.run(6, lambda: rows(cluster, homes[0]))
     cluster.run(0.2)

@@ -175,7 +175,7 @@ class BucketEngine(BucketReplica):
                 on_data_lost(self)
             case Stopping():
                 self.is_stopping = True
-                for node in sorted(self.peers.lives):
+                for node in sorted(self.peers.incarnations):
                     self.send_beat(node)
             case events.LinkUp():
                 self.peers.link_up(event.peer)
@@ -215,7 +215,7 @@ class BucketEngine(BucketReplica):
     def _on_beat(self, sender: NodeId, message: messages.Beat) -> None:
         """Handle a heartbeat, and send the newer ring if the sender lacks it."""
         self.peers.compare_clock(sender, message.wall_clock, self.now)
-        self.peers.lives[sender] = message.life
+        self.peers.incarnations[sender] = message.life
         if message.handed_over:
             self.peers.handed_over[sender] = message.epoch
         if message.epoch < self.epoch and self.placement is not None:

@@ -70,7 +70,7 @@ class BucketReplica:
         self.is_stopping = False
         self.open_forwards = 0  # Requests of other members that it has not answered yet.
         self.peers: Final = Peers(now)
-        self.life: Final = rng.getrandbits(62) + 1
+        self.incarnation: Final = rng.getrandbits(62) + 1
         self.client_requests: Final = OpenClientRequests()
         self.tasks: Final = Tasks(rng.getrandbits(62))
         self.requests: Final = RememberedRequests(self.data.store, now)
@@ -240,7 +240,7 @@ class BucketReplica:
     def send_beat(self, to: NodeId, number: Count = 0) -> None:
         """Send a heartbeat. `number`: see `messages.Beat`."""
         time = self.peers.time_of_day(self.now)
-        incarnation = 0 if self.is_stopping else self.life
+        incarnation = 0 if self.is_stopping else self.incarnation
         self.send(to, messages.Beat(self.epoch, self.has_handed_over(), time, incarnation, number))
 
     def discard(self, sender: NodeId, reason: str) -> None:

@@ -167,7 +167,7 @@ class ResultBudget:
         self.awaited = True  # True if a caller of this member waits for the reply to the present command.
         self.in_session = False  # True if a session stores that reply.
         self.result_bytes = 0  # The results of the last admitted command.
-        self._room = MAX_ENTRY_RESULT_BYTES if strict else 2 * MAX_ENTRY_RESULT_BYTES
+        self._bytes_left = MAX_ENTRY_RESULT_BYTES if strict else 2 * MAX_ENTRY_RESULT_BYTES
         self._deleted_bytes = 0
 
     @property
@@ -178,13 +178,15 @@ class ResultBudget:
     def admit(self, cost: Cost) -> Failure | bool:
         """The refusal of a command; or True to execute it, or False to execute it without building its results."""
         size, refusal = cost.result_bytes + cost.copied_bytes, cost.refusal
-        if refusal is None and (size > self._room or self._deleted_bytes + cost.deleted_bytes > MAX_DELETED_BYTES):
+        if refusal is None and (
+            size > self._bytes_left or self._deleted_bytes + cost.deleted_bytes > MAX_DELETED_BYTES
+        ):
             refusal = error_messages.TOO_MANY_REQUESTS
         if refusal is not None and self.strict:
             return refusal
         self.result_bytes = cost.result_bytes
         if refusal is not None:
             return False
-        self._room -= size
+        self._bytes_left -= size
         self._deleted_bytes += cost.deleted_bytes
         return self.awaited or cost.result_bytes <= SMALL_RESULT_BYTES or (self.in_session and self.is_storable)

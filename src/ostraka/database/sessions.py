@@ -112,7 +112,7 @@ class Sessions:
             self._add(client, Session((index, position), key=key))
         return client
 
-    def make_room(self, key: bytes, limit: int, index: Index) -> bool:
+    def free_slot(self, key: bytes, limit: int, index: Index) -> bool:
         """Evict the oldest session of a key that has `limit` of them. Returns False if that was used recently.
 
         Evicting a recent one would outdate the requests of other clients to open theirs.

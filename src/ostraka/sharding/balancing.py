@@ -134,7 +134,7 @@ class Balancer:
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
         by_group = dict(zip(data, loads, strict=True))
         sizes = {group: load.size for group, load in by_group.items()}
-        free_bytes = {group: self._room(group, load) for group, load in by_group.items()}
+        free_bytes = {group: self._free_bytes(group, load) for group, load in by_group.items()}
         if not any(self.spreading.allows(sizes[group], free_bytes[group]) for group in sorted(owners)):
             return
         samples = sorted([sample for load in loads for sample in load.written])
@@ -159,7 +159,7 @@ class Balancer:
                 return
             targets.remove(command.to)  # It stays the least loaded group, and would block the moves to all others.
 
-    def _room(self, group: GroupId, load: GroupLoad) -> float:
+    def _free_bytes(self, group: GroupId, load: GroupLoad) -> float:
         """The bytes that each node of a group can still take."""
         return min(self.reported_free_bytes(group), inf if load.room is None else load.room)
 

@@ -168,16 +168,16 @@ class Coordinator:
         return compact(self.ledger, revision, self.knows(Feature.DELAYED_COMPACTION))
 
     def tidy(
-        self, has_room: bool = True, surplus: Sequence[GroupId] = (), kept: Timestamp = 0, share: int = 1
+        self, has_space: bool = True, surplus: Sequence[GroupId] = (), kept: Timestamp = 0, share: int = 1
     ) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.
 
-        The node that leads the ledger calls this every second. Without `has_room` on all nodes, no move begins.
+        The node that leads the ledger calls this every second. Without `has_capacity` on all nodes, no move begins.
         `surplus`: the groups to retire. Balancing waits until they are gone. `kept`, `share`: see `Cleanup.run`.
         """
         # On a full disk, writes matter more than a backup.
-        yield from self._cleanup.run(kept if has_room else 0, share)
-        if has_room:
+        yield from self._cleanup.run(kept if has_space else 0, share)
+        if has_space:
             yield from retire(self.ledger, surplus) if surplus else self.balancer.run()
         yield from self.moves.run()
 

@@ -232,10 +232,10 @@ class Leases:
                 yield Pause(RETRY_PAUSE)
             self._counting.add(lease)
             try:
-                has_room = yield from self._count(lease, size)
+                has_capacity = yield from self._count(lease, size)
             finally:
                 self._counting.remove(lease)
-            if not has_room:
+            if not has_capacity:
                 return False
         return True
 
@@ -243,7 +243,7 @@ class Leases:
         # The sum is read before the keys. So a put in between counts twice, and none is missed.
         states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases((lease,)))
         known = states.get(lease)
-        if known is None or registry.has_room(known.size, size):
+        if known is None or registry.has_capacity(known.size, size):
             return True
         if lease in self._full:
             return False

@@ -69,7 +69,7 @@ class Queuing:
     def __init__(self, ledger: GroupId, node: NodeId, incarnation: int, knows: Callable[[Feature], bool]) -> None:
         self._ledger: Final = ledger
         self._node: Final = node
-        self._life: Final = incarnation
+        self._incarnation: Final = incarnation
         self._knows: Final = knows
         self._attempts = 0
         self._arrivals = 0  # A Lamport clock: see `Age`.
@@ -81,9 +81,9 @@ class Queuing:
     def new_txn(self, start: Timestamp, turn: QueuedAttempt | None = None) -> TxnId:
         """The id of a new attempt. A turn serves only one."""
         if turn is not None:
-            return TxnId(start, self._node, self._life, turn.waiter.number)
+            return TxnId(start, self._node, self._incarnation, turn.waiter.number)
         self._attempts += 1
-        return TxnId(start, self._node, self._life, self._attempts)
+        return TxnId(start, self._node, self._incarnation, self._attempts)
 
     def new_age(self, first_start: Timestamp) -> Age:
         self._arrivals += 1

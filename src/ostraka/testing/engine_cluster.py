@@ -22,7 +22,7 @@ from ostraka.consensus.raft import invariants as of_raft
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import MILLISECOND, Dice, Duration, Index, Instant, NodeId, Token
+from ostraka.model.ids import MILLISECOND, Duration, Index, Instant, NodeId, Rng, Token
 from ostraka.model.requests import Entry, Members, Request, SnapshotMeta, genesis, unpack
 from ostraka.simulation.cluster.keys import is_valid, sign_as, with_keys
 
@@ -67,7 +67,7 @@ class EngineMember:
     turn_at: Instant | None = None
     held: dict[SnapshotMeta, State] = field(default_factory=dict)
     fetched: State | None = None
-    life: int = 0
+    incarnation: int = 0
     clock: Instant = 0  # The offset of this process's clock from the simulated time.
     reads: list[tuple[Index, Token, int]] = field(default_factory=list)
 
@@ -122,11 +122,11 @@ class EngineCluster:
         member = self.members[n]
         assert member.engine is None and member.durable is not None
         member.state = member.durable
-        member.life += 1
+        member.incarnation += 1
         member.now_saved = 0
         member.clock = self.random.randint(0, 10**12)
         records = [self.record(self.encode(record)) for record in member.disk]
-        rng: Dice = Random(self.random.getrandbits(64))
+        rng: Rng = Random(self.random.getrandbits(64))
         member.engine = self.consensus.restore(
             n,
             self.settings,
@@ -150,7 +150,7 @@ class EngineCluster:
         for waiting in (member.saving, member.sends, member.inbox, member.held, member.reads):
             waiting.clear()
         member.fetched = member.turn_at = None
-        for token in [token for token, owner in self.open.items() if owner == (n, member.life)]:
+        for token in [token for token, owner in self.open.items() if owner == (n, member.incarnation)]:
             del self.open[token]
             self.ended[token] = "crashed"
 
@@ -174,7 +174,7 @@ class EngineCluster:
         return wanted
 
     def wake_later(self, member: EngineMember) -> None:
-        engine, incarnation = member.engine, member.life
+        engine, incarnation = member.engine, member.incarnation
         deadline = engine.deadline
         if not member.inbox and deadline is None:
             return
@@ -184,14 +184,14 @@ class EngineCluster:
         member.turn_at = when
 
         def act() -> None:
-            if member.engine is engine and member.life == incarnation and member.turn_at == when:
+            if member.engine is engine and member.incarnation == incarnation and member.turn_at == when:
                 member.inbox = member.inbox or [events.Wake()]
                 self.turn(member)
 
         self.later(when - self.now, act)
 
     def happens(self, member: EngineMember, incarnation: int, event: events.Event) -> None:
-        if member.engine is not None and member.life == incarnation:
+        if member.engine is not None and member.incarnation == incarnation:
             member.inbox.append(event)
             self.wake_later(member)
 
@@ -201,7 +201,7 @@ class EngineCluster:
         match effect:
             case effects.Save():
                 member.saving.append(effect)
-                incarnation = member.life
+                incarnation = member.incarnation
                 slowest = self.faults.slowest_save * MILLISECOND
                 delay = self.random.randint(0, slowest) if slowest else 0
                 self.later(delay, lambda: self.saved(member, incarnation, effect.token))
@@ -216,7 +216,7 @@ class EngineCluster:
             case effects.Commit():
                 self.apply(member, effect)
             case effects.ReadAt():
-                member.reads += [(effect.index, token, member.life) for token in effect.tokens]
+                member.reads += [(effect.index, token, member.incarnation) for token in effect.tokens]
                 self.answer_reads(member)
             case effects.Rejected() | effects.Lost():
                 for token in effect.tokens:
@@ -226,7 +226,7 @@ class EngineCluster:
                     self.done(token)
             case effects.Verify():
                 later = events.Verified(effect.token, all(map(is_valid, effect.claims)))
-                self.happens(member, member.life, later)
+                self.happens(member, member.incarnation, later)
             case effects.TakeSnapshot():
                 assert member.state[0].index >= effect.index
                 if effect.exactly:
@@ -234,7 +234,7 @@ class EngineCluster:
                     meta = msgspec.structs.replace(member.state[0], digest=digest(member.state[1]))
                     member.state = (meta, member.state[1])
                 member.held[member.state[0]] = member.state
-                self.happens(member, member.life, events.SnapshotTaken(member.state[0]))
+                self.happens(member, member.incarnation, events.SnapshotTaken(member.state[0]))
             case effects.FetchSnapshot():
                 self.fetch(member, effect)
             case effects.InstallSnapshot():
@@ -247,7 +247,7 @@ class EngineCluster:
                 raise AssertionError(f"{effect} is not expected")
 
     def saved(self, member: EngineMember, incarnation: int, token: int) -> None:
-        if member.engine is None or member.life != incarnation or token <= member.now_saved:
+        if member.engine is None or member.incarnation != incarnation or token <= member.now_saved:
             return
         while member.saving and member.saving[0].token <= token:
             member.disk += member.saving.pop(0).records
@@ -283,7 +283,7 @@ class EngineCluster:
 
     def receive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
         member = self.members[to]
-        self.happens(member, member.life, events.Receive(sender, self.message(data)))
+        self.happens(member, member.incarnation, events.Receive(sender, self.message(data)))
 
     def apply(self, member: EngineMember, commit: effects.Commit) -> None:
         meta, executed = member.state
@@ -316,7 +316,7 @@ class EngineCluster:
         if self.random.random() < self.faults.flush:
             member.durable = member.state
         assert member.durable is not None
-        self.happens(member, member.life, events.Applied(meta.index, member.durable[0].index))
+        self.happens(member, member.incarnation, events.Applied(meta.index, member.durable[0].index))
         self.answer_reads(member)
 
     def answer_reads(self, member: EngineMember) -> None:
@@ -337,7 +337,7 @@ class EngineCluster:
 
     def load(self, member: EngineMember, effect: effects.Load) -> None:
         """Read the entries that are on the disk when the read is executed: none, if they were compacted."""
-        incarnation = member.life
+        incarnation = member.incarnation
 
         def act() -> None:
             stored = {record.mark(): record.entry for record in member.disk if hasattr(record, "entry")}
@@ -352,24 +352,24 @@ class EngineCluster:
         self.later(self.random.randint(0, 10) * MILLISECOND, act)
 
     def fetch(self, member: EngineMember, fetch: effects.FetchSnapshot) -> None:
-        incarnation, meta = member.life, fetch.meta
+        incarnation, meta = member.incarnation, fetch.meta
 
         def act() -> None:
             state = self.members[fetch.sources[0]].held.get(meta)
             if state is not None and (fetch.sources[0], member.id) in self.cut:
                 state = None
-            if member.life == incarnation and member.engine is not None:
+            if member.incarnation == incarnation and member.engine is not None:
                 member.fetched = state
                 self.happens(member, incarnation, events.SnapshotFetched(meta, state is not None))
 
         self.later(self.random.randint(0, 30) * MILLISECOND, act)
 
     def install(self, member: EngineMember, effect: effects.InstallSnapshot) -> None:
-        incarnation, state = member.life, member.fetched
+        incarnation, state = member.incarnation, member.fetched
         assert state is not None and state[0] == effect.meta
 
         def act() -> None:
-            if member.life == incarnation and member.engine is not None:
+            if member.incarnation == incarnation and member.engine is not None:
                 member.state = member.durable = state
                 self.seen.add("a snapshot installed")
                 self.happens(member, incarnation, events.SnapshotInstalled(effect.meta))
@@ -402,7 +402,7 @@ class EngineCluster:
             token = self.token(member)
             self.payload[token] = b"%d" % token
             asked.append((token, Request(self.payload[token])))
-        self.happens(member, member.life, events.Propose(tuple(asked)))
+        self.happens(member, member.incarnation, events.Propose(tuple(asked)))
         return [token for token, _ in asked]
 
     def read(self, n: NodeId) -> Token | None:
@@ -412,7 +412,7 @@ class EngineCluster:
         token = self.token(member)
         positions = [position for position, payload in enumerate(self.executed, 1) if payload in self.acknowledged]
         self.floor[token] = positions[-1] if positions else 0
-        self.happens(member, member.life, events.Read((token,)))
+        self.happens(member, member.incarnation, events.Read((token,)))
         return token
 
     def transfer(self, n: NodeId, to: NodeId) -> Token | None:
@@ -420,7 +420,7 @@ class EngineCluster:
         if member.engine is None:
             return None
         token = self.token(member)
-        self.happens(member, member.life, events.TransferLeadership(token, to))
+        self.happens(member, member.incarnation, events.TransferLeadership(token, to))
         return token
 
     def change(self, n: NodeId, members: Members) -> Token | None:
@@ -431,12 +431,12 @@ class EngineCluster:
         members = with_keys(members) if self.consensus.signs else members
         self.requested[token] = members
         base = member.engine.status().members if self.random.random() < 0.5 else None
-        self.happens(member, member.life, events.ChangeMembers(token, members, base))
+        self.happens(member, member.incarnation, events.ChangeMembers(token, members, base))
         return token
 
     def token(self, member: EngineMember) -> Token:
         self.tokens += 1
-        self.open[self.tokens] = (member.id, member.life)
+        self.open[self.tokens] = (member.id, member.incarnation)
         return self.tokens
 
     def done(self, token: Token) -> None:

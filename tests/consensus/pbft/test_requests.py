@@ -151,7 +151,7 @@ def test_another_batch_under_our_own_number_answers_none_of_our_callers() -> Non
     lone.propose(1, 2)
     lone.do(Read((3,)))
     lone.save()
-    of = Entry(1, 0, 1, Kind.REQUESTS, (Batch(2, lone.replica.life, 1, batch(b"other").requests),))
+    of = Entry(1, 0, 1, Kind.REQUESTS, (Batch(2, lone.replica.incarnation, 1, batch(b"other").requests),))
     lone.receive(1, pre_prepare(of))
     for node in (1, 3, 4):
         lone.receive(node, commit(of, node))

@@ -74,7 +74,7 @@ def test_decided_entries_after_the_saved_state_are_executed_again() -> None:
 def test_each_life_has_its_own_number() -> None:
     lone = Lone()
     lone.do()
-    assert lone.replica.life == 1 and lone.restart().replica.life > 1
+    assert lone.replica.incarnation == 1 and lone.restart().replica.incarnation > 1
 
 
 def test_a_checkpoint_that_was_not_signed_is_taken_again() -> None:

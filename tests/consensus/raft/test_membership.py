@@ -405,7 +405,7 @@ def test_a_follower_asks_the_leader() -> None:
     assert lone.all(Rejected) == [Rejected((6,), Why.NO_LEADER)]
     lone.follow(1, commit=1)
     lone.do(ChangeMembers(7, FIVE, THREE), ChangeMembers(8, FIVE))
-    life = lone.replica.life
+    life = lone.replica.incarnation
     assert [send.message for send in lone.sends(ForwardChange)] == [
         ForwardChange(1, life, 1, FIVE, THREE),
         ForwardChange(1, life, 2, FIVE, None),

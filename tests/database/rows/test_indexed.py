@@ -637,10 +637,10 @@ def test_a_missing_original_row_is_corruption_also_in_memory() -> None:
         history.table.get(b"c1")
 
 
-@pytest.mark.parametrize(("free_mib", "has_room"), [(120, True), (8, False)])
+@pytest.mark.parametrize(("free_mib", "has_space"), [(120, True), (8, False)])
 def test_spare_room_depends_on_the_size_of_the_disk(
-    tmp_path: Path, free_mib: int, has_room: bool, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, free_mib: int, has_space: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with closing(RocksStore(tmp_path, lambda callback: None)) as store:
         monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(total=160 << 20, free=free_mib << 20))
-        assert store.has_spare_space() == has_room
+        assert store.has_spare_space() == has_space

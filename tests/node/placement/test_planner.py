@@ -59,8 +59,8 @@ class Catalog:
         views, counts, placements = {}, self.counts, placement.known(self.table.table)
         for node in current_nodes(nodes.known(self.table.table)):
             size = counts[node.id] * self.size
-            room = max(self.capacity.get(node.id, 1 << 50) - size, 0)
-            views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, room)
+            free_bytes = max(self.capacity.get(node.id, 1 << 50) - size, 0)
+            views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, free_bytes)
         usage = {group: GroupUsage(each.leader, self.size) for group, each in placements.groups.items()}
         return Overview(views, keyspaces.known(self.table.table), placements, usage, sick=self.sick)
 
@@ -393,7 +393,7 @@ def test_a_full_disk_gives_no_replica_to_another_process_on_it():
     overview, sizes = catalog.overview(), {3: 1000, 4: 0}
     for sharing, target in (({}, 4), (sizes, 5)):
         for node, size in sizes.items():
-            overview.nodes[node] = replace(overview.nodes[node], size=size, room=50, sharing=sharing)
+            overview.nodes[node] = replace(overview.nodes[node], size=size, free_bytes=50, sharing=sharing)
         assert plan(overview)[0].nodes == (1, 2, target)
 
 

@@ -21,7 +21,7 @@ from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 pytestmark = pytest.mark.medium
 
 
-DEAD, SILENT, FULL = {"contact": Contact.DEAD}, {"contact": Contact.SILENT}, {"room": 0}
+DEAD, SILENT, FULL = {"contact": Contact.DEAD}, {"contact": Contact.SILENT}, {"free_bytes": 0}
 
 
 def overview_of(zones, reports, outside=()):
@@ -48,8 +48,8 @@ def test_dead_nodes_stay_in_the_ring_and_the_operator_learns_the_next_step():
 def test_a_full_node_stops_writes_only_if_it_can_not_leave_and_returns_only_with_room():
     assert plan(overview_of("aaa", {1: FULL})) == [c.SetFullNodes((1,))]
     assert not plan(overview_of("aaaa", {1: FULL}))
-    assert planned(overview_of("aaaa", {1: {"room": 6000}}, outside=[1])) is None
-    assert 1 in planned(overview_of("aaaa", {1: {"room": 9000}}, outside=[1])).holders
+    assert planned(overview_of("aaaa", {1: {"free_bytes": 6000}}, outside=[1])) is None
+    assert 1 in planned(overview_of("aaaa", {1: {"free_bytes": 9000}}, outside=[1])).holders
 
 
 @pytest.fixture

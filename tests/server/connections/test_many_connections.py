@@ -85,7 +85,7 @@ class Connection:
 def test_the_least_used_connection_goes_and_never_that_of_a_smaller_address(others, own, closed):
     table = ConnectionTable(0)
     made = [Connection(table, address, use) for address, uses in (("b", others), ("a", own)) for use in uses]
-    assert table.make_room("a") == bool(closed)
+    assert table.free_slot("a") == bool(closed)
     assert [place for place, each in enumerate(made) if not each.is_open] == closed
 
 
@@ -93,10 +93,10 @@ def test_reconnecting_clients_replace_each_other_slowly_but_probes_get_in():
     table = ConnectionTable(0)
     for _ in range(100):
         Connection(table, "a", Use.UNUSED)
-    assert sum(table.make_room("a") for _ in range(50)) == MAX_SWAPS_PER_TICK
-    assert table.make_room("b") and table.make_room("a", is_urgent=True)
+    assert sum(table.free_slot("a") for _ in range(50)) == MAX_SWAPS_PER_TICK
+    assert table.free_slot("b") and table.free_slot("a", is_urgent=True)
     table.tick()
-    assert table.make_room("a")
+    assert table.free_slot("a")
 
 
 def test_the_limit_follows_open_files_and_memory(tmp_path):

@@ -54,10 +54,10 @@ def test_replies_read_since_the_last_measurement_do_not_count() -> None:
     unread.update(left, {})
     call = SimpleNamespace(connection=SimpleNamespace(out=[], streams={}))
     unread.total += MAX_UNREAD_TOTAL
-    assert unread.has_room(call, 1 << 20) and unread.total == QUARTER_BYTES  # type: ignore[arg-type]
+    assert unread.has_capacity(call, 1 << 20) and unread.total == QUARTER_BYTES  # type: ignore[arg-type]
     left = dict.fromkeys(range(4), MAX_UNREAD_PER_CONNECTION)
     unread.total += MAX_UNREAD_TOTAL
-    assert not unread.has_room(call, 1 << 20)  # type: ignore[arg-type]
+    assert not unread.has_capacity(call, 1 << 20)  # type: ignore[arg-type]
 
 
 def test_a_slow_reader_of_a_large_reply_is_not_disconnected() -> None:

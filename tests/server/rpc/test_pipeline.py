@@ -140,7 +140,7 @@ def test_a_compaction_is_not_called_unexecuted_if_only_the_removal_of_its_rows_f
 def test_an_executed_change_is_answered_although_other_replies_are_unread(path, fields, monkeypatch):
     world = ShardedWorld()
     world.member.unread.total = 1
-    monkeypatch.setattr(type(world.member.unread), "has_room", lambda *_: False)
+    monkeypatch.setattr(type(world.member.unread), "has_capacity", lambda *_: False)
     assert world.finish(world.call(path, METHODS[path].request(**fields))).message == ""
 
 

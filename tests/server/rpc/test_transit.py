@@ -15,7 +15,7 @@ LARGE = 1_000_000
 
 def fill(transit, now=0, size=SIZE):
     writes = []
-    while transit.has_room(size, now):
+    while transit.has_capacity(size, now):
         writes.append(transit.begin(size, now))
     return writes
 
@@ -23,7 +23,7 @@ def fill(transit, now=0, size=SIZE):
 def test_small_writes_pass_a_full_window():
     transit = Transit()
     assert len(fill(transit)) == FIRST_WINDOW
-    assert transit.has_room(MAX_UNCOUNTED_BYTES, 0)
+    assert transit.has_capacity(MAX_UNCOUNTED_BYTES, 0)
 
 
 def test_overtaken_writes_count_no_more():

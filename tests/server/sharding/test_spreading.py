@@ -92,7 +92,7 @@ def test_groups_with_a_replica_on_a_full_node_get_no_keys_and_block_no_others(cl
     full = groups[3].target[-1]
     roomy = {group for group, each in groups.items() if full not in each.target}
     assert len(roomy) >= 2
-    monkeypatch.setattr(Reports, "room", lambda _, node: -1 if node == full else 1 << 30)
+    monkeypatch.setattr(Reports, "free_bytes", lambda _, node: -1 if node == full else 1 << 30)
     need_room(monkeypatch)
     for _ in range(30):
         spreads(cluster, 1)

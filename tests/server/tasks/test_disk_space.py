@@ -325,7 +325,7 @@ def test_the_room_for_a_copy_is_compressed_like_the_data():
     scene = Scene(quota=1000)
     scene.used = 100
     scene.world.store.uncompressed_size = lambda live_size: 4 * live_size()
-    assert scene.world.member.host.room() == (1000 - 400) // 4
+    assert scene.world.member.host.headroom() == (1000 - 400) // 4
 
 
 def test_the_checks_end_with_the_host():

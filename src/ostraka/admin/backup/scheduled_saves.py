@@ -59,27 +59,27 @@ class ScheduledSave(ClusterSave):
         super().__init__(client, location, partial(file_name, name), reporter)
         self._retention: Final = retention if isinstance(location, Directory) else None
         self._space: Final = space
-        self._room: BackupSpace | None = None
+        self._backup_space: BackupSpace | None = None
 
     def _backup_space_in(self, directory: Path) -> BackupSpace:
         """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
-        if self._room is None:
+        if self._backup_space is None:
             storage = directory if self._retention else directory.parent
-            self._room = BackupSpace(storage, self._space, self._retention, self._is_whole)
-        return self._room
+            self._backup_space = BackupSpace(storage, self._space, self._retention, self._is_whole)
+        return self._backup_space
 
     def _has_space(self, directory: Path, size: int) -> bool:
         return self._backup_space_in(directory).fits(size)
 
     def _require_space(self, directory: Path, size: int) -> None:
-        room = self._backup_space_in(directory)
-        if missing := room.make(size):
+        backup_space = self._backup_space_in(directory)
+        if missing := backup_space.make(size):
             reason = "deleting old backups would not help, since the newest and the daily ones stay"
-            if room.is_paused:
+            if backup_space.is_paused:
                 reason = "deleting an old backup has freed nothing, as if a snapshot of the volume held its files"
             raise OSError(
                 f"{directory} lacks {ceil(missing / (1 << 20))} MiB for the backup, which must leave "
-                f"{room.margin >> 20} MiB of that disk free, and {reason}; make room, as with "
+                f"{backup_space.margin >> 20} MiB of that disk free, and {reason}; make room, as with "
                 "`ostraka backup retire --delete` for an old series, or give --backup-dir a larger disk"
             )
 
@@ -173,14 +173,14 @@ class IncrementalSave(ScheduledSave):
 
         def meter(chunks: Iterator[bytes]) -> Iterator[bytes]:
             if isinstance(self._location, Directory):
-                chunks = self._with_room(self._location.path, chunks, is_measured)
+                chunks = self._with_space(self._location.path, chunks, is_measured)
             for chunk in chunks:
                 advance(len(chunk))
                 yield chunk
 
         return meter
 
-    def _with_room(self, directory: Path, chunks: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
+    def _with_space(self, directory: Path, chunks: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
         """Yield each piece once it has room. Raises OSError or _MeasuredError."""
         for chunk in chunks:
             if self._has_space(directory, len(chunk)):

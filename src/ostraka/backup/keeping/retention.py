@@ -19,10 +19,10 @@ from ostraka.backup.complete.links import chain_of
 from ostraka.backup.complete.locations import Directory, Location
 from ostraka.backup.complete.manifest import Manifest, Part
 from ostraka.backup.complete.names import (
+    COMPLETE,
     EVICTED,
     INCOMPLETE,
     UNFINISHED,
-    WHOLE,
     backup_of,
     files_by_backup,
     time_of,
@@ -95,7 +95,7 @@ class Retention:
         for backup, marker in self._markers.items():
             if not self._has_ended(marker, disk) or (is_running and backup == self._backup):
                 continue
-            if self.found.names.isdisjoint([backup + WHOLE, backup + INCOMPLETE]):
+            if self.found.names.isdisjoint([backup + COMPLETE, backup + INCOMPLETE]):
                 for name in {*files.get(backup, ())} - {backup + UNFINISHED} - self._needed_links():
                     self._location.delete(name)
                 self._is_current = False
@@ -124,11 +124,11 @@ class Retention:
     def _points(self, backups: dict[str, Manifest]) -> list[Point]:
         """With a period, a backup that lacks a file counts as incomplete, so that another one stands for its day."""
 
-        def is_whole(backup: Manifest) -> bool:
+        def is_complete(backup: Manifest) -> bool:
             return not backup.missing and (not self._rule.period or self.found.has_files(backup))
 
         times = times_of(list(backups.values()))
-        return [Point(name, time, is_whole(backups[name])) for name, time in zip(backups, times, strict=True)]
+        return [Point(name, time, is_complete(backups[name])) for name, time in zip(backups, times, strict=True)]
 
     def delete_old(self, is_settled: bool) -> None:
         """Delete the backups that no rule keeps.
@@ -148,7 +148,7 @@ class Retention:
         names = [name for name in own if name not in spared and backup_of(name) != self._backup]
         self._delete({name: _replaced_parts(own[name], own[points[-1].name]) for name in names})
         for backup in [name.removesuffix(EVICTED) for name in self.found.names if name.endswith(EVICTED)]:
-            if self.found.names.isdisjoint([backup + WHOLE, backup + INCOMPLETE]):
+            if self.found.names.isdisjoint([backup + COMPLETE, backup + INCOMPLETE]):
                 self._location.delete(backup + EVICTED)
 
     def _delete(self, backups: dict[str, list[Part]]) -> None:
@@ -177,7 +177,7 @@ class Retention:
         with_files = (name for name in reversed(whole) if self.found.has_files(own[name]))
         intact = next(([name] for name in with_files if is_whole(own[name])), [])
         spared = {*whole[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
-        spared.add(self._series.newest + WHOLE)  # A running save continues it, even if a later one was not recorded.
+        spared.add(self._series.newest + COMPLETE)  # A running save continues it, even if a later one was not recorded.
         spared |= self._protected(own, shutil.disk_usage(directory).total)
         spared |= {name for name in own if all(has_hard_links(directory / part.file) for part in own[name].parts)}
         names = [each.name for each in eviction_order(self._points(own), self._rule) if each.name not in spared]
@@ -188,18 +188,18 @@ class Retention:
         sizes = {}
         for point in self._points(backups):
             backup = backups[point.name]
-            if point.is_whole and not backup.is_empty and self.found.has_files(backup):
+            if point.is_complete and not backup.is_empty and self.found.has_files(backup):
                 dated = point._replace(date=backup.began.toordinal())
                 sizes[dated] = {chain_of(part.file) or part.file: part.size for part in backup.parts}
         return {point.name for point in protected(sizes, self._rule, volume)}
 
     def spare_size(self, is_whole: Callable[[Manifest], bool]) -> int:
-        """The most bytes that `make_room` can free."""
+        """The most bytes that `free_up` can free."""
         evictable = self._evictable(is_whole)
         uses = ChainUses(self.found)
         return sum(uses.release(part) for parts in evictable.values() for part in parts)
 
-    def make_room(self, size: int, is_whole: Callable[[Manifest], bool]) -> int:
+    def free_up(self, size: int, is_whole: Callable[[Manifest], bool]) -> int:
         """Delete backups until their files have `size` bytes. Returns the bytes that they had."""
         evictable = self._evictable(is_whole)
         uses = ChainUses(self.found)
@@ -282,7 +282,9 @@ def _record_in(marker: bytes) -> Series | None:
 
 def _by_kind(backups: dict[str, Manifest]) -> tuple[list[str], list[str]]:
     """The whole backups, and the incomplete ones."""
-    return [each for each in backups if each.endswith(WHOLE)], [each for each in backups if each.endswith(INCOMPLETE)]
+    return [each for each in backups if each.endswith(COMPLETE)], [
+        each for each in backups if each.endswith(INCOMPLETE)
+    ]
 
 
 def _replaced_parts(old: Manifest, new: Manifest) -> list[Part]:

@@ -134,7 +134,7 @@ class BackupSpace:
         """Delete backups of at least this size, if there are that many. Returns the bytes that this has freed."""
         if self._retention is None or self.is_paused or size <= 0:
             return 0
-        delete = partial(self._retention.make_room, size, self._is_whole)
+        delete = partial(self._retention.free_up, size, self._is_whole)
         freed = freed_by(delete, self._directory, _readings(self._directory))
         self.is_paused = freed is None
         return freed or 0

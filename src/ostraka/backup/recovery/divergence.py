@@ -14,14 +14,14 @@ from ostraka.node.divergence.forks import have_forked
 
 def changes(catalog: Table) -> int:
     """The length of a catalog's lineage."""
-    return lineage.present(catalog).changes
+    return lineage.current(catalog).changes
 
 
 def continues(catalog: Table, earlier: Table) -> bool:
     """True if the first catalog has the whole lineage of the second. Without stored hashes, only the disks can tell."""
     disks = {each.id: each.disk for each in nodes.known(catalog) if each.disk}
     has_same_disks = all(disks.get(each.id, each.disk) == each.disk for each in nodes.known(earlier) if each.disk)
-    return has_same_disks and lineage.compare(catalog, lineage.present(earlier)) is lineage.Relation.CONTAINED
+    return has_same_disks and lineage.compare(catalog, lineage.current(earlier)) is lineage.Relation.CONTAINED
 
 
 def require_one_lineage(catalogs: Mapping[Path, Table]) -> None:

@@ -96,7 +96,7 @@ class Survivor(msgspec.Struct):
     set_aside: list[list[Record]]  # The same for a damaged log that the node has replaced.
     own_log: SurvivingLog  # Without the log that was set aside.
     has_log_end: bool  # True if the file `log-end` would show that the log was shortened.
-    table_name: str = STORE_DIRECTORY  # The directory of its table, within `path`.
+    store_name: str = STORE_DIRECTORY  # The directory of its table, within `path`.
     store: ReadOnlyStore | None = None
     table: Table | None = None
     store_damage: str = ""
@@ -111,7 +111,7 @@ class Survivor(msgspec.Struct):
 
     @property
     def store_path(self) -> Path:
-        return self.path / self.table_name
+        return self.path / self.store_name
 
     @property
     def is_data_node(self) -> bool:
@@ -224,11 +224,11 @@ def read_survivor(path: Path) -> Survivor:
     survivor = Survivor(
         path, identity, birth, runs, damage, max(dates, default=None), records, set_aside, own_log, has_log_end
     )
-    _open_table(survivor)
+    _open_store(survivor)
     if _awaits_refill(survivor):
-        survivor.table_name += ASIDE
+        survivor.store_name += ASIDE
         survivor.store = survivor.table = None
-        _open_table(survivor)
+        _open_store(survivor)
     return survivor
 
 
@@ -242,7 +242,7 @@ def _awaits_refill(survivor: Survivor) -> bool:
     return is_empty and not _log_of(survivor).continues({})
 
 
-def _open_table(survivor: Survivor) -> None:
+def _open_store(survivor: Survivor) -> None:
     survivor.store_damage = marked_damage(survivor.store_path)
     if survivor.store_damage:
         return

@@ -38,7 +38,7 @@ class CurrentKeys(SizedRows):
     def __init__(self) -> None:
         self._tables: Final[list[TableView]] = []
         self._kept: Final[dict[bytes, bytes]] = {}  # Rows by their change id.
-        self._room = MAX_KEPT_BYTES
+        self._bytes_left = MAX_KEPT_BYTES
         self._file: Final = SpooledTemporaryFile(MAX_KEPT_BYTES)  # noqa: SIM115
         self._runs: Final[list[tuple[int, int]]] = []  # The start and the end of each sorted part of the file.
 
@@ -50,9 +50,9 @@ class CurrentKeys(SizedRows):
         for _, row in paced(iter(rows)):
             change_id = mvcc.change_id_of(row)
             locations.append(pack(change_id, number, value_bytes(row)))
-            if self._room > 0 and not mvcc.is_stub(row):
+            if self._bytes_left > 0 and not mvcc.is_stub(row):
                 self._kept[change_id] = row
-                self._room -= len(row) + ROW_OVERHEAD_BYTES
+                self._bytes_left -= len(row) + ROW_OVERHEAD_BYTES
             if len(locations) == RUN_LOCATIONS:
                 self._write_run(locations)
                 locations = []

@@ -87,7 +87,7 @@ class KeyspaceState:
         return keyspace_buckets(self._compacted, history, self._ttls)
 
     def file_without_history(self, write: Write = with_digest) -> Iterator[bytes]:
-        return of_current_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp, write)
+        return of_current_keys(self.buckets, map(self._current_rows, sorted(set(self._owners))), self._timestamp, write)
 
     def header(self) -> Header:
         return Header(self._timestamp, self._compacted)
@@ -113,7 +113,7 @@ class KeyspaceState:
         end = b"h" + mvcc.encode_change_id(self._timestamp + 1, 0)
         return of_ranges(self._table(group).scan(start, end), self._starts, self._is_owned(group))
 
-    def _present(self, group: GroupId) -> tuple[TableView, Iterator[Row]]:
+    def _current_rows(self, group: GroupId) -> tuple[TableView, Iterator[Row]]:
         table = self._table(group)
         return table, rows_at(table, self._starts, self._is_owned(group), self._timestamp)
 

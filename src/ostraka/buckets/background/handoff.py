@@ -91,7 +91,7 @@ class _Round:
         self._bucket: Final = bucket
         self._partition: Final = partition
         self._owners = owners  # The owners that have got all batches so far.
-        self._lives: Final = {**replica.peers.lives, replica.id: replica.life}
+        self._incarnations: Final = {**replica.peers.incarnations, replica.id: replica.incarnation}
         self._clock: Final = replica.durable_hints.clock(bucket.number, partition)
         self._batch: list[tuple[bytes, bytes]] = []
         self._is_last = False
@@ -107,7 +107,7 @@ class _Round:
         seen = self._clock if self._is_last else {}
 
         def question(number: Count, owner: NodeId) -> HandOff:
-            return HandOff(number, replica.epoch, bucket, self._partition, self._lives.get(owner, 0), rows, seen)
+            return HandOff(number, replica.epoch, bucket, self._partition, self._incarnations.get(owner, 0), rows, seen)
 
         transfer = max([replica.peers.windows[each].time_for(self._size()) for each in self._owners])
         poll(replica, self._owners, question, self._on_responses, POLL_TIMEOUT + MAX_ROUNDS * transfer)
@@ -148,7 +148,7 @@ def on_keep_hint(replica: BucketReplica, sender: NodeId, message: KeepHint) -> N
 def on_hand_off(replica: BucketReplica, sender: NodeId, message: HandOff) -> None:
     """Merge hints. Without its data, an owner could not tell which of their entries were deleted."""
     known = replica.knowledge(message.bucket, message.partition)
-    if message.bucket not in replica.buckets or not known.whole or message.life != replica.life:
+    if message.bucket not in replica.buckets or not known.whole or message.life != replica.incarnation:
         return
     for key, row in message.rows:
         replica.data.absorb_hint(message.bucket, key, row)

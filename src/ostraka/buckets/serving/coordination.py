@@ -210,7 +210,7 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
         if not replica.is_stopping:
             replica.send_beat(sender, message.number)  # The sender repeats the request with `Beat.life`.
         return
-    if message.life not in (0, replica.life) or not replica.peers.is_first(sender, message.number):
+    if message.life not in (0, replica.incarnation) or not replica.peers.is_first(sender, message.number):
         replica.discard(sender, "a forwarded request that arrives again")
         return
 
@@ -264,12 +264,12 @@ class _Forwarding(Task):
         self._seeks_stand_in = False  # True once the candidates are stand-ins.
         self._sent = 0
         self._asked: NodeId = 0
-        self._life: Count = 0  # `Forward.life` in the last message.
+        self._incarnation: Count = 0  # `Forward.life` in the last message.
 
     def _rank(self, node: NodeId) -> tuple[bool, bool, bool]:
         """Unreachable, stopping and sick owners are asked last."""
         peers = self._replica.peers
-        return not self._replica.is_reachable(node), peers.lives.get(node) == 0, node in peers.avoided
+        return not self._replica.is_reachable(node), peers.incarnations.get(node) == 0, node in peers.avoided
 
     def on_due(self) -> None:
         """Try the next owner, or give up on the owners."""
@@ -306,14 +306,14 @@ class _Forwarding(Task):
         request = self._request
         is_doubtful = self._bucket.available and replica.peers.silence(node, replica.now) > MAX_SILENCE
         self._asked = node
-        self._life = 0 if is_doubtful else replica.peers.lives.get(node, 0)
+        self._incarnation = 0 if is_doubtful else replica.peers.incarnations.get(node, 0)
         hint = None if isinstance(request, Scan) else replica.durable_hints.row(request.bucket, request.key)
-        message = Forward(self.number, request, self._wall_clock, self._life, hint, self._seeks_stand_in)
+        message = Forward(self.number, request, self._wall_clock, self._incarnation, hint, self._seeks_stand_in)
         if hint is None:
             replica.send_now(node, message)
         else:
             replica.send(node, message)
-        if isinstance(request, Change) and not self._life:  # This is no attempt: see `Forward.life`.
+        if isinstance(request, Change) and not self._incarnation:  # This is no attempt: see `Forward.life`.
             self._candidates.append(node)
             replica.tasks.wake(self, replica.now + BEAT_TIMEOUT)
             return
@@ -330,7 +330,7 @@ class _Forwarding(Task):
         replica.tasks.wake(self, replica.now + max(min(pause, REQUEST_TIMEOUT - waited), ATTEMPT_TIMEOUT))
 
     def on_response(self, sender: NodeId, message: Message) -> None:
-        if isinstance(message, Beat) and sender in self._candidates and not self._life:
+        if isinstance(message, Beat) and sender in self._candidates and not self._incarnation:
             self._candidates.remove(sender)
             self._ask(sender)
         if not isinstance(message, Forwarded):

@@ -30,7 +30,7 @@ class Peers:
         self.avoided: frozenset[NodeId] = frozenset()  # Sick nodes. The driver sets it.
         self.missed_since: Final[dict[NodeId, Instant]] = {}  # For each peer that may lack recent writes: since when.
         self.handed_over: Final[dict[NodeId, Count]] = {}  # The last epoch in which the member had all its data.
-        self.lives: Final[dict[NodeId, Count]] = {}  # The last `Beat.life` of each peer.
+        self.incarnations: Final[dict[NodeId, Count]] = {}  # The last `Beat.life` of each peer.
         self.windows: Final = defaultdict[NodeId, Window](Window)  # The time that rows take to or from each peer.
         self._forwards: Final[dict[tuple[NodeId, Count], None]] = {}  # The last forwarded requests.
         # For each set of owners: those that have answered first, and when all were asked. See `quorum_reads`.
@@ -64,7 +64,7 @@ class Peers:
     def link_down(self, node: NodeId) -> None:
         self.has_missed(node, self._heard.get(node, 0) - _MAX_DELAY)
         self._down.add(node)
-        self.lives.pop(node, None)  # It may restart, and would then ignore a request for its former life.
+        self.incarnations.pop(node, None)  # It may restart, and would then ignore a request for its former life.
         self.windows.pop(node, None)
 
     def link_up(self, node: NodeId) -> None:

@@ -92,7 +92,7 @@ class SignedSession:
         payload, only_reads = encode(command), is_read(command)
         batches = self._batches_for(command)
         reply: Reply | Outcome | None = None
-        if batches is not None and (session := await self._present(deadline)).is_current:
+        if batches is not None and (session := await self._current_session(deadline)).is_current:
             # A batch outlives its callers. So a write waits here, where it ends with its caller.
             if batches is self._writes:
                 await self._calls.endpoints.next(self._calls.loop, deadline)
@@ -111,7 +111,7 @@ class SignedSession:
 
     async def _execute_alone(self, payload: bytes, deadline: float) -> Reply | Outcome:
         while True:
-            session = await self._present(deadline)
+            session = await self._current_session(deadline)
             await session.wait_for_capacity_until(deadline)
             with session.request() as (number, acked):
                 reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
@@ -144,7 +144,7 @@ class SignedSession:
         signature = key.sign(domain(self._members.voters.cluster, DEFAULT_GROUP) + to_sign(request))
         return msgspec.structs.replace(request, signature=key.public + signature)
 
-    async def _present(self, deadline: float) -> _Session:
+    async def _current_session(self, deadline: float) -> _Session:
         """The open session. Raises NotExecuted."""
         if self._session is not None and (self._session.is_current or self._opening.locked()):
             return self._session

@@ -113,7 +113,7 @@ class MultiPaxosEngine(Replica):
         self.become(Stopped(), 0)
 
     def forward_change(self, number: int, event: events.ChangeMembers) -> None:
-        change = messages.ForwardChange(self.promised, self.life, number, event.members, event.base)
+        change = messages.ForwardChange(self.promised, self.incarnation, number, event.members, event.base)
         self.send_now((self.leader,), change)
 
     def start_change(self, change: MembershipChange, base: Members | None) -> Why | None:

@@ -137,4 +137,6 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
             role.batches.undecided -= role.open.pop(slot).size
         role.clock = max(role.clock, meta.stamp + role.since - replica.now)
     elif replica.leader:
-        replica.send(replica.leader, Accepted(replica.promised, 1, 0, replica.chosen, 0, log_recovery.life(replica)))
+        replica.send(
+            replica.leader, Accepted(replica.promised, 1, 0, replica.chosen, 0, log_recovery.incarnation(replica))
+        )

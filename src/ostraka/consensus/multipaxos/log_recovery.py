@@ -54,7 +54,7 @@ def send_goal(replica: Replica, role: Leader, sender: NodeId, progress: Progress
 
 def on_goal(replica: Replica, sender: NodeId, message: Goal) -> None:
     """Remember the goal: no value that this replica accepted before the damage can be chosen in a later slot."""
-    if replica.recovery is None or message.life != replica.life or message.ballot != replica.promised:
+    if replica.recovery is None or message.life != replica.incarnation or message.ballot != replica.promised:
         replica.discard(sender, "an answer to an earlier life, or another leader's")
     elif replica.recovery.goal is None:
         replica.recovery.goal = message.last

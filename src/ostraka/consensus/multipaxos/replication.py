@@ -41,7 +41,7 @@ from ostraka.consensus.multipaxos.messages import (
 from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader, Stopped
 from ostraka.consensus.shared import failover, first_election
-from ostraka.consensus.shared.log_recovery import life
+from ostraka.consensus.shared.log_recovery import incarnation
 from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp, RetainedLoaded
@@ -324,9 +324,9 @@ def on_accept(replica: Replica, sender: NodeId, message: Accept) -> None:
         # Acknowledge the read round at once, since reads wait for it. The values are acknowledged when durable.
         # A busy leader sends no heartbeats, so it also needs this answer to keep its quorum on slow disks.
         role.round = max(role.round, message.round)
-        replica.send_now((sender,), Accepted(message.ballot, 1, 0, replica.chosen, message.round, life(replica)))
+        replica.send_now((sender,), Accepted(message.ballot, 1, 0, replica.chosen, message.round, incarnation(replica)))
     learn_from_ballot(replica, message)
-    response = Accepted(message.ballot, first, last, replica.chosen, message.round, life(replica))
+    response = Accepted(message.ballot, first, last, replica.chosen, message.round, incarnation(replica))
     if message.values:
         replica.send(sender, response)
     else:
@@ -419,7 +419,7 @@ def on_learned(replica: Replica, sender: NodeId, message: Learned) -> None:
     replica.learn_again_at = replica.now
     if not isinstance(role, Leader):
         if replica.leader == sender:
-            replica.send(sender, Accepted(replica.promised, 1, 0, replica.chosen, 0, life(replica)))
+            replica.send(sender, Accepted(replica.promised, 1, 0, replica.chosen, 0, incarnation(replica)))
         ask_to_learn(replica, sender)  # The sender may know more chosen values.
 
 

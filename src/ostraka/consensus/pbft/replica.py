@@ -58,7 +58,7 @@ class Replica:
         # Persistent state, saved as records.
         self.view: View = state.view
         self.change: ViewChange | None = state.change  # This replica's request for `view`; None once it begins.
-        self.life = state.life
+        self.incarnation = state.life
         self.first_states: tuple[Certified, ...] = state.states  # The state with which each configuration began.
         self.stable: Stable = state.stable
         self.log = log
@@ -106,7 +106,7 @@ class Replica:
     def hard_state(self) -> tuple[Record, ...]:
         """The record of the view, the first state of each configuration, and the last stable checkpoint."""
         active = not isinstance(self.role, Changing)
-        return (HardState(self.view, active, self.change, self.life, self.first_states, self.stable),)
+        return (HardState(self.view, active, self.change, self.incarnation, self.first_states, self.stable),)
 
     def log_records(self) -> tuple[Record, ...] | None:
         """None: a PBFT cluster has only one group, which never keeps old segments for few entries."""

@@ -97,7 +97,7 @@ def needs_batch(replica: Replica) -> bool:
 def is_due(replica: Replica) -> bool:
     """True if a batch should be made now."""
     callers = replica.own_requests
-    return callers.has_room() and replica.now >= callers.pace.due(
+    return callers.has_capacity() and replica.now >= callers.pace.due(
         replica.now, replica.settings.linger, replica.disk_time
     )
 
@@ -105,7 +105,7 @@ def is_due(replica: Replica) -> bool:
 def submit(replica: Replica) -> None:
     """Send new batches to the primary. Send batches that are not executed in time to all members. (§4.1)"""
     callers = replica.own_requests
-    if replica.executed_batches.incarnation_of(replica.id) > replica.life:
+    if replica.executed_batches.incarnation_of(replica.id) > replica.incarnation:
         begin_later_incarnation(replica, callers)
     while needs_batch(replica) and is_due(replica):
         seal(replica, callers)
@@ -123,8 +123,8 @@ def begin_later_incarnation(replica: Replica, callers: OwnRequests) -> None:
         callers.size -= len(each.forward.batch.requests)
         give_up(replica, each)
     callers.open.clear()
-    step = 1 + replica.life % (1 << INCARNATION_STEP_BITS)  # These bits are random.
-    replica.life, callers.numbers = replica.executed_batches.incarnation_of(replica.id) + step, 0
+    step = 1 + replica.incarnation % (1 << INCARNATION_STEP_BITS)  # These bits are random.
+    replica.incarnation, callers.numbers = replica.executed_batches.incarnation_of(replica.id) + step, 0
     replica.save_state()
 
 
@@ -144,7 +144,7 @@ def seal(replica: Replica, callers: OwnRequests) -> None:
         callers.since = replica.now
     size = sum([len(request.payload) for _, request in taken])
     callers.pace.begin_round(count, size, replica.now)
-    batch = Batch(replica.id, replica.life, callers.numbers, pack(tuple([request for _, request in taken])))
+    batch = Batch(replica.id, replica.incarnation, callers.numbers, pack(tuple([request for _, request in taken])))
     callers.size += len(batch.requests) - size
     forward = Forward(batch, replica.sign(seal_of(batch)))
     tokens = tuple([token for token, _ in taken])
@@ -218,7 +218,7 @@ def executed(replica: Replica, entry: Entry) -> list[Named]:
         replica.expected_requests.forwards.pop((batch.origin, batch.life, batch.number), None)
         each = (
             replica.own_requests.open.pop(batch.number, None)
-            if (batch.origin, batch.life) == (replica.id, replica.life)
+            if (batch.origin, batch.life) == (replica.id, replica.incarnation)
             else None
         )
         if each is None:
@@ -247,7 +247,7 @@ def deadlines(replica: Replica) -> list[Instant]:
     due = []
     if callers.incoming or callers.reading:
         due.append(callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout)
-        if callers.has_room() and needs_batch(replica):
+        if callers.has_capacity() and needs_batch(replica):
             due.append(callers.pace.due(replica.now, replica.settings.linger, replica.disk_time))
     for each in callers.open.values():
         due.append(each.again_at)

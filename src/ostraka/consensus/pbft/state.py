@@ -115,7 +115,7 @@ class OwnRequests:
     def open_bytes(self) -> int:
         return self.size - self.pace.size
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if another batch may be opened."""
         return not self.open or (
             self.numbers + 1 - next(iter(self.open)) < WINDOW and self.open_bytes < self.window.size

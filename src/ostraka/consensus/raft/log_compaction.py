@@ -95,7 +95,7 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
     if meta.index <= replica.commit:
         replica.send_now(
             (sender,),
-            Appended(replica.term, True, min(replica.commit, replica.saved), 0, life=log_recovery.life(replica)),
+            Appended(replica.term, True, min(replica.commit, replica.saved), 0, life=log_recovery.incarnation(replica)),
         )
     elif replica.leases.longest and replica.hard_state_save:
         pass  # The lease must be durable before the snapshot's entries. The leader will repeat the offer.
@@ -143,4 +143,6 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     replica.configurations = [(meta.index, meta.members), *later]
     replica.use_latest_configuration()
     if replica.leader and not isinstance(replica.role, Leader):
-        replica.send(replica.leader, Appended(replica.term, True, meta.index, 0, life=log_recovery.life(replica)))
+        replica.send(
+            replica.leader, Appended(replica.term, True, meta.index, 0, life=log_recovery.incarnation(replica))
+        )

@@ -38,7 +38,12 @@ def on_end(replica: Replica, sender: NodeId, message: End) -> None:
     No entry that this replica has acknowledged in the leader's term is after the goal.
     """
     recovery = replica.recovery
-    if recovery is None or message.life != replica.life or message.term != replica.term or sender != replica.leader:
+    if (
+        recovery is None
+        or message.life != replica.incarnation
+        or message.term != replica.term
+        or sender != replica.leader
+    ):
         replica.discard(sender, "an answer to an earlier life, or another leader's")
         return
     recovery.on_leader_contact(replica.now, replica.settings.election_timeout)

@@ -25,9 +25,9 @@ from ostraka.model.ids import Index, NodeId
 def ask(replica: Replica, number: int) -> None:
     """Ask the leader for a read index. `number`: the number of the last read that needs it."""
     if isinstance(replica.role, Leader):
-        replica.role.waiting_reads[replica.id] = (replica.life, number)
+        replica.role.waiting_reads[replica.id] = (replica.incarnation, number)
     else:
-        replica.send_now((replica.leader,), ReadIndexRequest(replica.term, replica.life, number))
+        replica.send_now((replica.leader,), ReadIndexRequest(replica.term, replica.incarnation, number))
 
 
 def on_read_index_request(replica: Replica, sender: NodeId, request: ReadIndexRequest) -> None:
@@ -103,5 +103,5 @@ def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexR
     role = replica.role
     if message.term == replica.term and isinstance(role, Follower) and role.leader == sender:
         replication.learn_commit(replica, role, message.index)
-    if message.life != replica.life or not replica.pending.reads_answered(message.number, message.index):
+    if message.life != replica.incarnation or not replica.pending.reads_answered(message.number, message.index):
         replica.discard(sender, "an answer to no pending read")

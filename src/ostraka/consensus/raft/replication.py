@@ -254,7 +254,7 @@ def on_append(replica: Replica, sender: NodeId, message: Append) -> None:
     follower = replica.follow_leader(sender)
     leadership_transfer.claim_priority(replica, follower)
     leader_lease.adopt(replica, message.lease)
-    incarnation = log_recovery.life(replica)
+    incarnation = log_recovery.incarnation(replica)
     if prev.index < replica.commit:
         entries = entries[replica.commit - prev.index :]  # The leader has all entries that are committed here.
     elif replica.log.position_at(prev.index) != prev:

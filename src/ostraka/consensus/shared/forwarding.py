@@ -40,7 +40,7 @@ def leader_for(replica: BaseReplica, sender: NodeId, request: Forward | ForwardC
         replica.discard(sender, "forwarded to the leader of another epoch")
     elif not seen.setdefault((sender, request.life), SeenNumbers()).first_time(request.number):
         replica.discard(sender, "forwarded twice")
-    elif request.epoch != replica.forwards.present:
+    elif request.epoch != replica.forwards.current:
         replica.answer(sender, request, Why.NO_LEADER if replica.transfer is None else Why.TRANSFERRING)
     else:
         return replica.leading
@@ -49,5 +49,5 @@ def leader_for(replica: BaseReplica, sender: NodeId, request: Forward | ForwardC
 
 def on_forward_refused(replica: BaseReplica, sender: NodeId, refusal: ForwardRefused) -> None:
     """Reject a request that the leader has refused. The request will never be executed."""
-    if refusal.life != replica.life or not replica.pending.refused(refusal.number, refusal.why, replica.now):
+    if refusal.life != replica.incarnation or not replica.pending.refused(refusal.number, refusal.why, replica.now):
         replica.discard(sender, "a refusal that nobody waits for")

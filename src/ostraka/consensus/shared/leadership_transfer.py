@@ -98,7 +98,7 @@ def on_priority_claim(replica: BaseReplica, sender: NodeId, claim: PriorityClaim
     """Remember a voter that has a higher priority than this leader, and therefore asks for leadership."""
     if (
         replica.leading is None
-        or claim.epoch != replica.forwards.present
+        or claim.epoch != replica.forwards.current
         or claim.priority <= replica.settings.priority
     ):
         replica.discard(sender, "a claim to another leader, or without a higher priority")

@@ -35,9 +35,9 @@ def begin(replica: BaseReplica) -> None:
     replica.save_hard_state()
 
 
-def life(replica: BaseReplica) -> int:
-    """Return the value of the field `life` in answers to a leader: `Replica.life` during recovery, otherwise 0."""
-    return 0 if replica.recovery is None else replica.life
+def incarnation(replica: BaseReplica) -> int:
+    """Return the value of the field `life` in answers to a leader: `Replica.incarnation` during recovery, otherwise 0."""
+    return 0 if replica.recovery is None else replica.incarnation
 
 
 def proceed(replica: BaseReplica, recovery: LogRecovery, durable: Index) -> bool:

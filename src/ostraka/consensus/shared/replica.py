@@ -27,19 +27,19 @@ from ostraka.model import events
 from ostraka.model.effects import Discarded, Effect, Lost, Record, RoleChanged, Save, Send, Why
 from ostraka.model.engine import Settings, Status
 from ostraka.model.events import Message
-from ostraka.model.ids import Dice, Duration, Index, Instant, NodeId, SaveToken, Token
+from ostraka.model.ids import Duration, Index, Instant, NodeId, Rng, SaveToken, Token
 from ostraka.model.requests import Members, SnapshotMeta
 
 
 class BaseReplica:
     """The part of a replica that does not depend on the form of its log."""
 
-    def __init__(self, own_id: NodeId, settings: Settings, dice: Dice, applied: SnapshotMeta, now: Instant) -> None:
+    def __init__(self, own_id: NodeId, settings: Settings, rng: Rng, applied: SnapshotMeta, now: Instant) -> None:
         self.id = own_id
         self.settings = settings
-        self.dice = dice
+        self.rng = rng
         self.now = now
-        self.life = dice.getrandbits(62)  # Identifies this run of the replica, from `restore` to the next crash.
+        self.incarnation = rng.getrandbits(62)  # Identifies this run of the replica, from `restore` to the next crash.
         self.effects: list[Effect] = []
 
         self.leading: Leadership | None = None  # The replica's role if it leads, otherwise None.
@@ -51,7 +51,7 @@ class BaseReplica:
         self.delivered: Index = applied.index  # The last entry that was passed to the state machine.
         self.applied = self.flushed = applied.index
         self.retained = RetainedLog()
-        self.pending = PendingRequests(own_id, self.life, settings, self.effects)  # Requests of its own clients.
+        self.pending = PendingRequests(own_id, self.incarnation, settings, self.effects)  # Requests of its own clients.
         self.forwards = ReceivedForwards()
         self.recovery: LogRecovery | None = None  # The state of log recovery; None: the log is not damaged.
         self.transfer: Transfer | None = None  # A leadership transfer in progress, or one with an unknown outcome.

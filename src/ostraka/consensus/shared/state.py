@@ -14,7 +14,7 @@ from ostraka.model.ids import Duration, Index, Instant, NodeId, SaveToken, Token
 from ostraka.model.requests import Members
 
 Origin = tuple[NodeId, int]
-"""A node, and the random number that identifies one run of its process (`Replica.life`)."""
+"""A node, and the random number that identifies one run of its process (`Replica.incarnation`)."""
 
 
 @dataclass(slots=True)
@@ -26,17 +26,17 @@ class ReceivedForwards:
     """
 
     epochs: dict[object, dict[Origin, SeenNumbers]] = field(default_factory=dict)
-    present: Any = None  # The epoch that this replica leads; None if it is not the leader.
+    current: Any = None  # The epoch that this replica leads; None if it is not the leader.
 
     def begin(self, epoch: object) -> None:
         """Begin to accept requests that are forwarded to the leader of this epoch."""
         self.epochs[epoch] = {}
-        self.present = epoch
+        self.current = epoch
 
     def end(self) -> None:
         """Accept no more requests. Requests that were forwarded in the last epoch can still be refused."""
-        self.epochs = {self.present: self.epochs[self.present]}
-        self.present = None
+        self.epochs = {self.current: self.epochs[self.current]}
+        self.current = None
 
 
 @dataclass(slots=True)

@@ -47,14 +47,14 @@ class Relation(Enum):
     FOREIGN = auto()  # It comes from another founding, restore or recovery.
 
 
-def present(catalog: CatalogView) -> Lineage:
+def current(catalog: CatalogView) -> Lineage:
     row = catalog.get(LINEAGE_KEY)
     return Lineage() if row is None else _decode(row)
 
 
 def compare(catalog: CatalogView, other: Lineage) -> Relation:
     """Compare a lineage with the catalog's. For one that is older than all kept hashes, only the identity counts."""
-    own = present(catalog)
+    own = current(catalog)
     if own.identity and other.identity and own.identity != other.identity:
         return Relation.FOREIGN
     if other.changes > own.changes:
@@ -69,7 +69,7 @@ def begin(table: TrackedTable) -> bool:
     Members that are restored one by one can't draw a common number. But each draws the id of its disk.
     """
     disks = [each.disk for each in known_members(table.table).registrations]
-    if not disks or present(table.table).identity:
+    if not disks or current(table.table).identity:
         return False
     _put(table, Lineage(_hash(disks), 1, _hash(disks)))
     return True
@@ -77,7 +77,7 @@ def begin(table: TrackedTable) -> bool:
 
 def extend(table: TrackedTable, entry: Entry, changes: Sequence[Command]) -> None:
     """Add an entry to the lineage if it has changed the catalog. `changes`: its notices with `Affects.LINEAGE`."""
-    if (changes or entry.kind is Kind.MEMBERS) and (last := present(table.table)).identity:
+    if (changes or entry.kind is Kind.MEMBERS) and (last := current(table.table)).identity:
         # A keyspace that is created again after a restore is another one. The lives of processes tell them apart.
         content = last, entry.index, entry.stamp, entry.members, [each.life for each in entry.batches], changes
         _put(table, Lineage(last.identity, last.changes + 1, _hash(content)))

@@ -31,7 +31,7 @@ def name_error(table: Table, kind: str, name: str) -> Failure | None:
             f"ostraka: the {kind} name {name[:80]!r} is invalid: use 1 to 63 lower-case letters, digits, '.', '_' and "
             "'-', beginning with a letter or digit; nothing was done",
         )
-    for other, taken in _present(table):
+    for other, taken in _current_names(table):
         if taken == name:
             return Failure(
                 Code.FAILED_PRECONDITION,
@@ -40,7 +40,7 @@ def name_error(table: Table, kind: str, name: str) -> Failure | None:
     return None
 
 
-def _present(table: Table) -> Iterator[tuple[str, str]]:
+def _current_names(table: Table) -> Iterator[tuple[str, str]]:
     """The kind and name of each keyspace and bucket."""
     yield "keyspace", _DEFAULT
     for kind, rows in (("keyspace", KEYSPACE_ROWS), ("bucket", BUCKET_ROWS)):

@@ -39,7 +39,7 @@ def also_for_programs(context: Context, trusting: Handler) -> Handler:
 def _register_program(execute: Handler, context: Context, command: commands.Command) -> Reply:
     if not context.submitter or not _codes(context).choice().has_objects():
         return error_messages.USER_EMPTY
-    if not context.sessions.make_room(b"", MAX_UNSIGNED_SESSIONS, context.index):
+    if not context.sessions.free_slot(b"", MAX_UNSIGNED_SESSIONS, context.index):
         return error_messages.TOO_MANY_REQUESTS
     return execute(context, command)
 

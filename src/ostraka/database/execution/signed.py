@@ -115,7 +115,7 @@ def _begin_session(context: Context, key: bytes, command: Command | None) -> Rep
     # A member that could reopen a forgotten session could replay all its requests.
     if not sessions.forgotten_upto < command.index <= context.index:
         return commands.SessionOutdated(context.index)
-    if _is_only_a_member(context, key) and not sessions.make_room(key, MAX_MEMBER_SESSIONS, context.index):
+    if _is_only_a_member(context, key) and not sessions.free_slot(key, MAX_MEMBER_SESSIONS, context.index):
         return error_messages.TOO_MANY_REQUESTS
     return commands.SessionBegun(sessions.open(key, _encode(command), context.index, context.position))
 

@@ -15,6 +15,7 @@ from ostraka.database.commands import KeyValue, Range
 from ostraka.database.mvcc import (
     UNLIMITED_ROWS,
     change_id_of,
+    current_rows,
     decode_metadata,
     decode_pair,
     existing_row_upto,
@@ -24,7 +25,6 @@ from ostraka.database.mvcc import (
     matches_filters,
     needs_values,
     pair_offset,
-    present_rows,
     read_cost,
     scan_last_changes,
     without_values,
@@ -87,7 +87,7 @@ class PageReader:
 
     def read_cached(self, query: Range, revision: int, max_cached_bytes: int) -> Page:
         """Like `read` for packed keys, but through the cache of pages. The page may have more than `max_rows`."""
-        start, stop = present_rows(query.key, query.range_end)
+        start, stop = current_rows(query.key, query.range_end)
         if self._indexes is None or start >= stop:
             return self.read(query, revision, False, True)
         cache, has_values = self._indexes.pages, needs_values(query)
@@ -120,7 +120,7 @@ class PageReader:
         if not query.range_end:
             self._look_up(table, query.key, last, keys)
             return keys.page(b"")
-        start, stop = present_rows(query.key, query.range_end)
+        start, stop = current_rows(query.key, query.range_end)
         if start >= stop:
             return keys.page(b"")
         if indexes is not None and query.count_only:

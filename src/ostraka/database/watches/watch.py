@@ -624,8 +624,8 @@ class Watchers:
             revision = change.revision
             ranges = index.containing(change.key)
             if any(watched.prev_kv for watched in ranges):
-                has_room = bytes_left > -previous_bytes
-                old = self._previous_value(change, latest) if has_room else UNREAD
+                has_budget = bytes_left > -previous_bytes
+                old = self._previous_value(change, latest) if has_budget else UNREAD
                 change = Change(revision, change.key, old, change.new)
                 bytes_left -= 0 if change.old is None else len(change.old.value)
             if ranges:

@@ -140,10 +140,10 @@ class Instances:
         target.value = target.definition.restore(target.saved)
         number, start = target.saved_at
         while number < len(self._executed):
-            is_present = number == len(self._executed) - 1
-            calls = current if is_present else self._decoder.decode(self._executed[number])
+            is_current = number == len(self._executed) - 1
+            calls = current if is_current else self._decoder.decode(self._executed[number])
             target.repeated += len(calls)
-            for position, call in enumerate(calls[start : failed if is_present else None], start):
+            for position, call in enumerate(calls[start : failed if is_current else None], start):
                 if type(call) is Unfit or (number, position) in target.failed:
                     continue
                 name, method = self._program.targets[type(call)]

@@ -54,20 +54,20 @@ class LocalResults:
     def __init__(self, calls: bytes, is_plain: bool = False) -> None:
         self.calls: Final = calls
         self._is_plain: Final = is_plain
-        self._present: dict[int, Any] = {}  # A result or an exception, by the position of its call.
+        self._current: dict[int, Any] = {}  # A result or an exception, by the position of its call.
         self._by_replies: Final[dict[bytes, dict[int, Any]]] = {}  # Other requests may have the same calls.
 
     def add(self, position: int, method: Method, result: Any, encoded: Any) -> None:
         """Copy a result before the next call changes it. This must not fail the call, which others execute, too."""
         try:
-            self._present[position] = copy_of(method, result, encoded, self._is_plain)
+            self._current[position] = copy_of(method, result, encoded, self._is_plain)
         except BaseException as error:
             if isinstance(error, MemoryError) or is_from_signal(error):
                 raise
-            self._present[position] = unfitting(method, error)
+            self._current[position] = unfitting(method, error)
 
     def end_execution(self, replies: bytes) -> None:
-        current, self._present = self._present, {}
+        current, self._current = self._current, {}
         if current and (first := self._by_replies.setdefault(replies, current)) is not current:
             for position, result in current.items():
                 if not isinstance(result, Exception) and any(differences(result, first.get(position), (Any,))):

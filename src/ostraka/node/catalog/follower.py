@@ -57,7 +57,7 @@ class CatalogFollower:
         self.deadline: Instant = host.clock.now()
         self.source: NodeId = 0
         self._host: Final = host
-        self._life: Final = host.rng.getrandbits(62) + 1
+        self._incarnation: Final = host.rng.getrandbits(62) + 1
         self._source_incarnation = 0  # 0: the source has not answered yet, or knows no leader.
         self._source_until: Instant = 0  # The source is replaced then, unless it names a leader before.
         self._epoch: Epoch = 0
@@ -179,14 +179,14 @@ class CatalogFollower:
         return next((each for each in in_turn if each in host.connected), in_turn[0])
 
     def _ask(self, member: NodeId, token: Token = 0, request: Request | None = None) -> None:
-        checked = self._checked.get(member, 0) if lineage.present(self.group.table).identity else None
+        checked = self._checked.get(member, 0) if lineage.current(self.group.table).identity else None
         frame = CatalogRequest(
-            DEFAULT_GROUP, self._life, self._source_incarnation, self._meta.index, token, request, checked
+            DEFAULT_GROUP, self._incarnation, self._source_incarnation, self._meta.index, token, request, checked
         )
         self._host.network.send(member, encode(frame))
 
     def _received(self, member: NodeId, frame: CatalogRows) -> None:
-        if frame.life != self._life:
+        if frame.life != self._incarnation:
             return  # An earlier process may have had a newer version, so this one would miss rows.
         if self._checked.get(member) != frame.member_life and not self._check(member, frame):
             if member == self.source:
@@ -217,7 +217,7 @@ class CatalogFollower:
 
     def _check(self, member: NodeId, frame: CatalogRows) -> bool:
         """Handle an answer of a process whose lineage is not known yet. Returns False if it must be ignored."""
-        own = lineage.present(self.group.table)
+        own = lineage.current(self.group.table)
         if own.identity:
             if not frame.is_whole or lineage.compare(frame.rows, own) is not lineage.Relation.CONTAINED:
                 return False

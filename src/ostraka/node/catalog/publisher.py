@@ -33,7 +33,7 @@ class CatalogPublisher:
     def __init__(self, host: Host, group: Group) -> None:
         self._host: Final = host
         self._group: Final = group
-        self._life = 0  # Identifies this process. 0: no data node has asked yet.
+        self._incarnation = 0  # Identifies this process. 0: no data node has asked yet.
         self._rows: dict[bytes, bytes] = {}
         self._changes: Final[deque[tuple[Index, bytes]]] = deque()  # The keys of all changes after `_oldest`.
         self._oldest: Index = 0
@@ -44,15 +44,15 @@ class CatalogPublisher:
     def _asked(self, node: NodeId, request: CatalogRequest) -> None:
         if node not in self._host.links.directory.data_nodes:
             return
-        if not self._life:
-            self._life = self._host.rng.getrandbits(62) + 1
+        if not self._incarnation:
+            self._incarnation = self._host.rng.getrandbits(62) + 1
             self._group.observers.append(self._applied)
         if not request.token:
             self._followers[node] = request
             self._send(node, request)
         elif request.request is None:
             self._group.read_index(partial(self._answer, node, request, b""))
-        elif request.member_life == self._life and request.token > self._proposed.get((node, request.life), 0):
+        elif request.member_life == self._incarnation and request.token > self._proposed.get((node, request.life), 0):
             # The network may repeat a frame, even to a later process. A proposal must not be executed twice.
             self._proposed[node, request.life] = request.token
             self._group.propose(request.request, partial(self._answer, node, request))
@@ -91,11 +91,14 @@ class CatalogPublisher:
 
     def _send(self, node: NodeId, request: CatalogRequest, ended: RequestEnded | None = None) -> None:
         self._note_changes()
-        group, is_whole = self._group, request.version < self._oldest or request.checked_life not in (None, self._life)
+        group, is_whole = (
+            self._group,
+            request.version < self._oldest or request.checked_life not in (None, self._incarnation),
+        )
         recent = takewhile(lambda change: change[0] > request.version, reversed(self._changes))
         rows = {key: self._rows.get(key) for key in (self._rows if is_whole else [key for _, key in recent])}
         leader = 0 if group.log_damage else group.leader
         frame = CatalogRows(
-            DEFAULT_GROUP, request.life, self._life, group.epoch, leader, group.meta, rows, is_whole, ended
+            DEFAULT_GROUP, request.life, self._incarnation, group.epoch, leader, group.meta, rows, is_whole, ended
         )
         self._host.network.send(node, encode(frame))

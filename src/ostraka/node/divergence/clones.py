@@ -43,7 +43,7 @@ class Clones:
     """Admits one process of each node."""
 
     def __init__(self, host: Host, incarnation: int) -> None:
-        self.life: Final = incarnation
+        self.incarnation: Final = incarnation
         self.is_at_url: bool | None = None  # See `Greeting`.
         self._has_called_itself = False
         self._host: Final = host
@@ -97,7 +97,7 @@ class Clones:
 
     def _received(self, peer: NodeId, probe: Probe) -> None:
         linked = self._linked.get(peer)
-        if not probe.is_answer and probe.life == self.life:
+        if not probe.is_answer and probe.life == self.incarnation:
             self.call_itself()
             response = msgspec.structs.replace(probe, is_answer=True, is_at_url=self.is_at_url)
             self._host.network.send(peer, encode(response))

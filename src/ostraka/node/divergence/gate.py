@@ -40,7 +40,7 @@ class PeerGate:
         self._name: Final = name[:MAX_NAME_LENGTH]
         self._strangers: Final = Strangers(host, catalog)
         self._clones: Final = Clones(host, incarnation)
-        self._lineage = lineage.present(catalog.table)
+        self._lineage = lineage.current(catalog.table)
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
         self._ahead: Final[dict[NodeId, Greeting]] = {}  # The peers that wait for a read index.
         self._lost: Final[dict[NodeId, Lineage]] = {}  # The peers that were still ahead after it.
@@ -50,7 +50,7 @@ class PeerGate:
     def greeting(self) -> Greeting:
         clones, leads = self._clones, self._catalog.role == "leader"
         return Greeting(
-            self._name, self._lineage, self._is_registered, leads, clones.life, clones.age(), clones.is_at_url
+            self._name, self._lineage, self._is_registered, leads, clones.incarnation, clones.age(), clones.is_at_url
         )
 
     def rejection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
@@ -145,7 +145,7 @@ class PeerGate:
     def _read_catalog(self) -> None:
         own, before = self._host.identity, self._lineage
         self._is_registered = self._is_registered or self._disk_of(own.member) == own.disk
-        self._lineage = lineage.present(self._catalog.table)
+        self._lineage = lineage.current(self._catalog.table)
         if self._lineage != before:
             self._host.flusher.flush_soon()
             for peer in [peer for peer, each in self._ahead.items() if each.lineage.changes <= self._lineage.changes]:

@@ -150,7 +150,7 @@ class Strangers:
     def _next_command(self) -> SetForked | None:
         """Record each fork in the catalog, so that all nodes know it, also after the forked node has stopped."""
         table, own = self._catalog.table, self._host.identity.member
-        if not lineage.present(table).identity:  # The command version is too low.
+        if not lineage.current(table).identity:  # The command version is too low.
             return None
         recorded = lineage.forked_nodes(table)
         if own in recorded:  # This node could get that row only with a disk that fits.

@@ -54,7 +54,7 @@ class GroupChecks:
         self._waiting: Final[dict[GroupId, list[Ready]]] = {}
         self._outdated: Final[set[GroupId]] = set()  # Their running checks may have asked an earlier process.
         self._skipped: Final[set[GroupId]] = set()  # They have passed because some nodes don't know the queries.
-        self._lives: Final[dict[NodeId, int]] = {}  # The last process of each of the ledger's nodes.
+        self._incarnations: Final[dict[NodeId, int]] = {}  # The last process of each of the ledger's nodes.
 
     def end(self) -> None:
         """Check and report no more, since the keyspace was deleted."""
@@ -101,8 +101,8 @@ class GroupChecks:
 
     def note_ledger(self, node: NodeId, incarnation: int) -> None:
         """Note the process that answers for the ledger. A new one may have an older disk."""
-        if self._lives.get(node) != incarnation:
-            self._lives[node] = incarnation
+        if self._incarnations.get(node) != incarnation:
+            self._incarnations[node] = incarnation
             self._outdated.update(self._tasks)
             for group in sorted(self.passed):
                 self.doubt(group)

@@ -83,10 +83,10 @@ class OpenRequests:
             position = sum(map(len, outcome.replies[:batch])) if efforts else 0
             for token, reply in zip(tokens, outcome.replies[batch], strict=True):
                 position += 1
-                costs.present = unit * (1 + efforts.get(position, 0)) if efforts else unit
+                costs.current = unit * (1 + efforts.get(position, 0)) if efforts else unit
                 self.requesters.pop(token, None)
                 self._answers.pop(token)(reply, None)
-        costs.present = 0
+        costs.current = 0
 
     def on_done(self, effect: effects.Done) -> None:
         for token in effect.tokens:

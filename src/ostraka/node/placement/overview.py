@@ -37,7 +37,7 @@ class NodeView(msgspec.Struct, frozen=True):
     contact: Contact = Contact.ALIVE
     silence: Duration = 0
     size: int = 0
-    room: int = UNKNOWN_FREE_BYTES
+    free_bytes: int = UNKNOWN_FREE_BYTES
     is_learner: bool = False
     damaged: tuple[GroupId, ...] = ()
     bucket_size: int = 0
@@ -61,9 +61,9 @@ class NodeView(msgspec.Struct, frozen=True):
 
     def free_share(self, added: int = 0) -> float:
         """The part of the node's capacity that is free after it has taken this many bytes."""
-        return (self.room - added) / max((sum(self.sharing.values()) or self.size) + self.room, 1)
+        return (self.free_bytes - added) / max((sum(self.sharing.values()) or self.size) + self.free_bytes, 1)
 
-    def has_room(self, added: int, free_share: float) -> bool:
+    def has_space(self, added: int, free_share: float) -> bool:
         """True if this share stays free. Sizes are estimates, so a node that was full takes only necessary data."""
         return self.free_share(added) >= free_share and not (self.was_full and free_share >= AMPLE_SHARE)
 

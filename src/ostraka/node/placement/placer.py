@@ -114,9 +114,9 @@ class Placer:
         placement = self.placements.groups.get(group)
         if placement is None:
             return UNKNOWN_FREE_BYTES
-        free_bytes = min(map(self.reports.room, placement.target))
+        free_bytes = min(map(self.reports.free_bytes, placement.target))
         # Under a quota, reports count the data without compression. This node's own figures give the ratio.
-        in_files, reported = self._host.room(), self.reports.space()[1]
+        in_files, reported = self._host.headroom(), self.reports.space()[1]
         return (
             free_bytes * in_files // reported if in_files and in_files < reported < UNKNOWN_FREE_BYTES else free_bytes
         )
@@ -169,7 +169,9 @@ class Placer:
             self._plan(self.overview())
 
     def _plan(self, overview: Overview) -> None:
-        states = [(node, state_of(view), view.takes_replicas, not view.room) for node, view in overview.nodes.items()]
+        states = [
+            (node, state_of(view), view.takes_replicas, not view.free_bytes) for node, view in overview.nodes.items()
+        ]
         facts = overview.placements, states, overview.sick, self._host.clock.now() // (IDLE_ROUNDS * self._interval)
         commands = [] if facts == self._idle_facts else plan(overview)
         self._idle_facts = None if commands else facts

@@ -138,7 +138,7 @@ class _Plan:
 
         Others without room use up their reserve while their data moves away. If they fail, their groups go on.
         """
-        full = [node for node, view in self._nodes.items() if not view.room and view.contact is not Contact.DEAD]
+        full = [node for node, view in self._nodes.items() if not view.free_bytes and view.contact is not Contact.DEAD]
         sources = [set(each.source) for each in self._overview.placements.groups.values()]
         needed = {node for each in sources if 2 * len(each.intersection(full)) >= len(each) for node in each}
         return tuple([node for node in full if node in needed or any(self.blockers(node))])
@@ -261,9 +261,9 @@ class _Plan:
         )
         if not is_used or self.is_small(wanted):
             return
-        roomy = [node for node in self._healthy if self._nodes[node].has_room(0, AMPLE_SHARE)]
-        for groups in range(len(keyspace.groups), len(roomy)):
-            if not (nodes := self.new_group(keyspace.number, wanted, GROWTH_GROUPS, roomy)):
+        with_headroom = [node for node in self._healthy if self._nodes[node].has_space(0, AMPLE_SHARE)]
+        for groups in range(len(keyspace.groups), len(with_headroom)):
+            if not (nodes := self.new_group(keyspace.number, wanted, GROWTH_GROUPS, with_headroom)):
                 break
             self._commands.append(AddDataGroup(keyspace.number, groups, nodes))
 
@@ -363,7 +363,7 @@ class _Plan:
         if self._has_stalled(placement, node):
             return "got no data in the last attempt"
         size = self._on_disk(self._incoming, node) + self._overview.usage_of(placement.group).size
-        return "" if self._nodes[node].has_room(size, free_share) else "has too little room"
+        return "" if self._nodes[node].has_space(size, free_share) else "has too little room"
 
     def _ranked(self, keyspace: int, others: Sequence[NodeId], among: Iterable[NodeId]) -> list[NodeId]:
         """The nodes on other machines, the best first.

@@ -100,7 +100,7 @@ class Reports:
         self._last.clear()
         self._usage.clear()
 
-    def room(self, node: NodeId) -> int:
+    def free_bytes(self, node: NodeId) -> int:
         """A node's last reported room. Only a member knows that of other nodes."""
         return self._last.get(node, (0, _UNKNOWN))[1].room
 

@@ -24,7 +24,7 @@ def next_ring(overview: Overview, candidates: Sequence[RingMember], everyone: Se
     """The ring to propose now, or None. `followed` explains the arguments."""
     ring = overview.ring
     if overview.has_data_nodes:
-        candidates = _with_room(overview, candidates)
+        candidates = _with_space(overview, candidates)
     leaving: list[NodeId] = []
     for view in [overview.nodes[each.member] for each in ring.members if each.member in overview.nodes]:
         is_full = overview.has_data_nodes and view.free_share() < FULL_SHARE and not _absent(overview)
@@ -57,7 +57,7 @@ def _can_spare(overview: Overview, nodes: Collection[NodeId]) -> bool:
     return len(others) >= needed and not _overfilled(overview, others, FULL_SHARE)
 
 
-def _with_room(overview: Overview, candidates: Sequence[RingMember]) -> list[RingMember]:
+def _with_space(overview: Overview, candidates: Sequence[RingMember]) -> list[RingMember]:
     """The candidates without the new ones that don't answer, or that would soon be full."""
     ring = overview.ring
     known = {each.member for each in ring.members}.union(ring.left)
@@ -73,7 +73,7 @@ def _overfilled(overview: Overview, members: Sequence[RingMember], free_share: f
     now, then = (_partitions(overview, each) for each in (overview.ring.members, members))
     size = sum(nodes[node].bucket_size for node in now if node in nodes) // now.total()
     gains = (then - now).items()
-    return {node for node, count in gains if node in nodes and not nodes[node].has_room(count * size, free_share)}
+    return {node for node, count in gains if node in nodes and not nodes[node].has_space(count * size, free_share)}
 
 
 def _partitions(overview: Overview, members: Sequence[RingMember]) -> Counter[NodeId]:

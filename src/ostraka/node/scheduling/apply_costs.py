@@ -18,7 +18,7 @@ class ApplyCosts:
     """The costs in all groups of one node."""
 
     def __init__(self) -> None:
-        self.present: Duration = 0  # The time of the request that a group is answering now.
+        self.current: Duration = 0  # The time of the request that a group is answering now.
         self.pool: Duration = 0  # Uncharged time of work for several calls: sharded batches, and turns of buckets.
         self.backlogs = 0  # The number of groups that have paused between two entries.
 
@@ -27,12 +27,12 @@ class ApplyCosts:
         self.pool = min(self.pool + took, MAX_POOL_TIME)
 
     def take_current(self) -> Duration:
-        took, self.present = self.present, 0
+        took, self.current = self.current, 0
         return took
 
     def take_for(self, size: int) -> Duration:
         """The charge for a write of this size that ends now: its own time, or else a part of the pool."""
-        if self.present or not self.pool:
+        if self.current or not self.pool:
             return self.take_current()
         part = self.pool * (size + REQUEST_OVERHEAD_BYTES) // (size + POOL_BYTES)
         self.pool -= part

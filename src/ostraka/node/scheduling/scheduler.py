@@ -107,7 +107,7 @@ class Scheduler:
         """Run a piece of work, in this call or later. `used`: the time of its call's earlier pieces."""
         self._begin_turn()
         # The caller may be in the middle of anything, so no piece of another one may run in this call.
-        if self.is_idle and self._has_room() and not self.must_wait_for_cap(flow.account):
+        if self.is_idle and self._has_capacity() and not self.must_wait_for_cap(flow.account):
             self._run_slice(flow, work)
         else:
             self.run_later(flow, work, used)
@@ -195,7 +195,7 @@ class Scheduler:
             self._max_rows = ROWS_PER_TURN
             self._clock.call_soon(self._next_turn)
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         return self._queue_time < TURN_TIME and self._rows < self._max_rows
 
     def _next_turn(self) -> None:
@@ -207,7 +207,7 @@ class Scheduler:
         passed = min(self._now() - self._turn_began - self._queue_time, TURN_TIME)
         self._begin_turn()
         self._max_rows = ROWS_PER_TURN * max(passed // SLICE_TIME, 1)
-        while (work_slice := queue.first()) is not None and self._has_room():
+        while (work_slice := queue.first()) is not None and self._has_capacity():
             queue.take(work_slice)
             if work_slice.lane != _UNCAPPED_LANE and self.must_wait_for_cap(work_slice.flow.account):
                 self._hold(work_slice)

@@ -306,13 +306,13 @@ class Keyspaces:
             keyspace.check_mirror()
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
-                has_room = not self.placer.lacks_space(keyspace.keyspace, ())
+                has_space = not self.placer.lacks_space(keyspace.keyspace, ())
                 is_sound = not corrupt_members(self._group.query(ReadStatus()))
                 may_shrink = is_sound and Feature.GROUP_REMOVAL.is_in(self._version())
                 surplus = self.placer.surplus(keyspace.keyspace) if may_shrink else ()
                 keyspace.coordinator.balancer.spreading = self.placer.spreading(keyspace.keyspace)
                 keyspace.coordinator.balancer.reported_free_bytes = self.placer.min_free_bytes
-                keyspace.tidy(auth, has_room, is_sound, surplus)
+                keyspace.tidy(auth, has_space, is_sound, surplus)
                 while keyspace.retired:
                     self.placer.remove_group(keyspace.keyspace, keyspace.retired.pop())
             else:

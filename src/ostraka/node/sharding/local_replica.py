@@ -110,7 +110,7 @@ class LocalReplica:
             return found
         size = self.group.live_size() if query.stored else 0
         stored, now = [key[:MAX_SAMPLE_BYTES] for key in found.stored], self._host.clock.now()
-        return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now), self._host.room())
+        return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now), self._host.headroom())
 
     def _read_short_page(self, query: ReadAt) -> Any:
         began = self._host.clock.now()

@@ -232,15 +232,15 @@ class OpenKeyspace:
         if group.role == "leader":
             self.load.count_changes(outcome.changes)
 
-    def tidy(self, auth: AuthState, has_room: bool, expires_leases: bool, surplus: Sequence[GroupId] = ()) -> None:
+    def tidy(self, auth: AuthState, has_space: bool, expires_leases: bool, surplus: Sequence[GroupId] = ()) -> None:
         """Run one round of the clean-up, on the leader of the ledger. `auth`: the node's users and roles."""
         if expires_leases:
             self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
         self.coordinator.moves.limit(self.routes.host.backlogs.copy_rates)
-        work = self._tidy(auth.version if auth.enabled else 0, has_room, surplus)
+        work = self._tidy(auth.version if auth.enabled else 0, has_space, surplus)
         spawn(self.routes.host, Wait(partial(self.run, work)), key=self)
 
-    def _tidy(self, permissions: int, has_room: bool, surplus: Sequence[GroupId]) -> Work[None]:
+    def _tidy(self, permissions: int, has_space: bool, surplus: Sequence[GroupId]) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
         needed = self.ledger.last_snapshot().needed
         unknown = [each for each in self.keyspace.data if each not in needed]
@@ -248,7 +248,7 @@ class OpenKeyspace:
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
         replica = self.ledger.local()
         share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])
-        yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held(), share)
+        yield from self.coordinator.tidy(has_space, surplus, 0 if replica is None else replica.holds.held(), share)
 
 
 def _refuse(error: OstrakaError) -> Work[Any]:

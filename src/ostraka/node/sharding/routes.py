@@ -382,9 +382,9 @@ class GroupRoute:
             if result.fate is Fate.DONE:
                 self._note_state(result, ranges)
                 # Without this cost, the window would admit far more writes than the replicas can apply.
-                self._host.apply_costs.present = result.cost
+                self._host.apply_costs.current = result.cost
                 step.end(self._value_of(step, result), None)
-                self._host.apply_costs.present = 0
+                self._host.apply_costs.current = 0
                 return
             fate, step.problem = result.fate, result.body.decode()
         if fate is Fate.OVERLOADED:

@@ -179,7 +179,7 @@ class GroupSnapshots:
             for key, row in list(current.scan(*OWN_ROWS)):
                 table.put(key, row)
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
-        self._pull.room = None if self.guard.is_trial else self.guard.room()
+        self._pull.free_bytes = None if self.guard.is_trial else self.guard.usable_bytes()
         self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()
 
     def stop_pull(self) -> None:

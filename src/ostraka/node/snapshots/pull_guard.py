@@ -62,7 +62,7 @@ class PullGuard:
         if self._futile >= MAX_FUTILE_PULLS and not self.lacks_space:
             self._report("each snapshot is outdated or withdrawn before it has arrived", _OUTRUN_ADVICE)
 
-    def room(self) -> int:
+    def usable_bytes(self) -> int:
         """The bytes that the pull may still take."""
         free = self._host.store_free()
         usable = free - self._host.disk_margin
@@ -82,7 +82,7 @@ class PullGuard:
             return min(self._refusals.values()) if 2 * len(self._refusals) > len(self._sources) else 0
         # The source's size is an estimate, earlier releases check nothing, and other writers share the disk.
         self._received += len(frame.pairs)
-        if self.room() < len(frame.pairs):
+        if self.usable_bytes() < len(frame.pairs):
             return 2 * self._received
         if self.lacks_space and not self.is_trial:
             self.withdraw()

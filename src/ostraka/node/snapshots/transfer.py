@@ -105,7 +105,7 @@ class SnapshotPull:
         self.meta: Final = wanted.meta
         self.table: Final = table
         self.complete = False
-        self.room: int | None = None  # See `ChunkRequest.room`.
+        self.free_bytes: int | None = None  # See `ChunkRequest.room`.
         self._host: Final = host
         self._group: Final = group
         self._sources: Final = list(wanted.sources)  # The first one is the present source.
@@ -124,20 +124,20 @@ class SnapshotPull:
         """Keep an answer, if it belongs to the open request."""
         if frame.pull != self._number or sender not in self._sources or self.complete:
             return
-        is_present, has_room = sender == self._sources[0], len(self._arrived) < MAX_CHUNKS_PER_REQUEST
+        is_current, has_capacity = sender == self._sources[0], len(self._arrived) < MAX_CHUNKS_PER_REQUEST
         if isinstance(frame, wire.NoChunk):
             self._refused = True
-            if is_present:
+            if is_current:
                 self._arrived[self._after] = frame
             else:
                 self._sources.remove(sender)
-        elif frame.after == self._after and (is_present or not self._answers):
-            if not is_present:
+        elif frame.after == self._after and (is_current or not self._answers):
+            if not is_current:
                 self._arrived.clear()
             self._sources.remove(sender)
             self._sources.insert(0, sender)
             self._answers, self._arrived[frame.after] = True, frame
-        elif is_present and (frame.after or b"") > (self._after or b"") and has_room:
+        elif is_current and (frame.after or b"") > (self._after or b"") and has_capacity:
             self._arrived[frame.after] = frame
         if self._after in self._arrived:
             self._wake()
@@ -193,7 +193,7 @@ class SnapshotPull:
         """Request the next pieces, from the present source or from all."""
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
-        free_bytes = self.room if self._after is None else None
+        free_bytes = self.free_bytes if self._after is None else None
         request = wire.ChunkRequest(
             self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, free_bytes
         )

@@ -150,7 +150,7 @@ class Gate:
 
     # Subclasses define these.
 
-    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
         """False if this call must wait, and so must all behind it."""
         raise NotImplementedError
 
@@ -179,7 +179,7 @@ class Gate:
         if applicant.call in self.slots:
             return True
         now = self.host.clock.now()
-        if not self.waiters and self.is_ready(applicant) and self.has_room(applicant, now):
+        if not self.waiters and self.is_ready(applicant) and self.has_capacity(applicant, now):
             applicant.since = now
             self._grant_slot(applicant, now)
             return True
@@ -250,7 +250,7 @@ class Gate:
         if applicant is None:
             queue = self._late
             applicant = queue.first(self.is_ready)
-        if applicant is None or not self.has_room(applicant, now):
+        if applicant is None or not self.has_capacity(applicant, now):
             return False
         if applicant.flow.account is self._abandoned_by:
             # HTTP clients don't tell their timeouts. If only the oldest calls began, each might be given up halfway.
@@ -268,7 +268,7 @@ class Gate:
 
     def _newest_like(self, first: Applicant, queue: FairQueue[Applicant], now: Instant) -> Applicant:
         for each in queue.newest_first():
-            if each.flow.account is first.flow.account and self.is_ready(each) and self.has_room(each, now):
+            if each.flow.account is first.flow.account and self.is_ready(each) and self.has_capacity(each, now):
                 return each
         return first
 

@@ -83,7 +83,7 @@ class LargeRequests(Gate):
         """Forget a connection that has ended."""
         self._readers.pop(reader, None)
 
-    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
         return True  # The limit depends on the caller.
 
     def is_ready(self, applicant: Applicant) -> bool:

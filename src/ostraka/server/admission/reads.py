@@ -54,7 +54,7 @@ class _Slots(Gate):
         """The most time that a seated read has used, or the last one that has left."""
         return max([self._last_cost, *[each.rpc.cost for each in self.slots.values() if isinstance(each, _Read)]])
 
-    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
         taken = self.used + self.borrowed
         if taken < self._count:
             return True
@@ -88,7 +88,7 @@ class _Memory(Gate):
         super().__init__(waiting, shortage)
         self._is_full: Final = is_full
 
-    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
         return True
 
     def is_ready(self, applicant: Applicant) -> bool:

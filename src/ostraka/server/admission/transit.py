@@ -57,7 +57,7 @@ class Transit:
             self._measured_at = other._measured_at
             self._window.grow_to(other._window, MAX_TAKEOVER_BYTES)
 
-    def has_room(self, size: int, now: Instant) -> bool:
+    def has_capacity(self, size: int, now: Instant) -> bool:
         while size > MAX_UNCOUNTED_BYTES and self._bytes >= self._window.size:
             self._full_at = now
             oldest = next(iter(self._writes))

@@ -95,7 +95,7 @@ class WriteWindow(Gate):
     def passes(self, rpc: Rpc) -> bool:
         """True if a write that is quick to apply may go on without a seat. Otherwise it needs `admit`."""
         now = self.host.clock.now()
-        if self.waiters or not self.transit.has_room(rpc.size, now):
+        if self.waiters or not self.transit.has_capacity(rpc.size, now):
             return False
         rpc.window = self
         rpc.sent = self.transit.begin(rpc.size, now)
@@ -125,13 +125,13 @@ class WriteWindow(Gate):
         applicant.is_misplaced = bool(applicant.slow_group()) != self._is_for_slow_groups
         if applicant.is_misplaced:
             return True
-        if not self.transit.has_room(applicant.rpc.size, self.host.clock.now()):
+        if not self.transit.has_capacity(applicant.rpc.size, self.host.clock.now()):
             return applicant.lacks_leader
         # A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here.
         account = applicant.flow.account
         return not account.cap or account.capped_until < self.host.clock.now() + MAX_DEBT // 2
 
-    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
         assert isinstance(applicant, _Write)
         if applicant.is_misplaced:
             applicant.size = 0
@@ -191,7 +191,7 @@ class SlowedWrites(Gate):
         self._keyspace: Final = keyspace
         self._free_at: Instant = 0
 
-    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
         return self._free_at <= now
 
     def admitted(self, applicant: Applicant, now: Instant) -> None:

@@ -152,7 +152,7 @@ class AccessControl:
         mark = None if client_name == user.name else self.state.revocation_marks().get(user.name, 0)
         return Caller(user.name, caller.revision, user.password, mark)
 
-    def present(self, caller: Caller) -> Caller:
+    def current(self, caller: Caller) -> Caller:
         """The same user, with the current auth revision."""
         return Caller(caller.user, self.state.revision) if caller.revision else NOBODY
 
@@ -183,7 +183,7 @@ class AccessControl:
         mark = caller.revocation_mark
         if user is not None and mark is not None and mark < self.state.revocation_marks().get(user.name, 0):
             return INVALID_TOKEN
-        return _refusal(self.state.read_error(self.present(caller), key, range_end, keyspace))
+        return _refusal(self.state.read_error(self.current(caller), key, range_end, keyspace))
 
     def keyspace_refusal(self, call: ServerCall, keyspace: str) -> Refusal | None:
         """Require any permission for a sharded keyspace, or the role `root`."""
@@ -261,7 +261,7 @@ class AccessControl:
 
     def for_user(self, caller: Caller, command: Command) -> Command:
         """Add the name of a user who was identified before to a command for the log."""
-        return _wrap(self.present(caller), command) if self.enabled else command
+        return _wrap(self.current(caller), command) if self.enabled else command
 
     def for_server(self, command: Command) -> Command:
         """Mark a command for the log as the member's own, which needs no permission."""

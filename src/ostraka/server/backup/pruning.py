@@ -67,14 +67,14 @@ class BackupPruning:
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
-        now, room = self._member.host.clock.now(), self._disk.headroom_beyond_puts()
+        now, headroom = self._member.host.clock.now(), self._disk.headroom_beyond_puts()
         may_retry = now >= self._retry_at or (is_full and not self._was_full)
         self._was_full = is_full
-        if room >= needed_space(self._member):
+        if headroom >= needed_space(self._member):
             self._had_space_at = now
             return
         self._member.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
-        if (room < 0 or now - self._had_space_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
+        if (headroom < 0 or now - self._had_space_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
             self._for_history = 0
             self._task.start()
 

@@ -94,8 +94,8 @@ class ScheduledBackups:
         member, config = self._listener.member, self._config
         for_merges = max(free_bytes(config.data_dir) - member.host.store_free(), 0)
         margin = member.free_for_puts + for_merges
-        room = needed_space(member, for_history, after_rewrite=True)
-        return MemberSpace(tuple([str(each.absolute()) for each in config.directories]), margin, margin + room)
+        needed = needed_space(member, for_history, after_rewrite=True)
+        return MemberSpace(tuple([str(each.absolute()) for each in config.directories]), margin, margin + needed)
 
     def checked_files(self) -> dict[str, CheckedFile]:
         """The links that this member's saves have checked."""

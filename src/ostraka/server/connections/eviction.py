@@ -75,7 +75,7 @@ class ConnectionTable:
     def tick(self) -> None:
         self._swaps = 0
 
-    def make_room(self, address: str, is_urgent: bool = False) -> bool:
+    def free_slot(self, address: str, is_urgent: bool = False) -> bool:
         """Close a connection for a new one from this address. Returns False if the new one must be refused.
 
         `is_urgent`: the other connections of the address don't count against it.

@@ -231,7 +231,7 @@ class Listener:
         `has_tls`: the connection uses TLS, so it is already counted as a handshake.
         """
         table = self.table
-        if len(table) + self._handshakes - has_tls < table.limit or table.make_room(address, monitoring):
+        if len(table) + self._handshakes - has_tls < table.limit or table.free_slot(address, monitoring):
             return True
         problem = f"a connection is refused: there are {table.limit} already; `ostraka top` shows their addresses"
         self.log_problem(address or "a Unix socket", problem)

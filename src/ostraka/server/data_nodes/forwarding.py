@@ -282,7 +282,7 @@ class _Replies:
     def on_message(self, message: bytes) -> None:
         relay = self._relay
         call, unread = relay.rpc.call, relay.rpc.member.unread
-        if not unread.has_room(call, len(message)):
+        if not unread.has_capacity(call, len(message)):
             relay.rpc.refuse(TIMED_OUT, f"it was executed, but there is no room for a reply of {len(message)} bytes")
             relay.outgoing.cancel()
             return

@@ -107,7 +107,7 @@ def send_part(rpc: Rpc, listing: Listing) -> int:
     if not (keys := listing.take_part()):
         return 0
     call, unread, part = rpc.call, rpc.member.unread, pack_stream_part(keys)
-    if not unread.has_room(call, len(part)):
+    if not unread.has_capacity(call, len(part)):
         raise CallRefused(TOO_MANY_REQUESTS)
     call.send(part)
     rpc.flow.account.sent += len(part)

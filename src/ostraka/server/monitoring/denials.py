@@ -28,7 +28,7 @@ from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
 
-LASTING_TIME: Final = 5 * SECOND
+PERSISTENCE_TIME: Final = 5 * SECOND
 KEEP_TIME: Final = 3600 * SECOND  # After the last call. A job may run every five minutes, each time at another node.
 LOG_INTERVAL: Final = 60 * SECOND  # Between two lines for the same denial.
 MAX_LOGGED: Final = 5  # Denials at each sample.
@@ -55,7 +55,7 @@ class _Count:
     last_at: Instant
     next_example_at: Instant  # A request is searched for its keys only this often, since it may be large.
     calls: int = 0
-    is_lasting: bool = False
+    is_persistent: bool = False
     address: str = ""  # Of a recent call, like the keys.
     keys: str = ""
     logged_calls: int = 0
@@ -92,15 +92,15 @@ class DenialLog:
         keyspace = keyspace_named_by(call) or ""
         now = self._member.host.clock.now()
         subject = _Subject(shown(caller.user), path.rpartition(".")[2], shown(keyspace))
-        if subject not in self._counts and not self._make_room(subject.user, now):
+        if subject not in self._counts and not self._free_slot(subject.user, now):
             self._omitted += 1
             return
-        count = self._counts.setdefault(subject, _Count(now, next_example_at=now + LASTING_TIME))
+        count = self._counts.setdefault(subject, _Count(now, next_example_at=now + PERSISTENCE_TIME))
         count.calls += 1
         count.last_at = now
         if now >= count.next_example_at:
-            count.is_lasting = True
-            count.next_example_at = now + LASTING_TIME
+            count.is_persistent = True
+            count.next_example_at = now + PERSISTENCE_TIME
             count.address = shown_address(call.server.client_address)
             ranges = named_ranges(path, request)
             forbidden = [each for each in ranges if self._is_forbidden(caller, each, keyspace)]
@@ -110,7 +110,7 @@ class DenialLog:
         """The lasting denials. Also logs those that are due."""
         now = self._member.host.clock.now()
         self._counts = {subject: it for subject, it in self._counts.items() if now - it.last_at < KEEP_TIME}
-        lasting = {subject: it for subject, it in self._counts.items() if it.is_lasting}
+        lasting = {subject: it for subject, it in self._counts.items() if it.is_persistent}
         due = [subject for subject, it in lasting.items() if it.calls > it.logged_calls and now >= it.next_line_at]
         for subject in sorted(due, key=lambda each: lasting[each].next_line_at)[:MAX_LOGGED]:
             self._log(subject, lasting[subject], now)
@@ -123,7 +123,7 @@ class DenialLog:
             for subject, it in lasting.items()
         ]
 
-    def _make_room(self, user: str, now: Instant) -> bool:
+    def _free_slot(self, user: str, now: Instant) -> bool:
         """Evict a count for a new one of this user, if necessary. Returns False if all must stay.
 
         Always evicting the oldest would let one user hide all others. And if too many users took turns, each would be

@@ -25,7 +25,7 @@ class EventFile:
         """`run_later` runs jobs in their order, outside the event loop."""
         self._path: Final = data_dir / "events.jsonl"
         self._run_later: Final = run_later
-        self._room = 0  # Lines that may be appended. The first write replaces the file, whose end may be torn.
+        self._lines_left = 0  # Lines that may be appended. The first write replaces the file, whose end may be torn.
 
     def read(self) -> list[Event]:
         """The events in the undamaged lines."""
@@ -38,8 +38,8 @@ class EventFile:
 
     def add(self, event: Event, kept: Collection[Event]) -> None:
         """Append an event. If the file is too long, replace it by the kept events, which include this one."""
-        mode, events = ("ab", [event]) if self._room else ("wb", list(kept))
-        self._room = self._room - 1 if self._room else MAX_EVENTS
+        mode, events = ("ab", [event]) if self._lines_left else ("wb", list(kept))
+        self._lines_left = self._lines_left - 1 if self._lines_left else MAX_EVENTS
         self._run_later(partial(self._write, mode, msgspec.json.Encoder().encode_lines(events)))
 
     def _write(self, mode: str, lines: bytes) -> None:

@@ -82,8 +82,8 @@ class ServerPlatform(Platform):
         self._loop: Final = loop
         self._config: Final = config
         self._closers: Final = closers
-        self._table: Final = config.data_dir / STORE_DIRECTORY
-        self._table_size = 0
+        self._store_path: Final = config.data_dir / STORE_DIRECTORY
+        self._store_size = 0
         self._store: RocksStore
         self.is_alone = False  # True for a cluster's only member. Set by `open_store`.
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), clocks.time_ns, clock.call_last
@@ -111,7 +111,7 @@ class ServerPlatform(Platform):
             closers.append(self.audit_file.close)
             if config.process == 1:  # A further process may be restarted at any time, and then only reports the error.
                 self.audit_file.require_usable()
-        self.start_backup = partial(start_export, self._table)
+        self.start_backup = partial(start_export, self._store_path)
         thread = PasswordThread(loop.call_soon_threadsafe)
         closers.append(thread.close)
         self.run_in_thread = thread.run
@@ -157,7 +157,7 @@ class ServerPlatform(Platform):
         self.is_alone = not can_refill and len(members.everyone()) == 1
         if self.is_alone:
             self._require_log_for_unlisted_files(identity, birth)
-        self._store = self._open_table(birth, can_refill)
+        self._store = self._open_store(birth, can_refill)
         self._closers.append(self._store.close)
         if (password := self._config.data_dir / ROOT_PASSWORD_FILE).exists():
             log.warning(
@@ -173,24 +173,24 @@ class ServerPlatform(Platform):
         MANIFEST has lost its end, they may have the only copy.
         """
         try:
-            if not has_unlisted_files(self._table):
+            if not has_unlisted_files(self._store_path):
                 return
-            with closing(open_without_writing(self._table)) as store:
+            with closing(open_without_writing(self._store_path)) as store:
                 positions = {DEFAULT_GROUP: 0} | log_positions(store.table, [DEFAULT_GROUP])
-        except (StorageError, OSError):  # `_open_table` fails, too, and tells the kinds of failure apart.
+        except (StorageError, OSError):  # `_open_store` fails, too, and tells the kinds of failure apart.
             return
         runs, damage = read_undamaged_records(self.disk, identity)
         if SurvivingLog(runs, bool(damage), birth.index).has_gap_after(positions):
-            damage.append(f"the MANIFEST in {self._table} has lost its end")
+            damage.append(f"the MANIFEST in {self._store_path} has lost its end")
         if damage:
             raise Corruption(f"{damage[0]}; this is the only member: {salvage_advice(self._config.data_dir)}")
 
-    def _open_table(self, birth: Birth, can_refill: bool) -> RocksStore:
+    def _open_store(self, birth: Birth, can_refill: bool) -> RocksStore:
         """Open the table. A damaged one is set aside for a new one if the log or the other members can fill it."""
         files = reserved_files(self.open_files) * 4 // 5
         make = partial(
             RocksStore,
-            self._table,
+            self._store_path,
             self._loop.call_soon_threadsafe,
             self.metrics.observe_sync,
             memtable=min(MEMTABLE_BYTES, disk_space.volume_bytes(self._config.data_dir) // MEMTABLES_PER_VOLUME),
@@ -209,7 +209,7 @@ class ServerPlatform(Platform):
                     f"{damage}; it can't be rebuilt, because the log does not have all entries, and {reason}"
                 ) from damage
             kept = (
-                f"{damage}: the damaged table is kept as {set_aside(self._table)}, and a new one is filled from the "
+                f"{damage}: the damaged table is kept as {set_aside(self._store_path)}, and a new one is filled from the "
                 "log or the other members"
             )
         log.warning("%s", kept)
@@ -217,8 +217,8 @@ class ServerPlatform(Platform):
 
     def state_size(self) -> int:
         with suppress(OSError):  # Without file descriptors, the last result counts.
-            self._table_size = directory_size(self._table)
-        return self._table_size
+            self._store_size = directory_size(self._store_path)
+        return self._store_size
 
     def free_bytes(self) -> int:
         return min(self.free_store_bytes(), disk_space.free_bytes(self._config.directories[-1]))
@@ -227,7 +227,7 @@ class ServerPlatform(Platform):
         return disk_space.free_bytes(self._config.data_dir) - self._store.backlog()
 
     def mark_damaged(self, reason: str) -> StorageError:
-        return mark_damaged(self._table, reason)
+        return mark_damaged(self._store_path, reason)
 
     def record_newcomer(self) -> None:
         """Mark the directory of a node that joins a running cluster. Raises OSError."""

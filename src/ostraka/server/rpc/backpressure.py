@@ -61,7 +61,7 @@ class UnreadReplies(Generic[Client]):
     def _sum_up(self, held: Mapping[Client, int]) -> None:
         self.total = self._total_at_update = sum([min(size, MAX_UNREAD_PER_CONNECTION) for size in held.values()])
 
-    def has_room(self, call: ServerCall, size: int, had_slot: bool = False) -> bool:
+    def has_capacity(self, call: ServerCall, size: int, had_slot: bool = False) -> bool:
         """True if a reply of this size may be sent now. Above `MAX_UNREAD_TOTAL`, large replies are refused.
 
         `had_seat`: it began when its client had read all earlier replies, so the connection's limit does not apply.
@@ -79,7 +79,7 @@ class UnreadReplies(Generic[Client]):
 
         One change may be sent to thousands of streams, so a limit for each stream is not enough.
         """
-        if size <= SMALL_REPLY_BYTES or self.has_room(call, size):
+        if size <= SMALL_REPLY_BYTES or self.has_capacity(call, size):
             return True
         self._waiting[call] = retry
         return False

@@ -179,7 +179,7 @@ class Rpc:
         call, tally, size, unread = self.call, self.tally, len(message), self.member.unread
         if self.member.audit is not None:
             self.member.audit.replied(call, message)
-        if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size, self.is_long_read):
+        if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_capacity(call, size, self.is_long_read):
             if not self.writes:
                 self.refuse(TOO_MANY_REQUESTS)
                 return

@@ -140,7 +140,7 @@ def execute_for(
 ) -> None:
     """Execute a command during a long call. `then` gets its reply or error. `user` None: it needs no permission."""
     access, keyspace = rpc.member.access, rpc.sharded
-    caller = access.present(user) if user is not None and access.enabled else None
+    caller = access.current(user) if user is not None and access.enabled else None
 
     def again(error: OstrakaError | None) -> None:
         if error is None:

@@ -124,7 +124,7 @@ class DiskSpaceMonitor:
         """Start the regular checks. They stop when the host stops."""
         self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
         self._member.group.notice_observers.append(self._note_cleared_alarms)
-        self._member.host.room = self._headroom_in_files
+        self._member.host.headroom = self._headroom_in_files
         self._member.host.free_disk_bytes = lambda: self._free() - self._recovered_free
         self._member.host.disk_margin = self._recovered_free
         self._member.on_quota_reached.append(self._check_request)

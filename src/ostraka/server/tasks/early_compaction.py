@@ -85,11 +85,11 @@ class EarlyCompaction:
         self._has_two_states_until: Instant | None = None
         self._revisions = self._changes = self._replacing = self._bytes = 0  # Counts of the recent writes.
         self._is_tight = False  # True while the data takes over half of the space, and the node is not full.
-        self._room: int | None = None  # The bytes that writers may add until space returns. None: any number.
+        self._headroom: int | None = None  # The bytes that writers may add until space returns. None: any number.
         member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
 
     def _count(self, entry: Entry, outcome: Outcome) -> None:
-        if self._room is None and not self._member.quota:
+        if self._headroom is None and not self._member.quota:
             return
         if self._bytes > (self._member.quota or self._member.disk_headroom) // 4:  # Older writes count less and less.
             counts = self._revisions, self._changes, self._replacing, self._bytes
@@ -105,8 +105,8 @@ class EarlyCompaction:
 
     def _slow_writers(self) -> None:
         """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
-        member, headroom, gap = self._member, self._room or 0, 0
-        if self._room is not None and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
+        member, headroom, gap = self._member, self._headroom or 0, 0
+        if self._headroom is not None and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             # With a fixed time, the room would be gone after two minutes, and a rewrite may wait for a long backup.
             fill_time = max(MIN_FILL_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
@@ -158,7 +158,7 @@ class EarlyCompaction:
             capacity - used if self._is_tight else None,
             None if is_full else self._snapshot_headroom.headroom_for_writes(),
         )
-        self._room = min([each for each in headrooms if each is not None], default=None)
+        self._headroom = min([each for each in headrooms if each is not None], default=None)
         self._slow_writers()
         if has_two_states:
             self._lowest = used

@@ -22,7 +22,7 @@ MIN_ROWS: Final = 10
 """Rows that a command may delete at once even if earlier ones have used up the entry's limit."""
 
 
-def present_rows(table: TableView, deleted: DeletedRange) -> Iterator[bytes]:
+def current_rows(table: TableView, deleted: DeletedRange) -> Iterator[bytes]:
     """The present rows or stubs of the keys that a deletion concerns, in their order."""
     table = mvcc.without_values(table)
     if deleted.lease:

@@ -87,7 +87,7 @@ class Registry:
             return earlier
         if not all(map(self.is_alive, terms.attached + terms.revoked)):
             return error_messages.LEASE_NOT_FOUND
-        if not all(has_room(self._size(lease), size) for lease, size in terms.sizes):
+        if not all(has_capacity(self._size(lease), size) for lease, size in terms.sizes):
             return LEASE_FULL
         # A lease that began to end later is a new one with the same id. The transaction has not seen its keys.
         # One that began to end at the start may be new, too. But each put takes a revision, so its keys were seen.
@@ -121,7 +121,7 @@ class Registry:
 
     def attach(self, lease: LeaseId, size: int, spans: dict[LeaseId, Spans] | None) -> bool:
         """Count keys of this size for a lease, and extend its spans. False: it can't get them."""
-        if not (self.is_alive(lease) and has_room(self._size(lease), size)):
+        if not (self.is_alive(lease) and has_capacity(self._size(lease), size)):
             return False
         self.add_keys(lease, size, spans)
         return True
@@ -207,7 +207,7 @@ class Registry:
         return Answered(_decode_result(reply)) if request.user in ("", user) else error_messages.REPLY_OF_ANOTHER_USER
 
 
-def has_room(known: LeaseSize, size: int) -> bool:
+def has_capacity(known: LeaseSize, size: int) -> bool:
     """True if the ledger lets a lease get keys of this size."""
     return known.added - known.removed + size <= MAX_LEASE_BYTES * 5 // 4
 

@@ -484,7 +484,7 @@ class Shard(GroupMachine):
         return self._lock_against(part) or self._waiter_against(part, txn, is_instant)
 
     def _first_keys(self, keys: KeyRange, limit: int) -> list[bytes]:
-        return [mvcc.key_of(row) for row in islice(deletions.present_rows(self._table, DeletedRange(keys)), limit)]
+        return [mvcc.key_of(row) for row in islice(deletions.current_rows(self._table, DeletedRange(keys)), limit)]
 
     def are_unchanged(self, keys: list[bytes], start: Timestamp) -> bool:
         """True if these keys have no later version. Below the floor, a compaction may have removed a deletion."""
@@ -610,7 +610,7 @@ class Shard(GroupMachine):
         self._newest = max(self._newest, timestamp)
         for index, deleted in enumerate(ranges):
             rows, rest, sub = [], b"", deleted.sub
-            for row in deletions.present_rows(self._table, deleted):
+            for row in deletions.current_rows(self._table, deleted):
                 if self._rows_to_remove <= 0:
                     rest = mvcc.key_of(row)
                     break

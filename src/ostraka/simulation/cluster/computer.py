@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, Protocol
 
-from ostraka.model.ids import Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import Duration, Instant, NodeId, Rng, roll
 from ostraka.simulation.tools.trace import Trace
 
 MICROSECOND: Final[Duration] = 1_000  # A microsecond in nanoseconds.
@@ -115,10 +115,10 @@ class Process:
 class Computer:
     """The simulated computer of one member. It has its own clock, and runs at most one process at a time."""
 
-    def __init__(self, world: EventQueue, node: NodeId, dice: Dice) -> None:
+    def __init__(self, world: EventQueue, node: NodeId, rng: Rng) -> None:
         self.world: Final = world
         self.node: Final = node
-        self.life = 0
+        self.incarnation = 0
         self.process: Process | None = None
         # The process crashes at this effect, counted from now. 0: no crash is planned.
         self.effects_until_crash = 0
@@ -130,8 +130,8 @@ class Computer:
         self.is_in_turn = False
         self.worked: Duration = 0  # The sum of all `work`.
         self.works_until: Instant = 0
-        self._dice: Final = dice
-        self._offset: Duration = roll(dice, 1 << 50)
+        self._rng: Final = rng
+        self._offset: Duration = roll(rng, 1 << 50)
         self._drift = 0
 
     def drift(self, ppm: int) -> None:
@@ -171,12 +171,12 @@ class Computer:
         return max(self.world.now, elapsed)
 
     def turn_cost(self) -> Duration:
-        return 2 * MICROSECOND + roll(self._dice, 60 * MICROSECOND)
+        return 2 * MICROSECOND + roll(self._rng, 60 * MICROSECOND)
 
     def boot(self) -> Process:
         """Start a process. No other process may be running."""
         assert self.process is None, f"n{self.node} already has a running process"
-        self.life += 1
+        self.incarnation += 1
         self.process = Process(self)
         return self.process
 
@@ -188,7 +188,7 @@ class Computer:
         if self.process is None:
             raise Crashed
         if self.crash_after_effect and name.startswith(self.crash_after_effect):
-            self.crash_after_effect, self.effects_until_crash = "", 1 + roll(self._dice, 4)
+            self.crash_after_effect, self.effects_until_crash = "", 1 + roll(self._rng, 4)
         elif self.effects_until_crash:
             self.effects_until_crash -= 1
             if not self.effects_until_crash:

@@ -98,7 +98,7 @@ class SimulatedMember:
         # The member's original disk and table, while an empty disk replaces them.
         self._original_disk: tuple[SimulatedDisk, MemoryStore] | None = None
         self._disk_refused = False
-        self._flush_dice: Final = world.rng(f"table of n{node}")
+        self._flush_rng: Final = world.rng(f"table of n{node}")
         self.computer.on_death = self._died
         self.computer.on_turn = partial(world.turned, self)
 
@@ -204,7 +204,7 @@ class SimulatedMember:
 
     def _flush(self, callback: Callable[[], None]) -> None:
         """Flush the table after a random delay."""
-        delay: Duration = MILLISECOND + roll(self._flush_dice, 20 * MILLISECOND)
+        delay: Duration = MILLISECOND + roll(self._flush_rng, 20 * MILLISECOND)
         self.computer.effect("flush of the table")
         self.computer.after(delay, callback)
 
@@ -232,7 +232,7 @@ class SimulatedMember:
         """Crash the process, and replace the disk by an empty one."""
         self.crash()
         self._original_disk = (self.disk, self.store)
-        self.disk, self.store = SimulatedDisk(self.computer, self._flush_dice), self._new_store()
+        self.disk, self.store = SimulatedDisk(self.computer, self._flush_rng), self._new_store()
 
     def return_disk(self) -> None:
         """Put the original disk back. No process may be running, except one that is crashing."""
@@ -244,7 +244,7 @@ class SimulatedMember:
     def has_lost_its_disk(self) -> bool:
         return self._original_disk is not None
 
-    def flush_table(self) -> None:
+    def flush_store(self) -> None:
         """Flush the table without a request. RocksDB may do this at any time."""
         if self.group is not None:
             self.post(partial(self.store.flush, lambda failure: None))
@@ -254,7 +254,7 @@ class SimulatedPlatform(Platform):
     """The platform of one process of a member."""
 
     def __init__(self, world: Surroundings, member: SimulatedMember, clock: Clock) -> None:
-        config, process = world.config, f"n{member.node}, life {member.computer.life}"
+        config, process = world.config, f"n{member.node}, life {member.computer.incarnation}"
         super().__init__(clock, world.rng(f"node {process}"))
         self._world: Final = world
         self._member: Final = member
@@ -301,14 +301,14 @@ class SimulatedBackups:
 
     def __init__(self, computer: Computer, rng: Random) -> None:
         self._computer: Final = computer
-        self._dice: Final = rng
+        self._rng: Final = rng
         self._record = BackupRecord("")
 
     def record(self) -> BackupRecord:
         return self._record
 
     def writer(self) -> Writer:
-        return Writer(f"{self._dice.getrandbits(64):x}", member=0, inode=0, keep=1, interval=0)
+        return Writer(f"{self._rng.getrandbits(64):x}", member=0, inode=0, keep=1, interval=0)
 
     def survey(self, done: Callable[[Survey], None]) -> None:
         done(Survey(set(), {}, {}))
@@ -321,7 +321,7 @@ class SimulatedBackups:
             done("", "without contents")
 
         self._computer.count("a regular backup")
-        self._computer.after(roll(self._dice, SECOND), saved if roll(self._dice, 4) else partial(done, "by chance", ""))
+        self._computer.after(roll(self._rng, SECOND), saved if roll(self._rng, 4) else partial(done, "by chance", ""))
 
 
 def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> Birth:

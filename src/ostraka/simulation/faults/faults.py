@@ -6,7 +6,7 @@ from functools import partial
 from typing import ClassVar, Final
 
 from ostraka.model.events import ForgetLeader
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.simulation.cluster.computer import Computer
 from ostraka.simulation.cluster.disk import SYNC_TIME, SimulatedDisk
 from ostraka.simulation.cluster.settings import MAX_DRIFT as MAX_DRIFT
@@ -27,7 +27,7 @@ FORMER_NAMES: Final = {
 """
 
 
-def dice_name(kind: type[Fault]) -> str:
+def seed_name(kind: type[Fault]) -> str:
     """The class name from which the random seed of a fault is derived.
 
     A renamed class uses its former name, and so keeps its random numbers.
@@ -40,13 +40,13 @@ class Fault:
 
     name: ClassVar[str]
 
-    def __init__(self, strength: int, rng: Dice) -> None:
+    def __init__(self, strength: int, rng: Rng) -> None:
         self.strength: Final = strength
         self.occurrences = 0  # Count of occurrences so far, including those that the plan leaves out.
         # Only these occurrences happen; the first is 1. None: all happen.
         self.selected: tuple[int, ...] | None = None
         self.ended = False
-        self._dice = rng
+        self._rng = rng
 
     def begin(self, world: Simulation) -> None:
         """Start the fault."""
@@ -66,10 +66,10 @@ class Fault:
         return self.selected is None or self.occurrences in self.selected
 
     def _between(self, low: Duration, high: Duration) -> Duration:
-        return low + roll(self._dice, high - low + 1)
+        return low + roll(self._rng, high - low + 1)
 
     def _pick(self, nodes: list[NodeId]) -> NodeId:
-        return nodes[roll(self._dice, len(nodes))]
+        return nodes[roll(self._rng, len(nodes))]
 
 
 class RecurringFault(Fault):
@@ -90,7 +90,7 @@ class RecurringFault(Fault):
         if self.ended:
             return
         happens = self.occurs()
-        self._dice = world.rng(f"{dice_name(type(self))} {self.occurrences}")
+        self._rng = world.rng(f"{seed_name(type(self))} {self.occurrences}")
         self.begin(world)
         if happens:
             world.trace.add(FaultInjected, self.name, self.occurrences)
@@ -161,17 +161,17 @@ class Partitions(RecurringFault):
     def inject(self, world: Simulation) -> None:
         world.counts["a partition"] += 1
         nodes = world.all_nodes
-        shape = roll(self._dice, 8)
+        shape = roll(self._rng, 8)
         if shape == 0:  # One node can't send, or can't receive.
             isolated = self._pick(nodes)
             links = [(isolated, other) for other in nodes if other != isolated]
-            if self._dice.getrandbits(1):
+            if self._rng.getrandbits(1):
                 links = [(to, sender) for sender, to in links]
         elif shape == 1:  # The nodes are split into two groups.
-            side = nodes[roll(self._dice, len(nodes)) :] if self._dice.getrandbits(1) else nodes[::2]
+            side = nodes[roll(self._rng, len(nodes)) :] if self._rng.getrandbits(1) else nodes[::2]
             links = [(a, b) for a in nodes for b in nodes if (a in side) != (b in side)]
         elif shape == 2:  # Random links are cut, some of them in one direction only.
-            links = [(a, b) for a in nodes for b in nodes if a != b and roll(self._dice, 3) == 0]
+            links = [(a, b) for a in nodes for b in nodes if a != b and roll(self._rng, 3) == 0]
         elif shape < 6:
             links = self._partial_mesh(nodes, shape)
         else:  # The leader is isolated.
@@ -186,7 +186,7 @@ class Partitions(RecurringFault):
 
         The other links form a chain, a ring, or two groups with one common node.
         """
-        order = sorted(nodes, key=lambda node: roll(self._dice, 1 << 30))
+        order = sorted(nodes, key=lambda node: roll(self._rng, 1 << 30))
         count, half = len(order), len(order) // 2
 
         def connected(i: int, j: int) -> bool:
@@ -208,7 +208,7 @@ class Crashes(RecurringFault):
     def inject(self, world: Simulation) -> None:
         nodes = world.all_nodes
         leader = next((node for node in nodes if world.leads(node)), nodes[0])
-        world.crash(leader if self._dice.getrandbits(1) else self._pick(nodes))
+        world.crash(leader if self._rng.getrandbits(1) else self._pick(nodes))
 
 
 class CrashesInside(RecurringFault):
@@ -216,7 +216,7 @@ class CrashesInside(RecurringFault):
     mean_interval = 1200 * MILLISECOND
 
     def inject(self, world: Simulation) -> None:
-        world.crash_after_effects(self._pick(world.all_nodes), 1 + roll(self._dice, 60))
+        world.crash_after_effects(self._pick(world.all_nodes), 1 + roll(self._rng, 60))
 
 
 class CrashesAtSyncs(RecurringFault):
@@ -224,9 +224,9 @@ class CrashesAtSyncs(RecurringFault):
     mean_interval = 600 * MILLISECOND
 
     def inject(self, world: Simulation) -> None:
-        effect = ("sync_dir", "remove", "flush", "open")[roll(self._dice, 4)]
+        effect = ("sync_dir", "remove", "flush", "open")[roll(self._rng, 4)]
         world.members[self._pick(world.all_nodes)].computer.crash_after_effect = (
-            effect if roll(self._dice, 4) == 0 else "sync wal"
+            effect if roll(self._rng, 4) == 0 else "sync wal"
         )
 
 
@@ -283,7 +283,7 @@ class Outages(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         node, lasting = self._pick(world.all_nodes), self._between(SECOND, 5 * SECOND)
-        if self._dice.getrandbits(1):
+        if self._rng.getrandbits(1):
             world.pause(node, lasting)
         else:
             links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and node in (a, b)]
@@ -319,7 +319,7 @@ class SlowDisks(Fault):
     def begin_on(self, world: Simulation, node: NodeId) -> None:
         faults = world.members[node].disk.faults
         faults.latency = (1, 3, 10)[self.strength - 1] * MILLISECOND
-        if self._dice.getrandbits(1):
+        if self._rng.getrandbits(1):
             faults.stall_permille = (20, 80, 300)[self.strength - 1]
             faults.stall = (30, 100, 400)[self.strength - 1] * MILLISECOND
 
@@ -364,7 +364,7 @@ class StalledDisks(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         leader = next((node for node in world.all_nodes if world.leads(node)), world.all_nodes[0])
-        disk = world.members[leader if self._dice.getrandbits(1) else self._pick(world.all_nodes)].disk
+        disk = world.members[leader if self._rng.getrandbits(1) else self._pick(world.all_nodes)].disk
         world.counts["a stalled disk"] += 1
         disk.stall()
         world.at(world.now + self._between(100 * MILLISECOND, 1500 * MILLISECOND), disk.resume)
@@ -387,7 +387,7 @@ class OwnFlushes(RecurringFault):
     mean_interval = 100 * MILLISECOND
 
     def inject(self, world: Simulation) -> None:
-        world.members[self._pick(world.all_nodes)].flush_table()
+        world.members[self._pick(world.all_nodes)].flush_store()
 
 
 class FailingDisks(Fault):
@@ -406,7 +406,7 @@ class Drift(Fault):
 
     def begin_on(self, world: Simulation, node: NodeId) -> None:
         max_drift = (1_000, 10_000, MAX_DRIFT)[self.strength - 1]
-        world.members[node].computer.drift(roll(self._dice, 2 * max_drift + 1) - max_drift)
+        world.members[node].computer.drift(roll(self._rng, 2 * max_drift + 1) - max_drift)
 
 
 class Jumps(RecurringFault):
@@ -420,18 +420,18 @@ class Jumps(RecurringFault):
         world.counts["a clock that jumped"] += 1
         node, duration = self._pick(world.all_nodes), self._between(MILLISECOND, 500 * MILLISECOND)
         computer = world.members[node].computer
-        if self._dice.getrandbits(1):
+        if self._rng.getrandbits(1):
             computer.jump(4 * duration)
         elif computer.process is not None and computer.process.busy_until < world.now + MILLISECOND:
             world.pause(node, duration)
-            world.at(world.now + duration - 1, partial(self._set_clock_back, computer, computer.life, duration))
+            world.at(world.now + duration - 1, partial(self._set_clock_back, computer, computer.incarnation, duration))
 
     def _set_clock_back(self, computer: Computer, incarnation: int, duration: Duration) -> None:
         """Set the clock back after a pause.
 
         If a new process has started, it has already read the clock, so nothing is done.
         """
-        if computer.process is not None and computer.life == incarnation:
+        if computer.process is not None and computer.incarnation == incarnation:
             computer.jump(-duration * 8 // 10)
 
 

@@ -75,7 +75,7 @@ class SmallMember:
     def __init__(self, engine: Consensus, members: Members, node: NodeId) -> None:
         self.id: Final = node
         self.now: Instant = CLOCK_START
-        self.lives = 0
+        self.incarnations = 0
         self.disk: tuple[do.Record, ...] = ()
         self._restore: Final = engine.restore
         self._genesis: Final = genesis(members)
@@ -83,12 +83,12 @@ class SmallMember:
 
     def _begin(self) -> None:
         """Start a process, and restore the replica from the disk."""
-        self.lives += 1
+        self.incarnations += 1
         self.saving: tuple[do.Save, ...] = ()
         self.saved: SaveToken = 0
         self.outbox: tuple[tuple[SaveToken, Envelope], ...] = ()  # Messages that wait until a save is durable.
         self.engine: Engine = self._restore(
-            self.id, SETTINGS, Dice(self.id + self.lives), signer(self.id), self.disk, self._genesis, self.now
+            self.id, SETTINGS, Rng(self.id + self.incarnations), signer(self.id), self.disk, self._genesis, self.now
         )
         self._clear()
 
@@ -159,18 +159,18 @@ class SmallMember:
 
     def comparable_state(self, names: Mapping[NodeId, NodeId]) -> Hashable:
         """The member's whole state as a hashable value. `names` maps each member to its new name."""
-        everything = (self.id, self.lives, self.disk, self.saving, self.saved, self.outbox, self.engine)
+        everything = (self.id, self.incarnations, self.disk, self.saving, self.saved, self.outbox, self.engine)
         return comparable(everything, self.now, names)
 
 
-class Dice:
+class Rng:
     """A deterministic random source. Long random numbers identify the process, and short ones are always 0."""
 
     def __init__(self, incarnation: int) -> None:
-        self.life: Final = incarnation
+        self.incarnation: Final = incarnation
 
     def getrandbits(self, k: int, /) -> int:
-        return self.life if k > 50 else 0
+        return self.incarnation if k > 50 else 0
 
 
 def key_of(node: NodeId) -> bytes:

@@ -282,7 +282,7 @@ class Locks:
         self._world.note(f"{lease}: requests the lock at n{node}")
 
         lease.lock_requests += 1
-        lock_request, incarnation = lease.lock_requests, self._world.members[node].computer.life
+        lock_request, incarnation = lease.lock_requests, self._world.members[node].computer.incarnation
 
         def settled(result: commands.Failure | OstrakaError | None) -> None:
             waiter = lease.waiter
@@ -311,7 +311,7 @@ class Locks:
         computer = self._world.members[node].computer
         if lease.stopped or lease.token or lock_request != lease.lock_requests:
             return
-        if computer.process is None or computer.life != incarnation:
+        if computer.process is None or computer.incarnation != incarnation:
             lease.waiter = None
             self._request_lock(lease)
         else:

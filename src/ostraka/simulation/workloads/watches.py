@@ -20,7 +20,7 @@ from ostraka.database import commands
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import OstrakaError
 from ostraka.model import requests
-from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -41,7 +41,7 @@ class WatchCall:
         self.head = RequestHead("/etcdserverpb.Watch/Watch", {"hasleader": "true"} if wants_leader else {})
         self.server: Final = ServerConnection(Router(), lambda: None, 0)  # It only names the account to charge.
         self.node: Final = node
-        self.life: Final = incarnation  # The number of the process that serves the stream.
+        self.incarnation: Final = incarnation  # The number of the process that serves the stream.
         self.buffer: Final[deque[bytes]] = deque()
         self.client_name = ""
         self.unsent = 0
@@ -114,12 +114,12 @@ class Watcher:
 class Watches:
     """The workload of writers and watchers. Implements `Workload`."""
 
-    def __init__(self, world: Simulation, rng: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.records: Final[list[Watch]] = []
         self.history: Final[list[Event]] = []
         self._world: Final = world
-        self._dice: Final = rng
+        self._rng: Final = rng
         self._writers: Final = 1 + roll(rng, 3)
         self._pause: Final = (3, 20)[roll(rng, 2)]  # Mean milliseconds between two requests of a writer.
         watchers = [Watcher(number, roll(rng, 3) == 0) for number in range(2 + roll(rng, 4))]
@@ -154,9 +154,9 @@ class Watches:
 
     def begin(self) -> None:
         for _ in range(self._writers)[: self._world.scenario.clients or None]:
-            self._schedule(1 + roll(self._dice, 2 * self._pause), self._write)
+            self._schedule(1 + roll(self._rng, 2 * self._pause), self._write)
         for watcher in self._watchers:
-            self._schedule(roll(self._dice, 50), partial(self._connect, watcher))
+            self._schedule(roll(self._rng, 50), partial(self._connect, watcher))
 
     def end(self) -> None:
         self._writes = False
@@ -176,7 +176,7 @@ class Watches:
             call = watcher.call
             if call is not None and call.node == node and not call.over:
                 # The later messages were still in flight when the node crashed.
-                for _ in range(roll(self._dice, len(call.buffer) + 1)):
+                for _ in range(roll(self._rng, len(call.buffer) + 1)):
                     self._receive(watcher, call, call.buffer.popleft())
                 call.buffer.clear()
                 call.over = True
@@ -200,16 +200,16 @@ class Watches:
         self._world.at(self._world.now + milliseconds * MILLISECOND + 1, callback)
 
     def _pick(self) -> NodeId | None:
-        node = self._world.nodes[roll(self._dice, len(self._world.nodes))]
+        node = self._world.nodes[roll(self._rng, len(self._world.nodes))]
         return node if self._world.members[node].group is not None else None
 
     def _key(self) -> bytes:
-        return b"w" + KEYS[roll(self._dice, len(KEYS))]
+        return b"w" + KEYS[roll(self._rng, len(KEYS))]
 
     def _write(self) -> None:
         if not self._writes:
             return
-        self._schedule(1 + roll(self._dice, 2 * self._pause), self._write)
+        self._schedule(1 + roll(self._rng, 2 * self._pause), self._write)
         node = self._pick()
         if node is None or not self._world.allows_call(self._requested_writes):
             return
@@ -236,14 +236,14 @@ class Watches:
         self._world.members[node].post(send)
 
     def _command(self) -> commands.Command:
-        draw, value = roll(self._dice, 20), b"%d" % self._requested_writes
+        draw, value = roll(self._rng, 20), b"%d" % self._requested_writes
         if draw < 10:
             return commands.Put(self._key(), value)
         if draw < 13:
-            return commands.DeleteRange(self._key(), (b"", b"x", self._key())[roll(self._dice, 3)])
+            return commands.DeleteRange(self._key(), (b"", b"x", self._key())[roll(self._rng, 3)])
         if draw < 14 and self.history:
             last = self.history[-1].revision
-            revision = max(1, last - roll(self._dice, 10))
+            revision = max(1, last - roll(self._rng, 10))
             self._compacted = max(self._compacted, revision)
             return commands.Compact(revision)
         keys = sorted({self._key() for _ in range(3)})
@@ -260,8 +260,8 @@ class Watches:
             self._schedule(20, partial(self._connect, watcher))
             return
         member = self._world.members[node]
-        call = watcher.call = WatchCall(self._world.counts, node, member.computer.life, roll(self._dice, 4) == 0)
-        for request in watcher.next_watches or [self._request() for _ in range(1 + roll(self._dice, 3))]:
+        call = watcher.call = WatchCall(self._world.counts, node, member.computer.incarnation, roll(self._rng, 4) == 0)
+        for request in watcher.next_watches or [self._request() for _ in range(1 + roll(self._rng, 3))]:
             self._create(call, request)
         watcher.next_watches = []
         self._world.note(f"{watcher}: connects to n{node}")
@@ -277,13 +277,13 @@ class Watches:
 
     def _request(self) -> Request:
         last = self.history[-1].revision if self.history else 1
-        kind = roll(self._dice, 4)
-        start = (0, 0, 1 + roll(self._dice, last), last + roll(self._dice, 6))[kind]
-        end = (b"", b"x", self._key(), b"\0")[roll(self._dice, 4)]
+        kind = roll(self._rng, 4)
+        start = (0, 0, 1 + roll(self._rng, last), last + roll(self._rng, 6))[kind]
+        end = (b"", b"x", self._key(), b"\0")[roll(self._rng, 4)]
         key = self._key()
         if end not in (b"", b"\0") and end <= key:
             end = b"x"
-        bits = self._dice.getrandbits(4)
+        bits = self._rng.getrandbits(4)
         return Request(key, end, start, bits & 3 != 0, bits & 3 != 1, bits & 4 != 0, bits & 8 != 0)
 
     def _create(self, call: WatchCall, request: Request) -> None:
@@ -297,12 +297,12 @@ class Watches:
             filters=filters,
             prev_kv=request.prev_kv,
             fragment=request.fragment,
-            progress_notify=roll(self._dice, 2) == 0,
+            progress_notify=roll(self._rng, 2) == 0,
         )
         call.asked.append(etcd.WatchRequest(create_request=create))
 
     def _read_later(self, watcher: Watcher, call: WatchCall) -> None:
-        wait = roll(self._dice, 200) if watcher.lazy and self._writes else roll(self._dice, 10)
+        wait = roll(self._rng, 200) if watcher.lazy and self._writes else roll(self._rng, 10)
         self._schedule(wait, partial(self._read, watcher, call))
 
     def _read(self, watcher: Watcher, call: WatchCall) -> None:
@@ -310,7 +310,7 @@ class Watches:
 
         The watcher may also send a request, or close the stream; if the stream has ended, it reconnects.
         """
-        count = len(call.buffer) if roll(self._dice, 2) else roll(self._dice, len(call.buffer) + 1)
+        count = len(call.buffer) if roll(self._rng, 2) else roll(self._rng, len(call.buffer) + 1)
         for _ in range(count):
             message = call.buffer.popleft()
             call.unsent -= len(message)
@@ -323,7 +323,7 @@ class Watches:
         if call.receiver is not None and call.receiver.full:
             self._world.counts["a full stream"] += 1
         if not call.over and self._writes:
-            draw = roll(self._dice, 60)
+            draw = roll(self._rng, 60)
             if draw == 0:
                 member.post(call.hang_up)
                 call.buffer.clear()
@@ -334,7 +334,7 @@ class Watches:
             elif draw == 4:
                 self._create(call, self._request())
             elif draw == 5 and call.watches:
-                number = sorted(call.watches)[roll(self._dice, len(call.watches))]
+                number = sorted(call.watches)[roll(self._rng, len(call.watches))]
                 call.asked.append(etcd.WatchRequest(cancel_request={"watch_id": number}))
         if not call.over:
             member.post(call.listen)
@@ -354,7 +354,7 @@ class Watches:
                 self._world.counts["a watch ended by compaction"] += 1
         watcher.next_watches += call.requests
         watcher.call = None
-        self._schedule(roll(self._dice, 50), partial(self._connect, watcher))
+        self._schedule(roll(self._rng, 50), partial(self._connect, watcher))
 
     def _receive(self, watcher: Watcher, call: WatchCall, message: bytes) -> None:
         found = etcd.WatchResponse.FromString(message)
@@ -382,7 +382,7 @@ class Watches:
         call = watcher.call
         if call is None or call.over or call.asked or call.requests or call.buffer:
             return False
-        if self._world.members[call.node].computer.life != call.life:
+        if self._world.members[call.node].computer.incarnation != call.incarnation:
             return False
         revision = self.history[-1].revision if self.history else 1
         return all(

@@ -96,13 +96,13 @@ class HistoryFiles:
     """Chooses the compactions of the history, and runs them on its own thread: a rewrite must not delay them."""
 
     def __init__(
-        self, families: Families, path: Path, memtable: int, has_room: Callable[[], bool], on_step: Callable[[], None]
+        self, families: Families, path: Path, memtable: int, has_space: Callable[[], bool], on_step: Callable[[], None]
     ) -> None:
         """`has_room`: true if deleted rows may keep their space. `on_step` is called before each compaction."""
         self._families: Final = families
         self._path: Final = path
         self._memtable: Final = memtable
-        self._has_room: Final = has_room
+        self._has_space: Final = has_space
         self._on_step: Final = on_step
         self._worker: Final = LastingPool(1, "ostraka-history")
         self._automatic: Final = _Options(False, _DEFAULT_LEVEL_FACTOR, memtable)
@@ -137,7 +137,7 @@ class HistoryFiles:
         options.set_exclusive_manual_compaction(False)
         tried: set[Span] = set()  # RocksDB does not report a failed step, which is then due again.
         while not self._is_closing:
-            files = self._counted_files() if self._is_large() and self._has_room() else None
+            files = self._counted_files() if self._is_large() and self._has_space() else None
             if files is None:
                 self.postponed = []
                 self._set_options(self._automatic)
@@ -178,7 +178,7 @@ class HistoryFiles:
             levels[file["level"]].append(file)
         for file in levels[0]:
             number = int(Path(file["name"]).stem)
-            self._last_flush = max(self._last_flush, (number, self._counts[file["name"]].deletions > 0))
+            self._last_flush = max(self._last_flush, (number, self._counts[file["name"]].tombstones > 0))
         merges = [[self._merge(file, levels[LAST_LEVEL]) for file in level] for level in levels[1:LAST_LEVEL]]
         self.postponed = [merge for level in merges for merge in level]
         return self._due_at_level_0(files) + [step for level in reversed(merges) for step in self._due(level)]
@@ -203,7 +203,7 @@ class HistoryFiles:
         if not unsorted:  # Otherwise the others wait, too: RocksDB would copy them instead of moving them.
             return [(file["start_key"], file["end_key"]) for file in flushed]
         counts = self._total(unsorted)
-        has_many_tombstones = counts.deletions > MAX_UNSORTED_TOMBSTONES * self._total(files).rows
+        has_many_tombstones = counts.tombstones > MAX_UNSORTED_TOMBSTONES * self._total(files).rows
         # The merge below can rewrite two memtables, so `MIN_GAIN` needs one memtable of new rows.
         has_many_rows = len(flushed) >= FILES_PER_COMPACTION and sum(map(_SIZE, flushed)) >= self._memtable
         if not has_many_rows and not has_many_tombstones and not counts.deleted_ranges:
@@ -216,7 +216,7 @@ class HistoryFiles:
         first = bisect_left(last_level, file["start_key"], key=_END)
         below = last_level[first : bisect_right(last_level, file["end_key"], key=_START)]
         size = sum([each["size"] for each in below])
-        share = self._counts[file["name"]].deletions / max(self._total(below).rows, 1)
+        share = self._counts[file["name"]].tombstones / max(self._total(below).rows, 1)
         return Merge(file, size, int(size * min(share, 1)))
 
     def _due(self, level: list[Merge]) -> Iterator[Span]:

@@ -44,7 +44,7 @@ class _Range:
 
     version: int = -1  # The version of the files that were measured.
     file_bytes: int = 0
-    deletions: int = 0  # Number of deletions in the files when the rows were last read.
+    tombstones: int = 0  # Number of deletions in the files when the rows were last read.
     dead_bytes: int = 0  # Size of the deleted rows that were found then, and of the rows of other ranges.
     must_count: bool = False
     least_bytes: int = 0  # The lowest size of the files since the rows were last read.
@@ -111,9 +111,9 @@ class LiveData:
         files = [file for file in everything if _overlaps(file, start, stop)]
         size = sum([file["size"] for file in files])
         rows = sum([file["num_entries"] for file in files])
-        deletions = sum([file["num_deletions"] for file in files if not self._history.postpones(file)])
-        if deletions < found.deletions or size < found.file_bytes:  # A compaction has removed deleted rows.
-            found.deletions = found.dead_bytes = 0
+        tombstones = sum([file["num_deletions"] for file in files if not self._history.postpones(file)])
+        if tombstones < found.tombstones or size < found.file_bytes:  # A compaction has removed deleted rows.
+            found.tombstones = found.dead_bytes = 0
         found.has_postponed = any(map(self._history.postpones, files))
         found.postponed = postponed
         found.least_postponed = min(found.least_postponed, postponed)
@@ -121,12 +121,12 @@ class LiveData:
         found.least_bytes = min(found.least_bytes, size)
         has_grown = size > GROWTH_PER_COUNT * found.least_bytes and postponed > 0
         has_new_tombstones = (
-            deletions - found.deletions > TOMBSTONES_PER_COUNT * rows
+            tombstones - found.tombstones > TOMBSTONES_PER_COUNT * rows
             or postponed - found.least_postponed > POSTPONED_PER_COUNT * size
         )
         if rows and (found.must_count or has_grown or has_new_tombstones):
             found.least_postponed = postponed
-            found.must_count, found.deletions, found.least_bytes = False, deletions, size
+            found.must_count, found.tombstones, found.least_bytes = False, tombstones, size
             self._run(partial(self._count, found, files, start, stop))
 
     def _count(self, found: _Range, files: list[Any], start: bytes, stop: bytes) -> None:

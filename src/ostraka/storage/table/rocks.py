@@ -142,7 +142,7 @@ class Compactor:
 
     def has_spare_space(self) -> bool:
         """True if the disk is far from full, even after the next compactions."""
-        return self._room() > 0
+        return self._headroom() > 0
 
     def flushed(self) -> None:
         """Begin the history's compactions. After every `FLUSHES_PER_MERGE` flushes, also merge its small files."""
@@ -265,7 +265,7 @@ class Compactor:
         size = 0
         for file in sorted(files, key=itemgetter("end_key")):
             size += file["size"]
-            if size > self._room() // PARTS_PER_FREE_SPACE:
+            if size > self._headroom() // PARTS_PER_FREE_SPACE:
                 yield start, file["end_key"]
                 start, size = file["end_key"], 0
         yield start, None
@@ -276,9 +276,9 @@ class Compactor:
         return are_kept and not self._has_space_for_copy()
 
     def _has_space_for_copy(self) -> bool:
-        return self._room() >= self._file_bytes()
+        return self._headroom() >= self._file_bytes()
 
-    def _room(self) -> int:
+    def _headroom(self) -> int:
         """Free bytes that neither the backlog nor other writes need."""
         disk = shutil.disk_usage(self._path)
         return disk.free - self.backlog() - 2 * _spare_bytes(disk.total)

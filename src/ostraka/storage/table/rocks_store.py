@@ -157,7 +157,7 @@ class RocksStore(RocksReader):
         self._memtable: Final = memtable
         self._most_unflushed: Final = 4 * memtable
         self._written = self._flushed = 0  # Bytes of all commits, and of those before the last flush.
-        self._has_room = False  # True after `stalled` has returned False, until the next write.
+        self._has_space = False  # True after `stalled` has returned False, until the next write.
         options: Any = rocksdict.WriteOptions()  # rocksdict's stub declares the property as a method.
         options.disable_wal = True
         self._options: Final = options
@@ -280,9 +280,9 @@ class RocksStore(RocksReader):
         return min(self._written - self._flushed, self._rewriting.unflushed())
 
     def stalled(self) -> bool:
-        if not self._has_room:
-            self._has_room = self._rewriting.unflushed() <= self._most_unflushed and not self._rewriting.is_behind()
-        return not self._has_room
+        if not self._has_space:
+            self._has_space = self._rewriting.unflushed() <= self._most_unflushed and not self._rewriting.is_behind()
+        return not self._has_space
 
     def backlog(self) -> int:
         """Bytes that compactions will write again, and for which the disk needs free space."""
@@ -318,7 +318,7 @@ class RocksStore(RocksReader):
                 delete(key, families.handle_of(key))
             else:
                 put(key, value, families.handle_of(key))
-        self._has_room = False
+        self._has_space = False
         self._written += writes.size_in_bytes()
         if self._written - self._flushed > self._memtable // 2:  # RocksDB may soon flush by itself.
             self._rewriting.writeback.expect_files()

@@ -23,7 +23,7 @@ class RowCounts(NamedTuple):
     """The entries of a file."""
 
     rows: int  # Without the deletions.
-    deletions: int
+    tombstones: int
     deleted_ranges: int  # Each also counts as one deletion.
 
 
@@ -37,13 +37,13 @@ def read_row_counts(path: Path) -> RowCounts | None:
                 return None
             handle = io.BytesIO(_block(file, footer - _TRAILER_BYTES - size, size)[b"rocksdb.properties"])
             properties = _block(file, _varint(handle), _varint(handle))
-            entries, deletions, ranges = [
+            entries, tombstones, ranges = [
                 _varint(io.BytesIO(properties[b"rocksdb." + name]))
                 for name in (b"num.entries", b"deleted.keys", b"num.range-deletions")
             ]
         except (LookupError, ValueError, OverflowError):
             return None
-    return RowCounts(max(entries - deletions, 0), deletions, ranges)
+    return RowCounts(max(entries - tombstones, 0), tombstones, ranges)
 
 
 def _seek(file: BinaryIO, offset: int) -> int:

@@ -178,7 +178,7 @@ class Pipe(asyncio.Protocol):
 
     # Output.
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if a tunnel may send a part now. Frames without data are small, and are always sent."""
         return not self._is_congested and self._output_bytes < MAX_WRITE_BYTES
 
@@ -213,7 +213,7 @@ class Pipe(asyncio.Protocol):
 
     def _give_turns(self) -> None:
         """Collect parts of the waiting output for the next write."""
-        while self._turns and self.has_room():
+        while self._turns and self.has_capacity():
             tunnel, _ = self._turns.popitem(last=False)
             try:
                 tunnel.send_part()
@@ -307,7 +307,12 @@ class PipedTunnel:
     def write(self, data: bytes) -> None:
         if self._is_closing or not data:
             return
-        if len(data) <= MAX_PART_BYTES and not self._unsent and not self._is_paused_by_peer and self._pipe.has_room():
+        if (
+            len(data) <= MAX_PART_BYTES
+            and not self._unsent
+            and not self._is_paused_by_peer
+            and self._pipe.has_capacity()
+        ):
             self._pipe.send(_DATA, self.number, data)
             return
         self._unsent.append(memoryview(data))

@@ -78,7 +78,9 @@ def healthy_nodes(member):
     """The nodes that have reported, and that the planner prefers for new groups."""
     overview = member.server.member.keyspaces.placer.overview()
     alive = overview.alive(overview.nodes)
-    return [each for each in alive if overview.nodes[each].room < UNKNOWN_FREE_BYTES and each not in overview.sick]
+    return [
+        each for each in alive if overview.nodes[each].free_bytes < UNKNOWN_FREE_BYTES and each not in overview.sick
+    ]
 
 
 @pytest.mark.slow

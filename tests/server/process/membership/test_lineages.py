@@ -135,7 +135,7 @@ async def test_members_that_are_restored_one_by_one_refuse_a_member_of_an_earlie
     async def restore(*members):
         await write(*members)
         await start(*members)
-        [identity] = {lineage.present(each.server.group.table).identity for each in members}
+        [identity] = {lineage.current(each.server.group.table).identity for each in members}
         return identity
 
     async with Machines(tmp_path) as machines:

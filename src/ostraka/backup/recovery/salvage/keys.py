@@ -76,7 +76,7 @@ class RebuiltKeys:
             self._whole_from = _AFTER_HISTORY
             for name, _ in self._table.scan(b"y", b"z"):
                 self._table.delete(name)
-            for key, row in self._present():
+            for key, row in self._current_rows():
                 if hidden_by(deletions, key, row):
                     self._remove(key, row)
 
@@ -139,7 +139,7 @@ class RebuiltKeys:
 
     def _remove_deleted_keys(self) -> None:
         """Remove the keys without a present row: their deletions were in a hole of the history."""
-        for key, row in self._present():
+        for key, row in self._current_rows():
             is_in_hole = any(start <= b"c" + key < stop for start, stop in self._current_holes)
             if not is_in_hole and self._existing.get(key) is None:
                 self._remove(key, row)
@@ -159,7 +159,7 @@ class RebuiltKeys:
         self._table.delete(b"c" + key)
         lease.move_key(self._table, key, mvcc.decode_pair(row).lease, 0)
 
-    def _present(self) -> Iterator[Pair]:
+    def _current_rows(self) -> Iterator[Pair]:
         """The keys in the new table, with their rows."""
         for rows in self._committing(scan_in_slices(self._table, b"c", b"d")):
             yield from without_prefix(1, iter(rows))

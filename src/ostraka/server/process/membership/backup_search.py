@@ -144,8 +144,8 @@ def replaced(config: ServerConfig, members: Sequence[str]) -> list[str]:
     """The peer URLs in `--initial-cluster` whose places others of these recorded members have taken."""
     if not unlisted(config, members):  # The flags may be the newer list.
         return []
-    present = {*map(endpoint, members)}
-    return [urls[0] for urls in config.initial_cluster.values() if present.isdisjoint(map(endpoint, urls))]
+    current = {*map(endpoint, members)}
+    return [urls[0] for urls in config.initial_cluster.values() if current.isdisjoint(map(endpoint, urls))]
 
 
 def begin(config: ServerConfig, found: Search, plan: Plan | None) -> None:

@@ -206,7 +206,7 @@ def _nodes(overview: Overview, leaders: Counter[NodeId]) -> Iterator[Any]:
             replicas=replicas[node.id],
             leaders=leaders[node.id],
             bytes=view.size,
-            free_bytes=0 if view.room == UNKNOWN_FREE_BYTES else view.room,
+            free_bytes=0 if view.free_bytes == UNKNOWN_FREE_BYTES else view.free_bytes,
             silent_seconds=0 if overview.alive([node.id]) else view.silence // SECOND,
             draining=view.is_draining,
             stores_buckets=node.id in ring,

@@ -20,7 +20,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -53,13 +53,13 @@ class Operator:
     It checks that no answer is wrong once all nodes have met, and that no node deletes the last copy of a write.
     """
 
-    def __init__(self, world: Simulation, rng: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         self.served: Final[dict[NodeId, int]] = {}
         self.copies: Final[list[dict[NodeId, Volume]]] = []  # The disks of all nodes, at several moments.
         self._world: Final = world
-        self._dice: Final = world.rng("operator")
+        self._rng: Final = world.rng("operator")
         self._client: Final = MarkingClient(world, world.rng("workload"))
         self._last_copies: Final = LastCopies(world)
         self._replicas: Final = self._any((1, 1, 3))
@@ -85,7 +85,7 @@ class Operator:
         for _ in range(3):
             self.work()
         for mishap in [each for each in world.faults if isinstance(each, Mishap)]:
-            for _ in range(1 + (roll(self._dice, 6) < mishap.strength - 1)):
+            for _ in range(1 + (roll(self._rng, 6) < mishap.strength - 1)):
                 if mishap.occurs():
                     world.trace.add(FaultInjected, mishap.name, mishap.occurrences)
                     must_serve &= not mishap.loses_data
@@ -96,7 +96,7 @@ class Operator:
         for fault in cast("Sequence[Fault]", world.faults):
             fault.end(world)
         self.meet()
-        self._client.begin_judging()
+        self._client.begin_checking()
         self._call_all()
         world.run_for(REPAIR_TIME)
         if must_serve:
@@ -113,7 +113,7 @@ class Operator:
         for _ in range(0 if world.scenario.data_nodes else self._any((0, 2, 3, 3))):
             world.add_data_node()
         world.wait_until(self._is_upgraded, "nodes have joined")
-        self._client.begin_judging()
+        self._client.begin_checking()
         self._create(SHARDED)
         world.wait_until(self._call_all, "nodes have served a client")
         found = self._client.read(world.nodes[0], DEFAULT)
@@ -137,12 +137,12 @@ class Operator:
         world = self._world
         self._create(SHARDED)
         serving = [each for each in self._client.find_serving() if each[0] > 0]
-        for _ in range(2 + roll(self._dice, 6) if serving else 0):
+        for _ in range(2 + roll(self._rng, 6) if serving else 0):
             self._client.append(*self._any(serving))
         world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
         self.copy_disks()
         self._any(self._changes)()
-        world.run_for(roll(self._dice, ELECTION_TIME))
+        world.run_for(roll(self._rng, ELECTION_TIME))
 
     def insist(self, command: Command) -> None:
         """Repeat a command of the default group until a member has executed it, or it seems hopeless."""
@@ -176,15 +176,15 @@ class Operator:
     def _change_range(self) -> None:
         member = self._world.members[self._any(self._world.nodes)]
         if member.keyspaces is not None and (keyspace := member.keyspaces.get(SHARDED)) is not None:
-            change = change_any_range(keyspace.coordinator, self._dice, KEYS)
+            change = change_any_range(keyspace.coordinator, self._rng, KEYS)
             member.post(partial(keyspace.run, change, lambda _result, _error: None))
 
     def _any_replicas(self, catalog: Group) -> tuple[NodeId, ...]:
         nodes = [each.id for each in catalog.query(ListNodes())]
-        return tuple([nodes.pop(roll(self._dice, len(nodes))) for _ in nodes[: self._replicas]])
+        return tuple([nodes.pop(roll(self._rng, len(nodes))) for _ in nodes[: self._replicas]])
 
     def _any(self, choices: Sequence[T]) -> T:
-        return choices[roll(self._dice, len(choices))]
+        return choices[roll(self._rng, len(choices))]
 
     # Machines and disks.
 
@@ -194,7 +194,7 @@ class Operator:
         self.copies.append({node: snapshot_of(member) for node, member in self._world.members.items()})
         return self.copies[-1]
 
-    def some_nodes(self, rng: Dice) -> list[NodeId]:
+    def some_nodes(self, rng: Rng) -> list[NodeId]:
         """The members, all members but one, all nodes, or any of them."""
         world = self._world
         drawn = [node for node in world.all_nodes if rng.getrandbits(1)]
@@ -210,7 +210,7 @@ class Operator:
         """Flush deletions. Otherwise the judge would take the rest of a rightly deleted replica for an intact copy."""
         while nodes := self._last_copies.deleting_nodes():
             for node in nodes:
-                self._world.members[node].flush_table()
+                self._world.members[node].flush_store()
             self._world.run_for(10 * MILLISECOND)
 
     def start(self, nodes: Sequence[NodeId]) -> None:
@@ -218,7 +218,7 @@ class Operator:
         world = self._world
         world.destroyed.difference_update(nodes)
         for node in nodes:
-            world.at(world.now + roll(self._dice, ELECTION_TIME // 3), partial(world.boot, node))
+            world.at(world.now + roll(self._rng, ELECTION_TIME // 3), partial(world.boot, node))
         world.run_for(ELECTION_TIME)
 
     def meet(self) -> None:
@@ -230,10 +230,10 @@ class Operator:
         """A new data directory for a node's flags."""
         birth = self._world.members[node].birth
         assert birth is not None, "the node has run before"
-        return new_volume(birth, 1 + self._dice.getrandbits(32), self._backup if is_restored else None)
+        return new_volume(birth, 1 + self._rng.getrandbits(32), self._backup if is_restored else None)
 
     @contextmanager
-    def changing_disks(self, nodes: Sequence[NodeId], rng: Dice) -> Iterator[None]:
+    def changing_disks(self, nodes: Sequence[NodeId], rng: Rng) -> Iterator[None]:
         """Stop these nodes while their disks are changed. Some others may be stopped, too, and stay so."""
         self._last_copies.check()
         self._client.judges.clear()

@@ -13,12 +13,13 @@ from tests.releases import RELEASES
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+RELEASE_PAGES = ("upgrades", "old-releases")
 GUIDES = [
     ROOT / "README.md",
     *(
         page
         for page in PAGES
-        if page.parent.name in ("start", "use", "operate", "reference") and page.stem != "upgrades"
+        if page.parent.name in ("start", "use", "operate", "reference") and page.stem not in RELEASE_PAGES
     ),
 ]
 RELEASE_NAMES = [*RELEASES, *re.findall(r"^## ([\d.]+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)]
@@ -95,7 +96,7 @@ def test_pages_that_errors_and_alerts_name_exist() -> None:
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_a_guide_names_no_release_and_no_goal(page: Path) -> None:
     found = releases_and_goals(page.read_text())
-    assert not found, "notes on releases belong in docs/operate/upgrades.md"
+    assert not found, "notes on releases belong in docs/operate/old-releases.md"
 
 
 def releases_and_goals(text: str) -> list[str]:

@@ -27,15 +27,15 @@ from ostraka.client import Client
 EXIT_TIME = 1.0  # Seconds in which a backup's process ends after its manifest.
 
 
-def probe_until_backup(client: Client, index: Path) -> dict[bool, float]:
+def probe_until_backup(client: Client, directory: Path) -> dict[bool, float]:
     """The seconds of the slowest put, by whether a backup was running."""
     slowest = {False: 0.0, True: 0.0}
-    saved = set(index.glob("*.manifest.json"))
-    while saved.issuperset(index.glob("*.manifest.json")):
+    saved = set(directory.glob("*.manifest.json"))
+    while saved.issuperset(directory.glob("*.manifest.json")):
         began = time.monotonic()
         client.put("probe")
         took = time.monotonic() - began
-        is_saving = any(index.glob("*.unfinished"))
+        is_saving = any(directory.glob("*.unfinished"))
         slowest[is_saving] = max(slowest[is_saving], took)
         time.sleep(0.01)
     time.sleep(EXIT_TIME)
@@ -48,11 +48,11 @@ def cpu_seconds(cluster: Cluster) -> tuple[float, float]:
     return total / 1e6, (total - sum(cpu_us(each.process.pid) for each in cluster.nodes)) / 1e6
 
 
-def measure(cluster: Cluster, client: Client, index: Path) -> None:
+def measure(cluster: Cluster, client: Client, directory: Path) -> None:
     total_before, backup_before = cpu_seconds(cluster)
-    slowest = probe_until_backup(client, index)
+    slowest = probe_until_backup(client, directory)
     total, backup = cpu_seconds(cluster)
-    saved = Catalog(index).choose()
+    saved = Catalog(directory).choose()
     print(
         f"{saved.added:,} of {saved.size:,} bytes added in {(saved.ended - saved.began).total_seconds():.1f} s; "
         f"{backup - backup_before:.2f} of {total - total_before:.1f} CPU seconds, "
@@ -74,19 +74,19 @@ def main() -> None:
     driver = Driver(build(), seconds, warmup=0)
     data = Data("/data/", 100_000, options.value)
     job = Job("put", "put", options.rate * seconds, data.prefix, data.keys, data.size, rate=options.rate, connections=3)
-    with TemporaryDirectory(dir=DATA) as index, Cluster(find_ostraka()) as cluster:
+    with TemporaryDirectory(dir=DATA) as directory, Cluster(find_ostraka()) as cluster:
         if options.sharded:
             cluster.create_sharded(KEYSPACE, 2, [f"{data.prefix}{data.keys // 2:08}"])
             driver = replace(driver, options=(f"-keyspace={KEYSPACE}",))
         data.store(driver, cluster.nodes)
         cluster.stop()  # The first backup should have the keys.
-        flags = [f"--backup-dir={index}", "--backup-incremental", f"--backup-interval={options.interval}s"]
+        flags = [f"--backup-dir={directory}", "--backup-incremental", f"--backup-interval={options.interval}s"]
         for node in cluster.nodes:
             cluster.launch(node, flags)
         cluster.await_ready()
         with Client(cluster.endpoints, keyspace=KEYSPACE * options.sharded) as client, ThreadPoolExecutor() as threads:
-            probe_until_backup(client, Path(index))
+            probe_until_backup(client, Path(directory))
             load = threads.submit(run_jobs, driver, cluster.nodes, [job])
             for _ in range(options.lines):
-                measure(cluster, client, Path(index))
+                measure(cluster, client, Path(directory))
             print(f"the load: {load.result()[job.name]}")

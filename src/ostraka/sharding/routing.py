@@ -58,7 +58,7 @@ def subranges_of(ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp =
 def first_subrange(
     ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp, backwards: bool
 ) -> tuple[GroupId, KeyRange]:
-    """The first or last of the `pieces_of` a range that is not empty."""
+    """The first or last of the `subranges_of` a range that is not empty."""
     start, stop = wanted
     first = bisect_right(ranges, start, key=_start) - 1
     last = (bisect_left(ranges, stop, first, key=_start) if stop else len(ranges)) - 1

@@ -60,10 +60,10 @@ class SavedKeys:
         if largest is None or not any(largest[:2]):
             return
         later = "the next one"
-        if largest[3]._manifest.is_incremental and len(spans := whole_mistake(steps, largest)) > 1:
+        if largest[3]._manifest.is_incremental and len(span := whole_mistake(steps, largest)) > 1:
             backups = [*[each[3] for each in steps], self._candidates[-1]]
-            [largest] = compare([backups[spans.start], backups[spans.stop]]) or [largest]
-            later = f"that of {backups[spans.stop]._shown_end()}"
+            [largest] = compare([backups[span.start], backups[span.stop]]) or [largest]
+            later = f"that of {backups[span.stop]._shown_end()}"
         lost, added, total, backup = largest
         end = backup._shown_end()
         found = f"between the backup of {end} and {later}, {lost} of {total} keys were deleted or overwritten"

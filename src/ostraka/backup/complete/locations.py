@@ -124,8 +124,8 @@ def in_parallel(request: Callable[[Item], Result], items: Sequence[Item]) -> lis
 
 def location_of(text: str) -> Location:
     """The location with this path or URL. Raises ConfigurationError, OSError."""
-    index = parse_s3_url(text, "the location")
-    return Directory(Path(text)) if index is None else S3Prefix(*index)
+    s3_address = parse_s3_url(text, "the location")
+    return Directory(Path(text)) if s3_address is None else S3Prefix(*s3_address)
 
 
 class Directory:

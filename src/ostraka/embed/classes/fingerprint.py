@@ -110,9 +110,7 @@ class Walk:
         # These two keep the owners and values, so that no id is used twice.
         self.added: Final[dict[tuple[str, str, int], Part]] = {}
         self._digests: Final[dict[int, tuple[str, Any]]] = {}
-        self._locations: Final[dict[int, list[tuple[str, int]]]] = defaultdict(
-            list
-        )  # The places of each object, by id.
+        self._locations: Final[dict[int, list[tuple[str, int]]]] = defaultdict(list)  # Of each object, by id.
 
     def add(self, *parts: Part) -> None:
         """Hash these parts, and all that they use."""

@@ -64,7 +64,7 @@ class UnreadReplies(Generic[Client]):
     def has_capacity(self, call: ServerCall, size: int, had_slot: bool = False) -> bool:
         """True if a reply of this size may be sent now. Above `MAX_UNREAD_TOTAL`, large replies are refused.
 
-        `had_seat`: it began when its client had read all earlier replies, so the connection's limit does not apply.
+        `had_slot`: it began when its client had read all earlier replies, so the connection's limit does not apply.
         """
         if self.total + size > MAX_UNREAD_TOTAL and self.total - self._total_at_update > MAX_UNREAD_TOTAL // 4:
             self._sum_up(self.measure())  # Clients may have read much since the last exact count.

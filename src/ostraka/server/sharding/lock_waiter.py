@@ -24,7 +24,7 @@ class ShardedWaiter(LockWaiter):
     """A waiter whose commands and reads go to the coordinator of its keyspace."""
 
     def __init__(self, rpc: Rpc, *arguments: Any) -> None:
-        """`arguments`: the arguments of `LockWaiter`."""
+        """`arguments`: those of `LockWaiter`."""
         super().__init__(*arguments)
         self.keyspace = rpc.keyspace.name
         self._rpc: Final = rpc

@@ -25,7 +25,7 @@ MAX_TEXT: Final = 24  # Characters of a key or a value that are shown.
 class _Slot(NamedTuple):
     """An entry that a replica has in its log. `entry` is None if it is not in memory."""
 
-    index: Index
+    position: Index
     epoch: str
     entry: Entry | None
     phase: str = ""
@@ -64,9 +64,9 @@ class LogRecorder:
         slots = _raft_slots(replica, log) if isinstance(replica, RaftReplica) else _slots(replica, before)
         entries = []
         for slot in slots:
-            if log.get(slot.index) != (slot.epoch, slot.phase):
-                log[slot.index] = (slot.epoch, slot.phase)
-                entries.append(LogEntry(slot.index, slot.epoch, describe(slot.entry), slot.phase))
+            if log.get(slot.position) != (slot.epoch, slot.phase):
+                log[slot.position] = (slot.epoch, slot.phase)
+                entries.append(LogEntry(slot.position, slot.epoch, describe(slot.entry), slot.phase))
         if before is not None:
             for index in range(now.last + 1, before.last + 1):
                 log.pop(index, None)

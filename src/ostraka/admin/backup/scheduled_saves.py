@@ -65,7 +65,7 @@ class ScheduledSave(ClusterSave):
         """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
         if self._backup_space is None:
             room_dir = directory if self._retention else directory.parent
-            self._backup_space = BackupSpace(storage, self._space, self._retention, self._is_whole)
+            self._backup_space = BackupSpace(storage, self._space, self._retention, self._is_restorable)
         return self._backup_space
 
     def _has_space(self, directory: Path, size: int) -> bool:
@@ -83,7 +83,7 @@ class ScheduledSave(ClusterSave):
                 "`ostraka backup retire --delete` for an old series, or give --backup-dir a larger disk"
             )
 
-    def _is_whole(self, manifest: Manifest) -> bool:
+    def _is_restorable(self, manifest: Manifest) -> bool:
         return True
 
 
@@ -126,8 +126,8 @@ class IncrementalSave(ScheduledSave):
                     # again. The gap is safe: `Spool.changes` stops before it, and the next save is at worst a full one.
                     self._spooled[name, number] = max(since, header.revision)
 
-    def _is_whole(self, manifest: Manifest) -> bool:
-        return manifest.name == self._writer.backup or self._writer.checks.is_whole(manifest)
+    def _is_restorable(self, manifest: Manifest) -> bool:
+        return manifest.name == self._writer.backup or self._writer.checks.is_restorable(manifest)
 
     def _save_default(self, part: Part) -> None:
         read = partial(self._changes, self._client, (WITH_MOMENT, "1"))

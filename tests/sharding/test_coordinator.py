@@ -46,7 +46,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import intents, shard
 from ostraka.sharding.recovery import recover
-from ostraka.sharding.steps import Ask, Propose
+from ostraka.sharding.steps import Propose, RunQuery
 from ostraka.sharding.writes.interactive import Committed
 from ostraka.sharding.writes.key_queues import UNORDERED_WRITERS
 from tests.database.dict_table import DictTable
@@ -139,7 +139,7 @@ def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
 # ---- Reads -----------------------------------------------------------------------------------------------------------
 
 
-def with_older_nodes(work, dice):
+def with_older_nodes(work, rng):
     """Run a work, and let some of its reads go to a node that can't read backwards."""
     result = None
     while True:
@@ -147,8 +147,8 @@ def with_older_nodes(work, dice):
             step = work.send(result)
         except StopIteration as end:
             return end.value
-        if isinstance(step, Ask) and isinstance(step.query, ReadAt) and dice.random() < 0.3:
-            step = Ask(step.group, ReadAt(step.query.query, step.query.timestamp))
+        if isinstance(step, RunQuery) and isinstance(step.query, ReadAt) and rng.random() < 0.3:
+            step = RunQuery(step.group, ReadAt(step.query.query, step.query.timestamp))
         result = yield step
 
 
@@ -157,32 +157,32 @@ def with_older_nodes(work, dice):
 def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows):
     """Limit, sorting, filters and counts are as in etcd, wherever the keys are."""
     monkeypatch.setattr("ostraka.sharding.groups.shard.MAX_ROWS_TO_READ", rows)
-    dice, table = Random(rows), DictTable()
+    rng, table = Random(rows), DictTable()
     revision = 1
     for _ in range(45):
-        name = b"%c" % dice.choice(b"abkmyz")
-        if dice.random() < 0.2:
+        name = b"%c" % rng.choice(b"abkmyz")
+        if rng.random() < 0.2:
             command = DeleteRange(name)
             revision += len(mvcc.delete_range(table, command, revision + 1, 0))
         else:
-            command = Put(name, b"%d" % dice.randrange(9))
+            command = Put(name, b"%d" % rng.randrange(9))
             revision += 1
             mvcc.put(table, command, revision, 0)
         assert keyspace.run(keyspace.coordinator.execute(command)).revision == revision
     for _ in range(300):
-        start, end = dice.choice((b"\0", b"a", b"c", b"m", b"z")), dice.choice((b"\0", b"b", b"n", b"zz", b""))
+        start, end = rng.choice((b"\0", b"a", b"c", b"m", b"z")), rng.choice((b"\0", b"b", b"n", b"zz", b""))
         query = Range(
             start,
             end,
-            limit=dice.choice((0, 1, 2, 9)),
-            revision=dice.choice((0, 0, 5, 20)),
-            sort_order=dice.randrange(3),
-            sort_target=dice.choice((0, dice.randrange(5))),
-            keys_only=dice.random() < 0.3,
-            count_only=dice.random() < 0.2,
-            min_mod_revision=dice.choice((0, 0, 20)),
+            limit=rng.choice((0, 1, 2, 9)),
+            revision=rng.choice((0, 0, 5, 20)),
+            sort_order=rng.randrange(3),
+            sort_target=rng.choice((0, rng.randrange(5))),
+            keys_only=rng.random() < 0.3,
+            count_only=rng.random() < 0.2,
+            min_mod_revision=rng.choice((0, 0, 20)),
         )
-        found = keyspace.run(with_older_nodes(keyspace.coordinator.read(query), dice))
+        found = keyspace.run(with_older_nodes(keyspace.coordinator.read(query), rng))
         assert found == read_range(table, query, revision, 0), query
 
 
@@ -350,38 +350,38 @@ def test_an_etcd_transaction_can_use_several_groups(keyspace):
     assert values(keyspace) == {"y": "never", "z": "2"}
 
 
-def random_transaction(dice, depth=0):
+def random_transaction(rng, depth=0):
     names = b"abmyz"
     compares = [
         Compare(
-            bytes([dice.choice(names)]),
-            dice.choice((b"", b"", b"n", b"\0")),
-            dice.randrange(4),
-            dice.randrange(4),
-            dice.randrange(4),
+            bytes([rng.choice(names)]),
+            rng.choice((b"", b"", b"n", b"\0")),
+            rng.randrange(4),
+            rng.randrange(4),
+            rng.randrange(4),
         )
-        for _ in range(dice.randrange(3))
+        for _ in range(rng.randrange(3))
     ]
 
     def operation():
-        name, kind = bytes([dice.choice(names)]), dice.randrange(5)
+        name, kind = bytes([rng.choice(names)]), rng.randrange(5)
         if kind == 0 and depth < 2:
-            return random_transaction(dice, depth + 1)
+            return random_transaction(rng, depth + 1)
         if kind == 1:
-            return DeleteRange(name, dice.choice((b"", b"n")), dice.random() < 0.5)
+            return DeleteRange(name, rng.choice((b"", b"n")), rng.random() < 0.5)
         if kind == 2:
-            return Range(name, dice.choice((b"", b"n", b"\0")), dice.randrange(3), sort_order=dice.randrange(3))
-        return Put(name, b"%d" % dice.randrange(3), 0, dice.random() < 0.5, False)
+            return Range(name, rng.choice((b"", b"n", b"\0")), rng.randrange(3), sort_order=rng.randrange(3))
+        return Put(name, b"%d" % rng.randrange(3), 0, rng.random() < 0.5, False)
 
-    branches = [tuple([operation() for _ in range(dice.randrange(4))]) for _ in range(2)]
+    branches = [tuple([operation() for _ in range(rng.randrange(4))]) for _ in range(2)]
     return Txn(tuple(compares), *branches)
 
 
 @pytest.mark.medium
 def test_random_transactions_over_groups_give_the_same_results_as_in_one_table(keyspace):
-    dice, table, done, revision = Random(2), DictTable(), 0, 1
+    rng, table, done, revision = Random(2), DictTable(), 0, 1
     while done < 100:
-        command = random_transaction(dice)
+        command = random_transaction(rng)
         if txn_error(command):
             continue
         done += 1
@@ -481,7 +481,7 @@ def test_a_compaction_refuses_old_reads_and_old_transactions(keyspace):
 
 def lagging(work, snapshot):
     """Run a work on a member whose replica of the ledger has this snapshot, until its first read index."""
-    assert work.send(None) == Ask(LEDGER, ReadClock())
+    assert work.send(None) == RunQuery(LEDGER, ReadClock())
     return (yield from tampered(work, None, snapshot))
 
 

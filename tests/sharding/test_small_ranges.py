@@ -6,7 +6,7 @@ from ostraka.database.commands import VERSION_15, Compare, DeleteRange, Put, Ran
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask
+from ostraka.sharding.steps import RunQuery
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
@@ -108,7 +108,7 @@ def test_a_range_has_a_new_key_that_its_transaction_also_wants_for_another_reaso
         yield from keyspace.coordinator.execute(Put(name))
         return listed
 
-    last_listing = Ask(RIGHT, c.ListKeys(c.KeyRange(b"m", b"p"), c.MAX_PART_KEYS + 1))
+    last_listing = RunQuery(RIGHT, c.ListKeys(c.KeyRange(b"m", b"p"), c.MAX_PART_KEYS + 1))
     work = tampered(
         keyspace.coordinator.execute(command), lambda step: step == last_listing and create_key_afterwards(step)
     )

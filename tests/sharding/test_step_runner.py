@@ -11,11 +11,11 @@ from ostraka.node.sharding.long_proposals import MAX_GROUP_WAIT
 from ostraka.sharding.commands import ABORTED, Execute, ListPrepared, ReadClock, Resolve, TxnId
 from ostraka.sharding.steps import (
     Applied,
-    Ask,
     Pause,
     Propose,
     ReadIndex,
     Released,
+    RunQuery,
     Signal,
     Start,
     Together,
@@ -46,7 +46,7 @@ def test_a_work_gets_the_results_of_its_steps(keyspace):
         yield ReadIndex(LEDGER)
         executed = yield Propose(LEFT, lock(b"a"))
         yield Applied(LEFT, executed.index)
-        return (yield Ask(LEFT, ListPrepared()))
+        return (yield RunQuery(LEFT, ListPrepared()))
 
     assert keyspace.run(work()) == (HOLDER,)
 
@@ -141,7 +141,7 @@ def test_after_the_time_limit_only_steps_that_need_not_wait_work(keyspace):
                 yield step
             except TimedOut as error:
                 seen.append(str(error))
-        return (yield Ask(LEDGER, ReadClock())).timestamp
+        return (yield RunQuery(LEDGER, ReadClock())).timestamp
 
     assert keyspace.run(work()) == 1
     assert len(seen) == 3 and "not executed" in seen[0]

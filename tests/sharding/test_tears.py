@@ -7,7 +7,7 @@ import pytest
 
 from ostraka.sharding import commands as c
 from ostraka.sharding.groups.shard import Shard
-from ostraka.sharding.steps import Ask
+from ostraka.sharding.steps import RunQuery
 from ostraka.sharding.tears import Tear, find_tear
 from tests.sharding.local_group import LocalGroup, make_ledger_shard, prepare, txn
 
@@ -52,7 +52,7 @@ def tear_of(state_for_next_query):
     try:
         while True:
             step = work.send(answer)
-            answer = state_for_next_query(step.group).read(step.query) if isinstance(step, Ask) else None
+            answer = state_for_next_query(step.group).read(step.query) if isinstance(step, RunQuery) else None
     except StopIteration as end:
         return end.value
 

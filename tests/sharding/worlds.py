@@ -45,7 +45,7 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups.ledger import Ledger, LedgerShard
 from ostraka.sharding.groups.locks import overlap
 from ostraka.sharding.groups.shard import Shard
-from ostraka.sharding.steps import Applied, Ask, Pause, Propose, ReadIndex, Released, Start, Together, Wait
+from ostraka.sharding.steps import Applied, Pause, Propose, ReadIndex, Released, RunQuery, Start, Together, Wait
 from tests.database.dict_table import DictTable
 
 LEDGER = 2
@@ -74,20 +74,20 @@ class Faults(NamedTuple):
 NO_FAULTS = Faults()
 
 
-def draw_faults(dice: Random) -> Faults:
+def draw_faults(rng: Random) -> Faults:
     """Some runs have many faults of a kind, and others none, so that each kind also meets calm surroundings."""
     rates = (0, 0.02, 0.1)
     return Faults(
-        slowness=dice.choice((4, 10, 15)),
-        refused=dice.choice(rates),
-        unknown=dice.choice(rates),
-        repeated=dice.choice(rates),
-        time_limit=dice.choice((1, 5, 100)) * SECOND,
-        crashes=dice.choice((0, 1, 4)),
-        stalls=dice.choice((0, 0, 0.02)),
-        cleanups=dice.choice((0, 3, 15)),
-        jumps=dice.choice((0, 0.3, 0.9)),
-        moves=dice.choice((0, 0.5)),
+        slowness=rng.choice((4, 10, 15)),
+        refused=rng.choice(rates),
+        unknown=rng.choice(rates),
+        repeated=rng.choice(rates),
+        time_limit=rng.choice((1, 5, 100)) * SECOND,
+        crashes=rng.choice((0, 1, 4)),
+        stalls=rng.choice((0, 0, 0.02)),
+        cleanups=rng.choice((0, 3, 15)),
+        jumps=rng.choice((0, 0.3, 0.9)),
+        moves=rng.choice((0, 0.5)),
     )
 
 
@@ -177,8 +177,8 @@ class World:
         held: int = 0,
     ) -> None:
         """`held`: the number of nodes that use command version 13, and so no batches. The next one uses 14."""
-        self.dice = Random(seed)
-        self.faults = draw_faults(self.dice) if faults is None else faults
+        self.rng = Random(seed)
+        self.faults = draw_faults(self.rng) if faults is None else faults
         self.now = 0
         self.jumped = 0
         self.counts: Counter[str] = Counter()
@@ -207,7 +207,7 @@ class World:
             for number in (1, 2, 3)
         ]
         for _ in range(self.faults.crashes):
-            self.at(int(self.dice.random() * 4 * self._longest()), self.crash)
+            self.at(int(self.rng.random() * 4 * self._longest()), self.crash)
         self.at(0, partial(self._clean_up, self.faults.cleanups))
 
     def _machine(self, group: int, table: DictTable) -> Any:
@@ -225,7 +225,7 @@ class World:
 
     def soon(self, action: Callable[[], None]) -> None:
         """Let it happen after a random delay. Long delays are as likely as short ones."""
-        random = self.dice.random
+        random = self.rng.random
         delay = 50_000 << int(random() * (self.faults.slowness + 1))
         if self.faults.stalls and random() < self.faults.stalls:
             delay = 10 * SECOND
@@ -252,33 +252,33 @@ class World:
                 self.tidy()
                 self.at(self.now + SECOND, partial(self._clean_up, 0))
             return
-        if self.dice.random() < self.faults.jumps:
-            self.jumped += self.dice.choice((20, 61, 61, 61, 61, 3601)) * SECOND
+        if self.rng.random() < self.faults.jumps:
+            self.jumped += self.rng.choice((20, 61, 61, 61, 61, 3601)) * SECOND
             self.note("the time jumps", self.jumped // SECOND)
-        if self.dice.random() < self.faults.moves:
-            node = self.dice.choice(self.nodes)
+        if self.rng.random() < self.faults.moves:
+            node = self.rng.choice(self.nodes)
             self.run(node, self._change_ranges(node.coordinator), lambda *_: None)
         self.tidy()
         pause = max(self._longest(), 2 * SECOND if self.faults.stalls else 0)
-        self.at(self.now + int(self.dice.random() * pause), partial(self._clean_up, rounds - 1))
+        self.at(self.now + int(self.rng.random() * pause), partial(self._clean_up, rounds - 1))
 
     def _change_ranges(self, coordinator: Coordinator) -> Generator[Any, Any, None]:
         """Split, merge or move any range, or cancel its move."""
         snapshot = yield from coordinator.snapshot()
-        owned = self.dice.choice(snapshot.ranges)
-        key = self.dice.choice((b"a", b"b", b"b\0", b"c"))
-        to = self.dice.choice([group for group in self.data if group != owned.owners[-1][1]])
+        owned = self.rng.choice(snapshot.ranges)
+        key = self.rng.choice((b"a", b"b", b"b\0", b"c"))
+        to = self.rng.choice([group for group in self.data if group != owned.owners[-1][1]])
         change = (
             EndMove(owned.start, owned.epoch, cancel=True)
             if owned.moving_to
-            else self.dice.choice((Split(key), Merge(owned.start), *2 * [BeginMove(owned.start, owned.epoch, to)]))
+            else self.rng.choice((Split(key), Merge(owned.start), *2 * [BeginMove(owned.start, owned.epoch, to)]))
         )
-        if not owned.moving_to or self.dice.random() < 0.2:
+        if not owned.moving_to or self.rng.random() < 0.2:
             yield from coordinator.change_ranges(change)
 
     def tidy(self) -> None:
         """Let any node clean up."""
-        node = self.dice.choice(self.nodes)
+        node = self.rng.choice(self.nodes)
         self.run(node, node.coordinator.tidy(), lambda *_: None, self.now + MAINTENANCE_TIME_LIMIT)
 
     def note(self, *what: Any) -> None:
@@ -295,8 +295,8 @@ class World:
         self.note("entry", group, index, command)
         self.counts[type(command.command if isinstance(command, WithoutRevision) else command).__name__] += 1
         for node in self.nodes:
-            if self.faults.stalls and self.dice.random() < self.faults.stalls:
-                node.replicas[group].stalled_until = self.now + int(self.dice.random() * 10 * SECOND)
+            if self.faults.stalls and self.rng.random() < self.faults.stalls:
+                node.replicas[group].stalled_until = self.now + int(self.rng.random() * 10 * SECOND)
             self.soon(partial(self.follow, node, group, index))
         return index
 
@@ -317,7 +317,7 @@ class World:
             reply = outcome.replies[0][0]
             first = self.replies.setdefault((group, entry.index), reply)
             assert reply == first, f"replicas of group {group} differ at {entry.index}: {reply!r} and {first!r}"
-            if self.dice.random() < 0.1:
+            if self.rng.random() < 0.1:
                 replica.saved = replica.applied, dict(replica.table.rows)
         waiting, replica.waiting = replica.waiting, []
         for ready, resume in waiting:
@@ -356,7 +356,7 @@ class World:
                 run.done(None, raised)
                 return
             result = error = None
-            if isinstance(step, Ask) and not self._is_remote():
+            if isinstance(step, RunQuery) and not self._is_remote():
                 replica = run.node.replicas[step.group]
                 result = replica.machine.read(step.query, replica.table)
             elif isinstance(step, Start):
@@ -368,9 +368,9 @@ class World:
                 error = TimedOut("the time limit has passed")
 
     def _is_remote(self) -> bool:
-        return bool(self.faults.remote) and self.dice.random() < self.faults.remote
+        return bool(self.faults.remote) and self.rng.random() < self.faults.remote
 
-    def _answer_later(self, node: Node, step: Ask, resume: Callable[..., None]) -> None:
+    def _answer_later(self, node: Node, step: RunQuery, resume: Callable[..., None]) -> None:
         """Answer a query as another node does: the answer may be outdated when it arrives."""
         replica = node.replicas[step.group]
         self.soon(partial(resume, replica.machine.read(step.query, replica.table)))
@@ -385,9 +385,9 @@ class World:
             case Together():
                 run.has_children = True
                 self._run_together(run, step.works, resume)
-            case ReadIndex() | Applied() | Ask() if self.dice.random() < self.faults.refused:
+            case ReadIndex() | Applied() | RunQuery() if self.rng.random() < self.faults.refused:
                 self.soon(partial(resume, None, NotExecuted("no leader has confirmed the read")))
-            case Ask():
+            case RunQuery():
                 self.soon(partial(self._answer_later, node, step, resume))
             case ReadIndex():
                 self._when_applied(node, step.group, len(self.logs[step.group]), partial(resume, None))
@@ -442,14 +442,14 @@ class World:
             self.run(run.node, work, partial(done, place), run.limit)
 
     def _propose(self, node: Node, step: Propose, resume: Callable[..., None]) -> None:
-        luck, faults, group = self.dice.random(), self.faults, step.group
+        luck, faults, group = self.rng.random(), self.faults, step.group
         if luck < faults.refused:
             self.soon(partial(resume, None, NotExecuted("no leader")))
             return
         luck -= faults.refused
         if luck < faults.unknown:
             self.soon(partial(resume, None, OutcomeUnknown("no answer")))
-            if self.dice.random() < 0.8:
+            if self.rng.random() < 0.8:
                 self.soon(partial(self.append, group, step.command))
             return
         life = node.life
@@ -457,7 +457,7 @@ class World:
         def commit() -> None:
             if life == node.life or not self.is_lost_in_crash():
                 index = self.append(group, step.command)
-                if self.dice.random() < faults.repeated:
+                if self.rng.random() < faults.repeated:
                     self.soon(partial(self.append, group, step.command))
                 self._when_applied(node, group, index, lambda: life == node.life and answer(index))
 
@@ -468,11 +468,11 @@ class World:
 
     def is_lost_in_crash(self) -> bool:
         """True if the last proposal of a crashed node is lost."""
-        return self.dice.random() < 0.5
+        return self.rng.random() < 0.5
 
     def crash(self) -> None:
         """Crash and restart any node."""
-        self.restart(self.dice.choice(self.nodes))
+        self.restart(self.rng.choice(self.nodes))
 
     def restart(self, node: Node) -> None:
         """Crash and restart a node. Its coordinators are gone, and its clients get no answer."""
@@ -488,7 +488,7 @@ class World:
     def call(self, work: Callable[[Coordinator], Any], done: Done) -> None:
         """Let any coordinator do some work for a client."""
         call = Call(done)
-        node = self.dice.choice(self.nodes)
+        node = self.rng.choice(self.nodes)
 
         def begin() -> None:
             node.calls.append(call)
@@ -499,7 +499,7 @@ class World:
                 node.calls.remove(call)
             self.soon(partial(call.end, result, error))
 
-        if self.dice.random() < self.faults.unknown:
+        if self.rng.random() < self.faults.unknown:
             self.soon(partial(call.end, None, OutcomeUnknown("the connection was lost")))
         self.soon(begin)
 
@@ -568,5 +568,5 @@ class World:
                 step = work.send(result)
             except StopIteration as end:
                 return end.value
-            assert isinstance(step, Ask | ReadIndex | Applied), f"a read without locks needs {step}"
-            result = self._ask(step.group, step.query) if isinstance(step, Ask) else None
+            assert isinstance(step, RunQuery | ReadIndex | Applied), f"a read without locks needs {step}"
+            result = self._ask(step.group, step.query) if isinstance(step, RunQuery) else None

@@ -18,7 +18,7 @@ from ostraka.node.group import Group
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.sharding import commands
 from ostraka.sharding.commands import bytes_of
-from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.steps import RunQuery, Work
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.sharded import Program, Transaction
@@ -246,7 +246,7 @@ class Accounts(Clients):
                 except OstrakaError as error:
                     step = work.throw(error)
                     continue
-                if isinstance(step, Ask) and isinstance(step.query, commands.ReadOutcomes):
+                if isinstance(step, RunQuery) and isinstance(step.query, commands.ReadOutcomes):
                     self._messages.extend([("ledger", f"n{node}", Label(_words(each))) for each in result if each])
                 step = work.send(result)
         except StopIteration as end:

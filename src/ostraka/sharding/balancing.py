@@ -26,7 +26,7 @@ from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
-from ostraka.sharding.steps import Ask, Work, all_of, ask
+from ostraka.sharding.steps import RunQuery, Work, all_of, ask
 
 SAMPLE_INTERVAL: Final = 16
 """Number of changes from one sample to the next."""
@@ -124,7 +124,7 @@ class Balancer:
         self._rounds += 1
         if self._rounds % ROUNDS_PER_DECISION:
             return
-        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        snapshot: Snapshot = yield RunQuery(self._ledger, READ_CLOCK)
         ranges, data = snapshot.ranges, list(snapshot.needed)
         if len(data) < 2:
             return
@@ -173,7 +173,7 @@ class Balancer:
     ) -> Work[bool]:
         """Begin to move a range, or a part of it if the whole is too large. False: no part fits."""
         [owned] = [each for each in ranges if each.start == move.start]
-        source: GroupLoad = yield Ask(owned.owners[-1][1], ReadLoad(STORED_SAMPLES))
+        source: GroupLoad = yield RunQuery(owned.owners[-1][1], ReadLoad(STORED_SAMPLES))
         part = _fitting_part(KeyRange(owned.start, owned.end), source, samples, max_bytes)
         if part is None:
             return False

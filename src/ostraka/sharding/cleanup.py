@@ -35,7 +35,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import propose, recover_old
-from ostraka.sharding.steps import Ask, Together, Work, all_of, ask
+from ostraka.sharding.steps import RunQuery, Together, Work, all_of, ask
 
 SWEEPS_PER_ROUND: Final = 20
 """Maximum number of entries in one round that remove compacted versions of a group. Each write removes some, too."""
@@ -65,10 +65,10 @@ class Cleanup:
 
         `kept`: a timestamp whose versions stay for a backup. `share`: a factor for the number of sweeps.
         """
-        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        snapshot: Snapshot = yield RunQuery(self._ledger, READ_CLOCK)
         yield Together(tuple([self._release_old_locks(group) for group in snapshot.needed]))
         yield Together(tuple([self._remove_compacted(group, kept, share) for group in snapshot.needed]))
-        snapshot = yield Ask(self._ledger, READ_CLOCK)
+        snapshot = yield RunQuery(self._ledger, READ_CLOCK)
         if snapshot.timestamp != self._swept:
             self._newest, self._idle_rounds = snapshot.timestamp, 0
         self._idle_rounds += 1
@@ -94,7 +94,7 @@ class Cleanup:
 
     def _release_old_locks(self, group: GroupId) -> Work[None]:
         """Release the locks of transactions that make no progress, since their coordinators have probably crashed."""
-        holders: tuple[TxnId, ...] = yield Ask(group, ListPrepared())
+        holders: tuple[TxnId, ...] = yield RunQuery(group, ListPrepared())
         yield from recover_old(self._ledger, group, holders)
 
     def _raise_floor(self, group: GroupId, floor: Timestamp) -> Work[None]:
@@ -106,20 +106,20 @@ class Cleanup:
 
     def _remove_compacted(self, group: GroupId, kept: Timestamp, share: int) -> Work[None]:
         """Remove compacted versions, also without writes: on a full disk, this must make room for writes."""
-        held: HeldRanges = yield Ask(group, ListHeldRanges())
+        held: HeldRanges = yield RunQuery(group, ListHeldRanges())
         recent = self._compacted.setdefault(group, deque([0] * RETAINING_ROUNDS))
         recent.append(held.compacted)
         due = min(recent.popleft(), kept or held.compacted)
         if due > held.compacted - held.retained:
             yield from propose(group, CompactHistory(due))
-            held = yield Ask(group, ListHeldRanges())
+            held = yield RunQuery(group, ListHeldRanges())
         together = 1
         for _ in range(SWEEPS_PER_ROUND * share):
             if not held.is_sweeping:
                 break
             sweep, newest = CompactHistory(held.compacted - held.retained), held.newest
             yield from all_of([propose(group, sweep) for _ in range(together)])
-            held = yield Ask(group, ListHeldRanges())
+            held = yield RunQuery(group, ListHeldRanges())
             together = IDLE_SWEEPS if held.newest == newest else min(share, IDLE_SWEEPS)
 
 

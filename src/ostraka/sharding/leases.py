@@ -76,7 +76,7 @@ from ostraka.sharding.queuing import Retries
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, are_versions, await_needed, fresh_snapshot
 from ostraka.sharding.recovery import RETRY_PAUSE, propose, without_revision
 from ostraka.sharding.routing import parts_by_owner, parts_of, subranges_of
-from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of, ask
+from ostraka.sharding.steps import Pause, ReadIndex, RunQuery, Start, Work, all_of, ask
 
 MAX_LEASES_TOGETHER: Final = 500
 MAX_BYTES_TOGETHER = 256 << 10
@@ -144,13 +144,13 @@ class Leases:
 
     def all(self) -> Work[LeaseList]:
         snapshot = yield from fresh_snapshot(self._ledger)
-        return LeaseList(snapshot.timestamp, tuple((yield Ask(self._ledger, ReadLeases(None)))))
+        return LeaseList(snapshot.timestamp, tuple((yield RunQuery(self._ledger, ReadLeases(None)))))
 
     def alive(self, leases: tuple[LeaseId, ...]) -> Work[tuple[LeaseId, ...]]:
         """The leases that exist, once none of them is ending. So no client misses a lease, and then sees its keys."""
         while leases:
             yield ReadIndex(self._ledger)
-            found: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+            found: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
             if not any(each.ending for each in found.values()):
                 return tuple(found)
             yield Pause(RETRY_PAUSE)
@@ -165,7 +165,7 @@ class Leases:
         """
         while True:
             snapshot = yield from fresh_snapshot(self._ledger)
-            states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+            states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
             # A lease that is missing may have ended after the snapshot. Then its keys are gone by now.
             wanted = intersection([span for each in states.values() for span in each.spans], ranges)
             parts = parts_by_owner(snapshot.ranges, wanted, (), bytes)
@@ -189,7 +189,7 @@ class Leases:
             holders = tuple([holder for holder, removal in zip(holders, removals, strict=True) if not removal])
         if holders:
             yield from are_versions(self._ledger, group, holders, snapshot.timestamp)
-        found: list[tuple[bytes, LeaseId]] | None = yield Ask(group, query)
+        found: list[tuple[bytes, LeaseId]] | None = yield RunQuery(group, query)
         if found is None:
             yield ReadIndex(group)
         return found
@@ -241,7 +241,7 @@ class Leases:
 
     def _count(self, lease: LeaseId, size: int) -> Work[bool]:
         # The sum is read before the keys. So a put in between counts twice, and none is missed.
-        states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases((lease,)))
+        states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases((lease,)))
         known = states.get(lease)
         if known is None or registry.has_capacity(known.size, size):
             return True
@@ -265,7 +265,7 @@ class Leases:
 
     def expire(self) -> Work[None]:
         """Begin to end the leases that are due. The node that leads the ledger calls this every second."""
-        found: DueLeases = yield Ask(self._ledger, ReadDueLeases(0, sys.maxsize))
+        found: DueLeases = yield RunQuery(self._ledger, ReadDueLeases(0, sys.maxsize))
         if found.total and not self._is_expiring:
             yield Start(self._keep_expiring(SECOND))
         slow, self._seen_ending = self._seen_ending.intersection(found.ending), set(found.ending)
@@ -280,7 +280,7 @@ class Leases:
         self._is_expiring = True
         try:
             now = yield from self._expire_due(())  # The entry also lets cluster time advance in an idle keyspace.
-            found: DueLeases = yield Ask(self._ledger, ReadDueLeases(now, MAX_LEASES_TOGETHER))
+            found: DueLeases = yield RunQuery(self._ledger, ReadDueLeases(now, MAX_LEASES_TOGETHER))
             if found.due:
                 yield from self._expire_due(found.due)
                 yield from self._enqueue(found.due)
@@ -301,8 +301,8 @@ class Leases:
         return reply.now
 
     def _enqueue(self, leases: tuple[LeaseId, ...]) -> Work[None]:
-        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
-        states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+        snapshot: Snapshot = yield RunQuery(self._ledger, READ_CLOCK)
+        states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
         for lease, state in states.items():
             if state.ending:
                 groups = frozenset([group for span in state.spans for group, _ in subranges_of(snapshot.ranges, span)])
@@ -335,7 +335,7 @@ class Leases:
         """
         count, retries = len(leases), Retries()
         while True:
-            states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+            states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
             leases = tuple([lease for lease, state in states.items() if state.ending])
             snapshot = yield from fresh_snapshot(self._ledger)
             if not leases:
@@ -382,7 +382,7 @@ class Leases:
             return Footprint((), [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)])
         if len(leases) > 1:
             return None
-        states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+        states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
         return Footprint((), (), [DeletedRange(span, lease) for lease, state in states.items() for span in state.spans])
 
 

@@ -46,7 +46,7 @@ from ostraka.sharding.queuing import Retries
 from ostraka.sharding.reads import fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.recovery import RETRY_PAUSE, propose
 from ostraka.sharding.routing import owner_of
-from ostraka.sharding.steps import Ask, Pause, ReadIndex, Work, ask
+from ostraka.sharding.steps import Pause, ReadIndex, RunQuery, Work, ask
 
 LEASE_KEYS_BYTES: Final = 64 << 10  # Size of the keys that one search for the leases with keys reads in a group.
 
@@ -100,7 +100,7 @@ def _next_step(coordinator: Coordinator, step: MirrorStep, alarm: Failure | None
     Only steps change a closed mirror, so if the ledger accepts this one, all that was read for it is still true.
     """
     ledger = coordinator.ledger
-    progress: MirrorProgress = yield Ask(ledger, _READ)
+    progress: MirrorProgress = yield RunQuery(ledger, _READ)
     if not progress.state.is_next(step.copier, step.number):
         progress = yield from ask(ledger, _READ, is_current=True)
     if not progress.state.is_next(step.copier, step.number):

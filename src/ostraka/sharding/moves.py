@@ -54,7 +54,7 @@ from ostraka.sharding.groups.holdings import EARLIER_COPY, READABLE
 from ostraka.sharding.groups.range_copy import MAX_PAGE_BYTES
 from ostraka.sharding.reads import MOVE_PAUSE, READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, recover, without_revision
-from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work, all_of, ask
+from ostraka.sharding.steps import Pause, ReadIndex, Released, RunQuery, Start, Work, all_of, ask
 
 Expected = TypeVar("Expected", bound=Reply)
 
@@ -123,7 +123,7 @@ class Moves:
 
     def run(self) -> Work[None]:
         """Complete the last moves, and begin the next one. This costs nothing while the range map is unchanged."""
-        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        snapshot: Snapshot = yield RunQuery(self._ledger, READ_CLOCK)
         if self._is_copying or snapshot.ranges == self._settled:
             return
         held = yield from self._settle()
@@ -182,12 +182,12 @@ class Moves:
             _require(Done, (yield from propose(copy.source, BeginCopy(copy.keys, copy.epoch))))
         snapshot = yield from fresh_snapshot(self._ledger)
         yield ReadIndex(copy.source)
-        holders: tuple[TxnId, ...] = yield Ask(copy.source, ListPrepared())
+        holders: tuple[TxnId, ...] = yield RunQuery(copy.source, ListPrepared())
         copy.upto, copy.pages = min([snapshot.timestamp, *[holder.start for holder in holders]]), 0
 
     def _copy_page(self, copy: _Copy) -> Work[None]:
         query = ReadVersions(copy.keys, copy.upto, copy.page_bytes, copy.position, copy.by_key)
-        page: VersionPage = yield Ask(copy.source, query)
+        page: VersionPage = yield RunQuery(copy.source, query)
         if page.versions or not copy.loaded:
             load = Load(copy.keys, copy.epoch, page.versions, page.subs)
             # If the refusal of a busy target ended the copy, each round would begin it again.
@@ -214,7 +214,7 @@ class Moves:
             for holder in holders:
                 if not (yield Released(copy.source, holder, HOLDER_TIMEOUT)):
                     break  # The other holders have had the same time.
-            prepared = set((yield Ask(copy.source, ListPrepared())))
+            prepared = set((yield RunQuery(copy.source, ListPrepared())))
             yield from recover(self._ledger, copy.source, [holder for holder in holders if holder in prepared])
         yield ReadIndex(copy.source)
         copy.upto = UNDECIDED_REVISION  # All transactions in this range are resolved.

@@ -37,7 +37,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, Propose, ReadIndex, Step, Together, Wait, Work
+from ostraka.sharding.steps import Propose, ReadIndex, RunQuery, Step, Together, Wait, Work
 from ostraka.sharding.tickets import Ticket
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ class PermissionsChanged(NotExecuted):
 
 def require(ledger: GroupId, version: int) -> Work[None]:
     """Refuse all requests whose permissions were checked at an older version of users and roles."""
-    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     if snapshot.permissions < version:
         yield from propose(ledger, RequirePermissions(version), persistent=True)
 
@@ -58,7 +58,7 @@ def close(ledger: GroupId) -> Work[Timestamp]:
     """Refuse all requests forever, before the keyspace is deleted. Returns its revision."""
     try:
         yield from require(ledger, CLOSED)
-        snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+        snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     except NotExecuted:
         raise OutcomeUnknown("the keyspace's ledger did not answer in time") from None
     return snapshot.timestamp
@@ -84,7 +84,7 @@ def refuse_request(ledger: GroupId, version: int, request: bytes, first_start: T
     """
     yield from require(ledger, version)
     snapshot = yield from fresh_snapshot(ledger)
-    found: Reply | None = yield Ask(ledger, ReadRequest(request, first_start or snapshot.timestamp))
+    found: Reply | None = yield RunQuery(ledger, ReadRequest(request, first_start or snapshot.timestamp))
     return found
 
 
@@ -126,7 +126,7 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
             act, value = work.throw, error
         if has_committed:
             continue
-        if type(step) is Ask and type(step.query) is ReadClock:
+        if type(step) is RunQuery and type(step.query) is ReadClock:
             is_current = is_local or before == ReadIndex(ledger)
             accepted = is_current and type(value) is Snapshot and value.permissions <= version
         elif type(value) in (ExecutedBefore, Answered):
@@ -135,7 +135,7 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
             accepted = has_committed = ticket.result is not None
         elif decides:
             accepted = has_committed = type(value) is Outcome and value.timestamp != ABORTED
-        elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare)):
+        elif type(step) in (Propose, Together) or (type(step) is RunQuery and isinstance(step.query, Prepare)):
             accepted = False  # These steps see data that may be newer than the last clock.
         before = step
     # Compiled code that yields inside `except` leaves the exception set, and each later one then keeps it alive.

@@ -31,7 +31,7 @@ from ostraka.sharding.footprints import Claim, enqueue_commands
 from ostraka.sharding.groups.wait_queue import ENTRY_LIFETIME
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose, wait_for_holder
-from ostraka.sharding.steps import Ask, Released, Signal, Start, Wait, Work, all_of
+from ostraka.sharding.steps import Released, RunQuery, Signal, Start, Wait, Work, all_of
 
 RENEWAL_INTERVAL: Final[Duration] = ENTRY_LIFETIME // 4
 """The time after which a waiter renews its places. These entries also let the places of dead waiters expire."""
@@ -94,7 +94,7 @@ class Queuing:
 
         `limit`: if it is set, return after this time, even if some keys are not free yet.
         """
-        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        snapshot: Snapshot = yield RunQuery(self._ledger, READ_CLOCK)
         turn = QueuedAttempt(txn or self.new_txn(0))
         entries = enqueue_commands(claim, snapshot, turn.waiter, age)
         yield Start(self._renew_entries(turn, entries))
@@ -117,7 +117,7 @@ class Queuing:
 
     def _wait_in(self, group: GroupId, entry: Enqueue, turn: QueuedAttempt) -> Work[None]:
         while not turn.ended.happened:
-            busy: Busy | None = yield Ask(group, entry)
+            busy: Busy | None = yield RunQuery(group, entry)
             if busy is None:
                 return
             if busy.holder == waiter_of(busy.holder):

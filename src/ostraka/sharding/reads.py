@@ -56,11 +56,11 @@ from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
 from ostraka.sharding.routing import first_subrange, subranges_of
 from ostraka.sharding.steps import (
     Applied,
-    Ask,
     HasLeader,
     Pause,
     ReadIndex,
     Released,
+    RunQuery,
     Signal,
     Start,
     Wait,
@@ -128,7 +128,7 @@ def fresh_snapshot(ledger: GroupId) -> Work[Snapshot]:
     Raises NotExecuted if the ledger is closed, because another keyspace may have the name by now.
     """
     yield ReadIndex(ledger)
-    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     if snapshot.permissions == CLOSED:
         raise NotExecuted("the keyspace is being deleted")
     return snapshot
@@ -136,7 +136,7 @@ def fresh_snapshot(ledger: GroupId) -> Work[Snapshot]:
 
 def snapshot_since(ledger: GroupId, at: Timestamp) -> Work[Snapshot]:
     """A snapshot that is not older than this timestamp. This node probably has one."""
-    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     if snapshot.timestamp < at:
         snapshot = yield from fresh_snapshot(ledger)
     return snapshot
@@ -260,7 +260,7 @@ class PageFetcher:
         ledger, query, at, pause = self._ledger, listing.unread, self._at, MOVE_PAUSE
         wanted = range_of(query.key, query.range_end)
         if wanted.end and wanted.end <= wanted.start:
-            held: HeldRanges = yield Ask(ledger, ListHeldRanges())
+            held: HeldRanges = yield RunQuery(ledger, ListHeldRanges())
             return error_messages.COMPACTED if at < held.compacted else Page([], b"", 0, b"")
         while True:
             backwards = listing.backwards
@@ -291,10 +291,10 @@ def _read_subrange(
     """Read in one group. Committed intents count as versions in a small range; otherwise wait until they are."""
     yield from await_needed(group, snapshot, query.timestamp)
     while True:
-        found: FoundAt | NotMine | Failure = yield Ask(group, query)
+        found: FoundAt | NotMine | Failure = yield RunQuery(group, query)
         if not isinstance(found, FoundAt) or not found.holders:
             return found
-        outcomes: tuple[Outcome | Forgotten | None, ...] = yield Ask(ledger, ReadOutcomes(found.holders))
+        outcomes: tuple[Outcome | Forgotten | None, ...] = yield RunQuery(ledger, ReadOutcomes(found.holders))
         committed = [
             (holder, outcome.for_groups)
             for holder, outcome in zip(found.holders, outcomes, strict=True)
@@ -330,7 +330,7 @@ def await_needed(group: GroupId, snapshot: Snapshot, at: Timestamp) -> Work[None
         yield Wait(applied, WEAK_READ_WAIT)
     if not applied.happened:
         # Each transaction gets its locks before it commits, and so before the versions of later ones are written.
-        held: HeldRanges = yield Ask(group, ListHeldRanges())
+        held: HeldRanges = yield RunQuery(group, ListHeldRanges())
         if (complete := max(held.newest, 1)) < at:
             raise _Incomplete(complete)
 
@@ -343,7 +343,7 @@ def _signal_applied(group: GroupId, index: Index, applied: Signal) -> Work[None]
 def read_keys(group: GroupId, query: ReadKeys) -> Work[FoundKeys]:
     """Read many single keys of one group together. It needs no ledger, and waits for no lock."""
     yield Applied(group, query.needed)
-    found: FoundKeys = yield Ask(group, query)
+    found: FoundKeys = yield RunQuery(group, query)
     return found
 
 
@@ -357,7 +357,7 @@ def complete_snapshot(ledger: GroupId) -> Work[Snapshot]:
 def wait_for_versions(ledger: GroupId, group: GroupId, snapshot: Snapshot) -> Work[None]:
     """Wait until all writes of a snapshot in a group are versions. Transactions that lock keys later commit later."""
     yield from await_needed(group, snapshot, snapshot.timestamp)
-    holders: tuple[TxnId, ...] = yield Ask(group, ListPrepared())
+    holders: tuple[TxnId, ...] = yield RunQuery(group, ListPrepared())
     if holders:
         yield from are_versions(ledger, group, holders, snapshot.timestamp, _wait_of(snapshot))
 
@@ -369,7 +369,7 @@ def are_versions(
 
     `wait`: that of a `KnownSnapshot`.
     """
-    outcomes: tuple[Outcome | Forgotten | None, ...] = yield Ask(ledger, ReadOutcomes(holders))
+    outcomes: tuple[Outcome | Forgotten | None, ...] = yield RunQuery(ledger, ReadOutcomes(holders))
     return (yield from _are_versions(group, holders, outcomes, at, wait))
 
 

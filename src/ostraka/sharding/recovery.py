@@ -31,7 +31,7 @@ from ostraka.sharding.commands import (
     TxnId,
     WithoutRevision,
 )
-from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Released, Together, Work, ask
+from ostraka.sharding.steps import Pause, Propose, ReadIndex, Released, RunQuery, Together, Work, ask
 
 HOLDER_GRACE: Final[Duration] = 5 * MILLISECOND
 """The time that a waiting transaction gives the holder of a lock in any case, since most locks are released soon."""
@@ -123,7 +123,7 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
     """Release the locks of transactions in a group. Those without an outcome are aborted."""
     if not holders:
         return
-    outcomes = list((yield Ask(ledger, ReadOutcomes(tuple(holders)))))
+    outcomes = list((yield RunQuery(ledger, ReadOutcomes(tuple(holders)))))
     undecided = [index for index, outcome in enumerate(outcomes) if outcome is None]
     works = tuple([propose(ledger, Abort(holders[index])) for index in undecided])
     aborts: list[Reply | Exception] = yield Together(works)
@@ -147,7 +147,7 @@ def recover_old(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Wo
     """Wait until these transactions release their locks in a group. After a second, release them."""
     if holders:
         yield Together(tuple([_wait_for_release(group, holder) for holder in holders]))
-        prepared = set((yield Ask(group, ListPrepared())))
+        prepared = set((yield RunQuery(group, ListPrepared())))
         yield from recover(ledger, group, [holder for holder in holders if holder in prepared])
 
 

@@ -19,12 +19,12 @@ from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import BeginMove, HeldRanges, Holding, ListHeldRanges, OwnedRange, RetireGroup, Snapshot
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, Work, ask
+from ostraka.sharding.steps import RunQuery, Work, ask
 
 
 def retire(ledger: GroupId, surplus: Sequence[GroupId]) -> Work[None]:
     """Take the next of the steps 1 to 3 for these groups."""
-    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     if move := _next_move(snapshot.ranges, [group for group in snapshot.needed if group not in surplus]):
         yield from propose(ledger, move)
     for group in surplus:

@@ -61,7 +61,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     index: Index
 
 
-class Ask(msgspec.Struct, frozen=True, gc=False):
+class RunQuery(msgspec.Struct, frozen=True, gc=False):
     """Query the applied state of the replica of a group. Result: the answer.
 
     It may wait, and raises NotExecuted if no replica answers. `remote_steps.QUERIES` must list the query.
@@ -156,7 +156,18 @@ class Start(msgspec.Struct, frozen=True):
 
 
 Step = (
-    Propose | ReadIndex | Applied | Ask | HasLeader | Pause | Released | ClockPassed | Granted | Wait | Together | Start
+    Propose
+    | ReadIndex
+    | Applied
+    | RunQuery
+    | HasLeader
+    | Pause
+    | Released
+    | ClockPassed
+    | Granted
+    | Wait
+    | Together
+    | Start
 )
 
 Work = Generator[Step, Any, Result]
@@ -176,5 +187,5 @@ def ask(group: GroupId, query: Query[QueryResult], is_current: bool = False) -> 
     """Query a group. `is_current`: the answer shows all that was committed before."""
     if is_current:
         yield ReadIndex(group)
-    result: QueryResult = yield Ask(group, query)
+    result: QueryResult = yield RunQuery(group, query)
     return result

@@ -27,7 +27,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups.holdings import LOCKABLE, MOVABLE
 from ostraka.sharding.moves import held_parts
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.steps import Ask, Work, ask
+from ostraka.sharding.steps import RunQuery, Work, ask
 
 
 class Tear(Enum):
@@ -44,7 +44,7 @@ def find_tear(ledger: GroupId, group: GroupId) -> Work[Tear | None]:
     """
     before: Snapshot = yield from ask(ledger, READ_CLOCK, is_current=True)
     committed, _ = yield from ask(ledger, ReadLastCommit(group))
-    progress: Progress = yield Ask(group, ReadProgress(committed))
+    progress: Progress = yield RunQuery(group, ReadProgress(committed))
     after: Snapshot = yield from ask(ledger, READ_CLOCK, is_current=True)
     if progress.last_commit is not None:
         txn, timestamp = progress.last_commit

@@ -27,7 +27,7 @@ from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
 from ostraka.sharding.remote_steps import QUERIES, Action, decode_result
 from ostraka.sharding.reservations import wait_in_order
 from ostraka.sharding.routing import owner_of
-from ostraka.sharding.steps import Ask, Propose, Released
+from ostraka.sharding.steps import Propose, Released, RunQuery
 from ostraka.transport.peers import wire
 
 from .held_lock import LOCK, TXN
@@ -96,7 +96,7 @@ def test_a_lagging_replica_waits_for_what_the_node_has_seen(cluster):
     lag(cluster, 4, MIDDLE)
     cluster.run(5, step(LOCK))
     only_reach(cluster, 5, 4)
-    asked = cluster.launch(5, step(Ask(MIDDLE, HasLocks(TXN))))
+    asked = cluster.launch(5, step(RunQuery(MIDDLE, HasLocks(TXN))))
     cluster.pause(10)
     cluster.frames.release()
     assert cluster.until(lambda: asked) == [True]
@@ -107,7 +107,7 @@ def test_a_lagging_replica_waits_for_what_a_former_local_one_has_shown(cluster):
     cluster.run(3, step(LOCK))
     cluster.at(3).remove_replica(MIDDLE)
     only_reach(cluster, 3, 4)
-    asked = cluster.launch(3, step(Ask(MIDDLE, HasLocks(TXN))))
+    asked = cluster.launch(3, step(RunQuery(MIDDLE, HasLocks(TXN))))
     cluster.pause(10)
     cluster.frames.release()
     assert cluster.until(lambda: asked) == [True]
@@ -119,7 +119,7 @@ def test_a_new_local_replica_waits_for_what_others_have_shown(cluster):
     lag(cluster, 4, MIDDLE)
     cluster.run(4, step(LOCK))
     cluster.at(4).add_replica(group)
-    asked = cluster.launch(4, step(Ask(MIDDLE, HasLocks(TXN))))
+    asked = cluster.launch(4, step(RunQuery(MIDDLE, HasLocks(TXN))))
     cluster.frames.release()
     assert cluster.until(lambda: asked) == [True]
 
@@ -144,7 +144,7 @@ def test_outcomes_come_from_a_ledger_that_is_as_new_as_the_snapshot(cluster):
     outcome = cluster.run(1, step(Propose(LEDGER, Decide(TXN, ((MIDDLE, prepared.index),)))))
     snapshot = cluster.run(5, cluster.at(5).coordinator.snapshot())
     only_reach(cluster, 5, 3)
-    asked = cluster.launch(5, step(Ask(LEDGER, ReadOutcomes((TXN,)))))
+    asked = cluster.launch(5, step(RunQuery(LEDGER, ReadOutcomes((TXN,)))))
     read = cluster.launch(5, cluster.at(5).coordinator.read(c.Range(b"k"), snapshot.timestamp))
     cluster.pause(10)
     cluster.frames.release()
@@ -238,7 +238,7 @@ def test_the_revision_at_which_watches_begin_includes_all_that_the_node_has_show
 def test_a_kept_snapshot_expires(cluster):
     revision = cluster.put(1, b"a", b"new").revision
     cluster.pause(100)
-    assert cluster.run(5, step(Ask(LEDGER, READ_CLOCK))).timestamp >= revision
+    assert cluster.run(5, step(RunQuery(LEDGER, READ_CLOCK))).timestamp >= revision
 
 
 def test_a_compaction_after_the_kept_snapshot_fails_no_read_without_a_revision(cluster):
@@ -357,8 +357,8 @@ def test_keys_on_the_disk_are_loaded_together_before_another_node_gets_them(clus
     )
     for node in NODES[MIDDLE]:
         cluster.nodes[node].host.store.prefetcher = prefetcher
-    cold = cluster.launch(5, step(Ask(MIDDLE, ReadKeys([b"k", b"l"], [1 << 40] * 2, 0))))
-    other = cluster.launch(5, step(Ask(MIDDLE, HasLocks(TXN))))
+    cold = cluster.launch(5, step(RunQuery(MIDDLE, ReadKeys([b"k", b"l"], [1 << 40] * 2, 0))))
+    other = cluster.launch(5, step(RunQuery(MIDDLE, HasLocks(TXN))))
     cluster.until(lambda: other)
     for loaded in loads:
         assert not cold

@@ -58,7 +58,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.holdings import READABLE
 from ostraka.sharding.routing import owner_of
-from ostraka.sharding.steps import Ask
+from ostraka.sharding.steps import RunQuery
 from ostraka.sharding.tears import Tear, find_tear, is_behind
 
 
@@ -191,7 +191,7 @@ class SurvivingKeyspace:
         try:
             while True:
                 step = work.send(result)
-                result = self._ask(step.group, step.query) if isinstance(step, Ask) else None
+                result = self._ask(step.group, step.query) if isinstance(step, RunQuery) else None
         except StopIteration as end:
             tear: Tear | None = end.value
         needed = self._ask(self._ledger, ReadClock()).needed.get(group, 0)

@@ -17,7 +17,7 @@ from ostraka.node.sharding.routes import Done, Routes
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.sharding.commands import ReadSize
-from ostraka.sharding.steps import Ask, ReadIndex, Work
+from ostraka.sharding.steps import ReadIndex, RunQuery, Work
 
 PROBE_PAUSE: Final[Duration] = 250 * MILLISECOND
 """The shortest time between two probes of a group."""
@@ -68,7 +68,7 @@ class Contacts:
         yield ReadIndex(group)
         if not Feature.REMOTE_COUNTS.is_in(self._routes.version()) and self._routes.to(group).local() is None:
             return 0
-        size: int = yield Ask(group, ReadSize())
+        size: int = yield RunQuery(group, ReadSize())
         return size
 
     def _probe(self, group: GroupId) -> Waits[None]:

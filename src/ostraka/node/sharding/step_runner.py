@@ -24,7 +24,6 @@ from ostraka.node.tasks.runner import Resumable, Task
 from ostraka.sharding.commands import FoundAt, HasLocks, IsNewest, IsQueued, ReadAt, decode_reply, encode
 from ostraka.sharding.steps import (
     Applied,
-    Ask,
     ClockPassed,
     Granted,
     HasLeader,
@@ -32,6 +31,7 @@ from ostraka.sharding.steps import (
     Propose,
     ReadIndex,
     Released,
+    RunQuery,
     Start,
     Step,
     Together,
@@ -145,7 +145,7 @@ class _Run(Resumable):
         self._committer = committer
         self._abort = abort
         self._payer = payer
-        self._page: Ask | None = None  # A read of a range that waits for its turn.
+        self._page: RunQuery | None = None  # A read of a range that waits for its turn.
         self._limit = 0  # That of the last such read.
         self._has_turn = False  # True if the scheduler resumes the present step.
         self._is_long = False
@@ -179,7 +179,7 @@ class _Run(Resumable):
             self._advance(value, error)
         payer.charge(began, 0)
 
-    def _read_page(self, step: Ask, payer: Payer) -> Any:
+    def _read_page(self, step: RunQuery, payer: Payer) -> Any:
         """Returns the page, or `MUST_WAIT`. A write may hold locks, so it waits for a turn only after a full page."""
         query = step.query
         assert isinstance(query, ReadAt), "other queries need no turn"
@@ -198,7 +198,7 @@ class _Run(Resumable):
 
     def _on_loaded(self, number: int, group: GroupId, query: ReadAt) -> None:
         if number == self.number:
-            self._page = Ask(group, query)
+            self._page = RunQuery(group, query)
             self._on_result(number, None)
 
     def _note_page(self, found: FoundAt) -> None:
@@ -230,7 +230,7 @@ class _Run(Resumable):
                 self._end(None, raised)
                 return
             error = None
-            if type(step) is Ask:  # Faster than `match`: these steps are frequent.
+            if type(step) is RunQuery:  # Faster than `match`: these steps are frequent.
                 query, payer = step.query, self._payer
                 if payer is not None and type(query) is ReadAt and query.query.range_end and not self._timed_out:
                     if (value := self._read_page(step, payer)) is MUST_WAIT:
@@ -284,7 +284,7 @@ class _Run(Resumable):
                 if duration:
                     signal.listeners.append(runner.clock.call_at(runner.clock.now() + duration, resume).cancel)
                 signal.listeners.append(resume)
-            case Ask(group, query):
+            case RunQuery(group, query):
                 runner.routes.to(group).ask(query, 0, partial(self.resume, number))
             case ReadIndex(group):
                 runner.routes.to(group).read_index(partial(self.resume, number))

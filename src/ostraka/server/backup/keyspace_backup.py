@@ -31,7 +31,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import parts_by_owner
-from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Work, all_of, ask
+from ostraka.sharding.steps import Applied, Pause, ReadIndex, RunQuery, Work, all_of, ask
 
 PAGE_ATTEMPTS: Final = 3
 """Number of attempts to read one page, so that an election does not end a long backup."""
@@ -81,7 +81,7 @@ class BackupPages:
         snapshot = yield from fresh_snapshot(self._ledger)
         (group, owned, _), *others = parts_by_owner(snapshot.ranges, ranges, (), bytes)
         yield Applied(group, snapshot.needed[group])
-        page: VersionPage | None = yield Ask(group, ReadOlderVersions(owned, position, PAGE_BYTES))
+        page: VersionPage | None = yield RunQuery(group, ReadOlderVersions(owned, position, PAGE_BYTES))
         if page is None:
             yield Pause(MAX_MOVE_PAUSE)
             yield ReadIndex(group)
@@ -109,7 +109,7 @@ class KeyspaceBackup(BackupProcess):
         self._keyspace: Final = keyspace
         self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp, since or 0)
         self._has_sent_all = False
-        spawn(keyspace.routes.host, self._hold_history(keyspace.routes.host.dice.getrandbits(62), timestamp))
+        spawn(keyspace.routes.host, self._hold_history(keyspace.routes.host.rng.getrandbits(62), timestamp))
 
     def _hold_history(self, hold: int, timestamp: Timestamp) -> Waits[None]:
         """Keep the history until all pages are read. A slow renewal must not delay the next one."""

@@ -59,7 +59,7 @@ from ostraka.sharding.queuing import Queuing, Retries
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE
 from ostraka.sharding.recovery import propose, resolve, wait_for_holder
-from ostraka.sharding.steps import Applied, Ask, Pause, Propose, ReadIndex, Start, Work, all_of
+from ostraka.sharding.steps import Applied, Pause, Propose, ReadIndex, RunQuery, Start, Work, all_of
 from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.batches import UNDECIDED, Batches
 from ostraka.sharding.writes.key_queues import KeyQueues
@@ -216,7 +216,7 @@ class Attempts:
         """Ask the groups without locks if they would refuse an attempt, so that it blocks no other one."""
         self._cautious -= 1
         for group, command in commands.items():
-            reply: Reply | None = yield Ask(group, command)
+            reply: Reply | None = yield RunQuery(group, command)
             if isinstance(reply, Changed | Busy):
                 self._cautious = CAUTIOUS_ATTEMPTS
             if isinstance(reply, Changed):
@@ -264,7 +264,7 @@ class _Attempt:
                     return busy
             for group, busy in blocked:
                 yield from self.wait_for(group, busy)
-                outcomes: tuple[Reply | None, ...] = yield Ask(self._ledger, ReadOutcomes((self._txn,)))
+                outcomes: tuple[Reply | None, ...] = yield RunQuery(self._ledger, ReadOutcomes((self._txn,)))
                 if outcomes[0] is not None:  # An older transaction has aborted this one meanwhile.
                     return outcomes[0]
         return None
@@ -306,7 +306,7 @@ class _Attempt:
         for group, reply in self._locked.items():
             if not is_change:
                 yield Applied(group, reply.index)
-                is_change = not (yield Ask(group, ChangesNothing(self._txn)))
+                is_change = not (yield RunQuery(group, ChangesNothing(self._txn)))
         self._terms = replace(self._terms, is_change=is_change)
 
     def decide(self, own: Prepare | None) -> Work[Reply]:

@@ -58,7 +58,7 @@ from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of, subranges_of
-from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
+from ostraka.sharding.steps import Pause, Propose, RunQuery, Signal, Start, Wait, Work
 from ostraka.sharding.tickets import Blocker, Execution, Pairs, Ticket
 from ostraka.sharding.writes.batch import Batch
 from ostraka.sharding.writes.key_queues import UNORDERED_PAUSE, UNORDERED_WRITERS
@@ -168,7 +168,7 @@ class Batches:
             began = self._now()
             self._begun.append(batch)
             self._under_way += len(batch.tickets)
-            snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+            snapshot: Snapshot = yield RunQuery(self._ledger, READ_CLOCK)
             txn = self._queuing.new_txn(snapshot.timestamp, batch.turn)
             yield from self._prepare(batch, txn, snapshot.ranges)
             execution = _execute(batch, txn.start, self._now())
@@ -256,7 +256,7 @@ class Batches:
         for group in sorted(batch.awaited):
             yield Start(self._hold_locks(batch, group, LockBatch(txn, tuple(batch.parts[group]))))
         if asked:
-            batch.replies[ledger] = yield Ask(ledger, LockBatch(txn, tuple(asked)))
+            batch.replies[ledger] = yield RunQuery(ledger, LockBatch(txn, tuple(asked)))
         if batch.awaited:
             yield Wait(batch.prepared, max(GROUP_TIMEOUT, 3 * self._decision_time))
         self._silent.update(batch.awaited)

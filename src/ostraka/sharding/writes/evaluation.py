@@ -53,7 +53,7 @@ from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, NoRows, Overlay
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE, await_needed, fresh_snapshot, read_snapshot
 from ostraka.sharding.routing import keys_of, owner_of, parts_of
-from ostraka.sharding.steps import Ask, Work, ask
+from ostraka.sharding.steps import RunQuery, Work, ask
 
 
 class Evaluation:
@@ -153,7 +153,7 @@ class Evaluation:
         for group, some in indexes.items():
             query = ReadKeys([keys[index] for index in some], [at] * len(some), self._snapshot.needed.get(group, 0))
             yield from await_needed(group, self._snapshot, at)
-            answers: FoundKeys = yield Ask(group, query)
+            answers: FoundKeys = yield RunQuery(group, query)
             self._share.add(size_of([pairs[0] for pairs in answers if pairs]))
             if self._share.used > results.MAX_RESULT_BYTES:
                 return RESULTS_TOO_LARGE

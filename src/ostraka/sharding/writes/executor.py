@@ -54,7 +54,7 @@ from ostraka.sharding.reads import (
     read,
 )
 from ostraka.sharding.routing import keys_of, parts_of
-from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.steps import RunQuery, Work
 from ostraka.sharding.tickets import Ticket, ticket_of
 from ostraka.sharding.writes.attempts import Attempts, with_capacity_for
 from ostraka.sharding.writes.evaluation import Evaluation
@@ -146,7 +146,7 @@ class Executor:
         """Evaluate a command on a snapshot, lock, and decide. Returns its result, or the reason to try again."""
         known: Snapshot | None = None
         if retries.refusal is None and _only_puts(command):  # It reads nothing, so it needs no fresh snapshot.
-            known = yield Ask(self._ledger, READ_CLOCK)
+            known = yield RunQuery(self._ledger, READ_CLOCK)
         leases = yield from self._leases.alive(leases_of(command) if known is None else ())
         yield from self._attempts.await_turn(retries, command)
         is_unprotected = retries.conflict is not None and retries.turn is None

@@ -64,7 +64,7 @@ from ostraka.sharding.reads import (
     snapshot_since,
 )
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, ReadIndex, Work, ask
+from ostraka.sharding.steps import ReadIndex, RunQuery, Work, ask
 from ostraka.sharding.tickets import CommitId, Ticket, ticket_of
 from ostraka.sharding.writes.attempts import Attempts, with_capacity_for
 
@@ -252,7 +252,7 @@ class Committer:
         is_final = isinstance(reply, Changed) and is_one_key(reply.range)
         if request and not is_final and self._attempts.knows(Feature.REQUEST_ABORTS):
             yield from propose(self._ledger, AbortRequest(request, start))
-        found = (yield Ask(self._ledger, ReadRequest(request, first_start))) if request else None
+        found = (yield RunQuery(self._ledger, ReadRequest(request, first_start))) if request else None
         if isinstance(found, ExecutedBefore):
             return Committed(found.timestamp)
         if found is not None:

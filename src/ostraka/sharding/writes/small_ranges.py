@@ -15,7 +15,7 @@ from ostraka.sharding.commands import MAX_PART_KEYS, KeyRange, ListKeys, Session
 from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.routing import keys_of, parts_of, subranges_of
-from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.steps import RunQuery, Work
 from ostraka.sharding.tickets import Listing, Ticket, ticket_of
 
 
@@ -28,10 +28,10 @@ def ticket_with_ranges(ledger: GroupId, command: Txn, session: SessionRequest | 
     known = {part.key for part in parts_of(command) if isinstance(part, Put) or not part.range_end}
     if _ticket(command, session, ranges, known) is None:  # It would have none even if its ranges were empty.
         return None
-    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     for keys in ranges:
         for group, subrange in subranges_of(snapshot.ranges, keys):
-            found: list[bytes] = yield Ask(group, ListKeys(subrange, MAX_PART_KEYS + 1))
+            found: list[bytes] = yield RunQuery(group, ListKeys(subrange, MAX_PART_KEYS + 1))
             if len(found) > MAX_PART_KEYS:
                 return None
             known.update(found)

@@ -34,7 +34,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE, are_versions, fresh_snapshot, wait_for_versions
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT
 from ostraka.sharding.routing import subranges_of
-from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of, ask
+from ostraka.sharding.steps import Applied, Pause, ReadIndex, Released, RunQuery, Signal, Start, Wait, Work, all_of, ask
 
 ROUND_BYTES: Final = 8 << 20
 """Approximate maximum size of the pages of one round together."""
@@ -109,11 +109,11 @@ class Sources:
             yield from self._await_versions(group, snapshot)
         removals = source.removals.values()  # Even if they end meanwhile, the page may lack their keys.
         query = merge.query(cursor, min(source.resolved, snapshot.timestamp), min(max_bytes, source.page_bytes))
-        page: ChangePage | NotMine = yield Ask(group, query)
+        page: ChangePage | NotMine = yield RunQuery(group, query)
         while isinstance(page, NotMine) and cursor in waiting:  # The replica has not adopted a range yet.
             yield Pause(MOVE_PAUSE)
             yield ReadIndex(group)
-            page = yield Ask(group, query)
+            page = yield RunQuery(group, query)
         if isinstance(page, NotMine) or waiting.pop(cursor, None) is None:
             return
         merge.add(cursor, query, page)
@@ -128,10 +128,10 @@ class Sources:
     def _await_versions(self, group: GroupId, snapshot: Snapshot) -> Work[None]:
         """As `wait_for_versions`, but it only notes large deletions, which may take minutes."""
         source, at = self._sources[group], snapshot.timestamp
-        holders: tuple[TxnId, ...] = yield Ask(group, ListPrepared())
+        holders: tuple[TxnId, ...] = yield RunQuery(group, ListPrepared())
         removals = {holder: source.removals[holder] for holder in holders if holder in source.removals}
         if others := tuple([holder for holder in holders if holder not in removals]):
-            outcomes = dict(zip(others, (yield Ask(self._ledger, ReadOutcomes(others))), strict=True))
+            outcomes = dict(zip(others, (yield RunQuery(self._ledger, ReadOutcomes(others))), strict=True))
             yield from all_of([self._await_holder(group, each, outcomes[each], at, removals) for each in others])
         if at > source.resolved:
             source.resolved, source.removals = at, removals
@@ -182,4 +182,4 @@ class Sources:
         yield from wait_for_versions(self._ledger, group, snapshot)
         source.resolved = max(source.resolved, at)
         source.removals = {holder: gap for holder, gap in source.removals.items() if gap.first > at}
-        return isinstance((yield Ask(group, ReadChanges(owned, at + 1, at, False, 0))), ChangePage)
+        return isinstance((yield RunQuery(group, ReadChanges(owned, at + 1, at, False, 0))), ChangePage)

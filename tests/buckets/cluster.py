@@ -20,7 +20,7 @@ import msgspec
 
 from ostraka.buckets.engine import BucketEngine
 from ostraka.buckets.messages import AnyMessage, Beat, Bundle
-from ostraka.buckets.requests import Answer, Ask, BucketReply, BucketRequest, Configure
+from ostraka.buckets.requests import BucketReply, BucketRequest, ClientReply, ClientRequest, Configure
 from ostraka.errors import OstrakaError
 from ostraka.model.buckets import Bucket, Ring, RingMember
 from ostraka.model.effects import Save, Send
@@ -76,7 +76,7 @@ class Member:
     def __init__(self, cluster: Cluster, number: int) -> None:
         self.cluster = cluster
         self.id = number
-        self.disk = cluster.dice.getrandbits(62)
+        self.disk = cluster.rng.getrandbits(62)
         self.table = SortedTable()
         self.flushed = SortedTable()
         self.records: list[Any] = []  # The durable log.
@@ -92,7 +92,7 @@ class Member:
         self.life += 1
         self.table = self.flushed.copy()
         self.replica = BucketEngine(
-            self.id, self.disk, self.cluster.dice, self.table, tuple(self.records), self.cluster.now
+            self.id, self.disk, self.cluster.rng, self.table, tuple(self.records), self.cluster.now
         )
         self.cluster.tell(self)
         self.step()
@@ -101,7 +101,7 @@ class Member:
         """Kill the process. Its clients get no answers. A part of its last saves may be on the disk."""
         self.cluster.note(f"member {self.id} crashes")
         for _, save in self.saves.values():
-            if self.cluster.dice.random() < 0.5:
+            if self.cluster.rng.random() < 0.5:
                 break
             self.records += save.records
         self.saves.clear()
@@ -135,7 +135,7 @@ class Member:
         for effect in self.replica.step(events, cluster.now):
             match effect:
                 case Save():
-                    delay = cluster.dice.randint(1, 20 if cluster.dice.random() < 0.95 else 1000) * MILLISECOND // 10
+                    delay = cluster.rng.randint(1, 20 if cluster.rng.random() < 0.95 else 1000) * MILLISECOND // 10
                     last, _ = next(reversed(self.saves.values()), (0, None))
                     end = max(cluster.now + delay, last)  # Saves end in order.
                     self.saves[effect.token] = end, effect
@@ -143,7 +143,7 @@ class Member:
                 case Send():
                     end, _ = self.saves.get(effect.after, (cluster.now, None))
                     cluster.at(end, self._send, self.life, effect)
-                case Answer():
+                case ClientReply():
                     if (then := self.waiting.pop(effect.token, None)) is not None:
                         then(effect.reply)
         self._set_alarm()
@@ -180,14 +180,14 @@ class Member:
         if self.replica is not None:
             token = next(self.cluster.tokens)
             self.waiting[token] = then
-            self.step(Ask(token, request, self.wall_clock()))
+            self.step(ClientRequest(token, request, self.wall_clock()))
 
 
 class Cluster:
     """Members, network and time."""
 
     def __init__(self, seed: int, members: int, *buckets: Bucket, faults: Faults | None = None) -> None:
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         self.now = 0
         self.faults = faults or Faults()
         self.tokens = count(1)
@@ -233,16 +233,16 @@ class Cluster:
     # ---- Network -----------------------------------------------------------------------------------------------------
 
     def send(self, sender: int, receiver: int, data: bytes) -> None:
-        message, dice = decode(data), self.dice
+        message, rng = decode(data), self.rng
         if not isinstance(message, Beat):
             self.bytes[type(message).__name__] += len(data)
         if self.is_lost(message):
             return
-        for _ in range(2 if dice.random() < self.faults.doubled else 1):
-            if frozenset((sender, receiver)) in self.cut or dice.random() < self.faults.lost:
+        for _ in range(2 if rng.random() < self.faults.doubled else 1):
+            if frozenset((sender, receiver)) in self.cut or rng.random() < self.faults.lost:
                 continue
-            slow = dice.random() < self.faults.slow
-            delay = dice.randint(1, 3000 if slow else 10) * MILLISECOND
+            slow = rng.random() < self.faults.slow
+            delay = rng.randint(1, 3000 if slow else 10) * MILLISECOND
             if self.bandwidth:
                 end = max(self.now, self._busy_until[sender, receiver]) + len(data) * SECOND // self.bandwidth
                 self._busy_until[sender, receiver], delay = end, end - self.now
@@ -283,7 +283,7 @@ class Cluster:
 
     def tell_all(self) -> None:
         for member in list(self.members.values()):
-            self.at(self.now + self.dice.randint(0, 300) * MILLISECOND, self.tell, member)
+            self.at(self.now + self.rng.randint(0, 300) * MILLISECOND, self.tell, member)
 
     def has_majority(self, number: int) -> bool:
         """True if the member reaches most others, so that it gets the newest state of the default group."""

@@ -17,10 +17,10 @@ from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import (
     Announce,
-    Answer,
-    Ask,
     BucketReply,
     BucketStatus,
+    ClientReply,
+    ClientRequest,
     Configure,
     DataLost,
     Scanned,
@@ -146,9 +146,9 @@ class BucketEngine(BucketReplica):
 
     def _handle(self, event: Event) -> None:
         if self._has_failed:
-            if isinstance(event, Ask):
+            if isinstance(event, ClientRequest):
                 failure = TooFewReplicas("this member's disk failed, so nothing was done: ask another member")
-                self.effects.append(Answer(event.token, failure))
+                self.effects.append(ClientReply(event.token, failure))
             return
         match event:
             case events.Receive():
@@ -156,7 +156,7 @@ class BucketEngine(BucketReplica):
                 self._receive(event.sender, event.message)
             case events.Saved():
                 self._on_saved(event.token)
-            case Ask():
+            case ClientRequest():
                 self.peers.set_time(event.wall_clock, self.now)
                 self.client_requests.add(event)
                 reply = partial(self._answer, event.token)
@@ -239,7 +239,7 @@ class BucketEngine(BucketReplica):
         """Answer a client of this member, once."""
         if token in self.client_requests.tokens:
             self.client_requests.remove(token)
-            self.effects.append(Answer(token, reply))
+            self.effects.append(ClientReply(token, reply))
 
     def _is_outside_ring(self) -> bool:
         """True if this replica stores nothing. Two such replicas would answer each other's heartbeats for ever."""

@@ -160,7 +160,7 @@ def error(failure: Failed) -> errors.OstrakaError:
     return _BY_NAME.get(failure.kind, errors.OutcomeUnknown)(failure.message)
 
 
-class Ask(Event, frozen=True, gc=False):
+class ClientRequest(Event, frozen=True, gc=False):
     """A request of this member's own client. The token is answered exactly once, in `Answer`."""
 
     token: Token
@@ -191,7 +191,7 @@ class Stopping(Event, frozen=True, gc=False):
     """This member is about to stop in order. The others should forward no more changes to it."""
 
 
-class Answer(Effect, frozen=True, gc=False):
+class ClientReply(Effect, frozen=True, gc=False):
     """The answer to `Ask`. `NotExecuted` and `OutcomeUnknown` say if a failed write is on some replica."""
 
     token: Token

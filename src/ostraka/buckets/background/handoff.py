@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.buckets.background.polls import POLL_TIMEOUT, Answers, poll
+from ostraka.buckets.background.polls import POLL_TIMEOUT, Responses, poll
 from ostraka.buckets.messages import HandOff, KeepHint, Stored
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import decoded, page
@@ -115,7 +115,7 @@ class _Round:
     def _size(self) -> int:
         return sum([len(stored_key) + len(value) for stored_key, value in self._batch])
 
-    def _on_responses(self, responses: Answers) -> None:
+    def _on_responses(self, responses: Responses) -> None:
         replica, hints = self._replica, self._replica.durable_hints
         for owner in self._owners:
             if owner not in responses:

@@ -18,14 +18,14 @@ _COPIES: Final = 3  # The number of times that an unanswered question is sent.
 
 Question = Callable[[Count, NodeId], Message]
 """Makes the message with this number for this member."""
-Answers = dict[NodeId, Any]
+Responses = dict[NodeId, Any]
 
 
 def poll(
     replica: BucketReplica,
     nodes: Collection[NodeId],
     question: Question,
-    then: Callable[[Answers], None],
+    then: Callable[[Responses], None],
     timeout: Duration = POLL_TIMEOUT,
 ) -> None:
     """Call `then` once all nodes have answered, or the time is over. If the ring changes, no answer counts.
@@ -41,7 +41,7 @@ class _Poll(Task):
         replica: BucketReplica,
         nodes: Collection[NodeId],
         question: Question,
-        then: Callable[[Answers], None],
+        then: Callable[[Responses], None],
         timeout: Duration,
     ) -> None:
         self._replica: Final = replica
@@ -50,14 +50,14 @@ class _Poll(Task):
         self._then: Final = then
         self._pause: Final = timeout // _COPIES
         self._epoch: Final = replica.epoch
-        self._answers: Final[Answers] = {}
+        self._responses: Final[Responses] = {}
         self._sent = 0
 
     def on_due(self) -> None:
         replica = self._replica
         if not self._missing or self._sent == _COPIES or replica.epoch != self._epoch:
             replica.tasks.end(self)
-            self._then(self._answers if replica.epoch == self._epoch else {})
+            self._then(self._responses if replica.epoch == self._epoch else {})
             return
         self._sent += 1
         replica.tasks.wake(self, replica.now + self._pause)
@@ -67,7 +67,7 @@ class _Poll(Task):
     def on_response(self, sender: NodeId, message: Message) -> None:
         if sender in self._missing and not isinstance(message, NewerRing):
             self._missing.remove(sender)
-            self._answers[sender] = message
+            self._responses[sender] = message
             if not self._missing:
                 self.on_due()
 
@@ -85,7 +85,7 @@ def find_unhinted(
         return
     nodes = [replica.id, *replica.ring_members()]
 
-    def conclude(responses: Answers) -> None:
+    def conclude(responses: Responses) -> None:
         hinted = {partition for each in responses.values() for partition in each.partitions}
         free = [each for each in range(PARTITIONS) if each not in hinted] if len(responses) == len(nodes) else []
         for partition in free:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.buckets.background.handover import delete_bucket
-from ostraka.buckets.background.polls import Answers, find_unhinted, poll
+from ostraka.buckets.background.polls import Responses, find_unhinted, poll
 from ostraka.buckets.contexts import includes, joined
 from ostraka.buckets.expiry import has_garbage
 from ostraka.buckets.messages import AskDeleted, Deleted, Purge, Row
@@ -84,7 +84,7 @@ class Purging(Task):
 
         poll(replica, owners, question, partial(self._purge, owners, rows))
 
-    def _purge(self, owners: tuple[NodeId, ...], rows: Digests, responses: Answers) -> None:
+    def _purge(self, owners: tuple[NodeId, ...], rows: Digests, responses: Responses) -> None:
         """Of the rows that all owners have confirmed, remove the empty ones, and clear the others."""
         replica, bucket = self._replica, self._replica.buckets.get(self._bucket)
         empty = []
@@ -105,7 +105,7 @@ class Purging(Task):
         self._replica.tasks.wake(self, self._replica.now + _STEP_PAUSE)
 
 
-def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, responses: Answers) -> Digests:
+def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, responses: Responses) -> Digests:
     """The rows that all owners have confirmed in their answers to `AskDeleted`."""
     confirmed = [set(responses[each].keys if each in responses else ()) for each in owners]
     return tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])

@@ -71,7 +71,7 @@ class _Fetching(Survey):
                 "be reached: ask another member, or read the key again; nothing was written"
             )
             is_refused = replies is None and not bucket.available
-            owners = 1 + len(self._answers)  # Within the next expression, mypyc 2.5 would release `self` wrongly.
+            owners = 1 + len(self._responses)  # Within the next expression, mypyc 2.5 would release `self` wrongly.
             then(TooFewReplicas(text) if is_refused or owners < min_owners else None)
 
         super().__init__(replica, bucket, key, FETCH_TIMEOUT, proceed)
@@ -88,6 +88,6 @@ class _Fetching(Survey):
         row = replica.data.row(number, self._key)
         # The clock also has the writes of removed tombstones.
         known = joined(replica.knowledge(number, partition).seen, {} if row is None else row.cell.context)
-        whole = {replica.id, *(node for node, reply in self._answers.items() if reply.whole)}
+        whole = {replica.id, *(node for node, reply in self._responses.items() if reply.whole)}
         has_read = at_least(self._read, replica.owners(self._bucket, partition).coordinators)
         return (includes(known, self._needed) and has_read(whole)) or super().is_complete()

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.buckets.background.polls import Answers, find_unhinted, poll
+from ostraka.buckets.background.polls import Responses, find_unhinted, poll
 from ostraka.buckets.causality import Context
 from ostraka.buckets.contexts import common, joined
 from ostraka.buckets.messages import AskClocks, ClocksRead, ReadDone
@@ -60,7 +60,7 @@ def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> 
     owners = {each: replica.owners(replica.buckets[each[0]], each[1]).everyone for each in partitions}
     asked = tuple([each for each in partitions if all(map(replica.is_reachable, owners[each]))])
 
-    def note(responses: Answers) -> None:
+    def note(responses: Responses) -> None:
         replica.asks_clocks = False
         for index, partition_id in enumerate(asked):
             bucket = partition_id[0]

@@ -107,7 +107,7 @@ class QuorumRead(Task):
         if isinstance(message, NewerRing):
             self._ask()
 
-    def add_answer(self, node: NodeId, whole: bool) -> None:
+    def add_response(self, node: NodeId, whole: bool) -> None:
         """Count the answer of an owner. `whole`: it has the partition's data."""
         (self._whole if whole else self._partial).add(node)
         if self.is_complete():
@@ -139,9 +139,9 @@ class QuorumRead(Task):
         owners = self._owners()
         if self._replica.id not in owners.everyone or len(self._whole) < self._min_owners:
             return False
-        if self._waits and self._expects_answers():
+        if self._waits and self._expects_responses():
             return False
-        if self._bucket.available and (self._replica.now >= self._deadline or not self._expects_answers()):
+        if self._bucket.available and (self._replica.now >= self._deadline or not self._expects_responses()):
             return True
         return self._are_enough(owners, self._whole, self._whole | self._partial)
 
@@ -149,7 +149,7 @@ class QuorumRead(Task):
         """True if these owners are a quorum. `whole`: those of them that have the partition's data."""
         return owners.have_data(self._count_before, whole) and owners.are_quorum(self._count, answering)
 
-    def _expects_answers(self) -> bool:
+    def _expects_responses(self) -> bool:
         return any(self._replica.is_reachable(each) for each in self._owners().everyone if not self.has_answered(each))
 
     def _too_few(self, answered: int) -> TooFewReplicas:

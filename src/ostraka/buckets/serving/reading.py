@@ -38,7 +38,7 @@ class _Reading(QuorumRead):
         self._rows: Final[dict[NodeId, Row | None]] = {replica.id: self._row}  # The row of each owner that answered.
 
     def read_own(self) -> None:
-        self.add_answer(self._replica.id, whole=True)
+        self.add_response(self._replica.id, whole=True)
 
     def question(self) -> Read:
         number, key = self._bucket.number, self._request.key
@@ -52,7 +52,7 @@ class _Reading(QuorumRead):
         self._rows[sender] = self._rows[self._replica.id] if message.same else message.row
         if message.row is not None:
             self._row = merged(self._row, message.row)
-        self.add_answer(sender, message.whole)
+        self.add_response(sender, message.whole)
 
     def finish(self) -> None:
         """Answer the client, and repair the owners that lack something."""

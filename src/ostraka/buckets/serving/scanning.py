@@ -68,7 +68,7 @@ class _Scanning(QuorumRead):
             self._rows[last] = merged(self._rows.get(last), row)
         if not ended and last is not None:
             self._ends.append(row_key(self._bucket.number, last))
-        self.add_answer(node, whole)
+        self.add_response(node, whole)
 
     def finish(self) -> None:
         self._replica.when_saved(lambda: self._reply(self._scanned()))

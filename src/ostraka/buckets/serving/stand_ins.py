@@ -13,7 +13,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from ostraka.buckets.background.polls import Answers, poll
+from ostraka.buckets.background.polls import Responses, poll
 from ostraka.buckets.causality import NUMBER_INTERVAL, Dot, Seen
 from ostraka.buckets.contexts import seen
 from ostraka.buckets.messages import KeepHint, ReadDone, ReadHint, Row
@@ -79,7 +79,7 @@ class StandIn:
     def _write_question(self, number: Count, node: NodeId) -> KeepHint:
         return KeepHint(number, self._replica.epoch, self._bucket.number, self._request.key, self._row)
 
-    def _on_rows(self, replies: Answers) -> None:
+    def _on_rows(self, replies: Responses) -> None:
         def proceed(found: OstrakaError | Dot | None) -> None:
             if isinstance(found, OstrakaError):
                 self._reply(found)
@@ -92,7 +92,7 @@ class StandIn:
         else:
             self._serve(replies, has_claim=False)
 
-    def _serve(self, replies: Answers, has_claim: bool) -> None:
+    def _serve(self, replies: Responses, has_claim: bool) -> None:
         """`has_claim`: the other members have just left the request's id to this attempt."""
         replica, bucket, request = self._replica, self._bucket, self._request
         if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.

@@ -44,14 +44,14 @@ class Survey(Task):
         self._then: Final = then
         self._deadline: Final[Instant] = replica.now + timeout
         self._purges: Final = replica.data.knowledge(bucket.number, partition_of(key)).purges
-        self._answers: Final[dict[NodeId, ReadDone]] = {}
+        self._responses: Final[dict[NodeId, ReadDone]] = {}
 
     def is_complete(self) -> bool:
         """True if no further answer is needed."""
         return not self._missing()
 
     def _missing(self) -> list[NodeId]:
-        return [each for each in _others(self._replica, self._bucket, self._key) if each not in self._answers]
+        return [each for each in _others(self._replica, self._bucket, self._key) if each not in self._responses]
 
     def on_due(self) -> None:
         """Ask those that have not answered."""
@@ -70,10 +70,10 @@ class Survey(Task):
         if not isinstance(message, ReadDone):
             return
         if message.row is None or self._replica.data.absorb(self._bucket.number, self._key, message.row, self._purges):
-            self._answers[sender] = message
+            self._responses[sender] = message
         if self.is_complete():
             self._end()
 
     def _end(self) -> None:
         self._replica.tasks.end(self)
-        self._then(list(self._answers.values()) if self.is_complete() else None)
+        self._then(list(self._responses.values()) if self.is_complete() else None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.buckets.requests import Ask, Change
+from ostraka.buckets.requests import Change, ClientRequest
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import Token
 from ostraka.model.requesters import NOT_SENT
@@ -19,7 +19,7 @@ class OpenClientRequests:
         self.tokens: Final[set[Token]] = set()
         self.held: Final[dict[Token, Change]] = {}
 
-    def add(self, event: Ask) -> None:
+    def add(self, event: ClientRequest) -> None:
         self.tokens.add(event.token)
         if isinstance(event.request, Change):
             self.held[event.token] = event.request

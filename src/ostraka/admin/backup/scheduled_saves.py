@@ -64,8 +64,8 @@ class ScheduledSave(ClusterSave):
     def _backup_space_in(self, directory: Path) -> BackupSpace:
         """`directory`: the location, or for S3 a temporary one. All those of one save are on one disk."""
         if self._backup_space is None:
-            room_dir = directory if self._retention else directory.parent
-            self._backup_space = BackupSpace(storage, self._space, self._retention, self._is_restorable)
+            path = directory if self._retention else directory.parent
+            self._backup_space = BackupSpace(path, self._space, self._retention, self._is_restorable)
         return self._backup_space
 
     def _has_space(self, directory: Path, size: int) -> bool:

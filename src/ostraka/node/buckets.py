@@ -21,11 +21,11 @@ from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
 from ostraka.buckets.requests import (
     Announce,
-    Answer,
-    Ask,
     BucketReply,
     BucketRequest,
     BucketStatus,
+    ClientReply,
+    ClientRequest,
     Configure,
     DataLost,
     Session,
@@ -116,7 +116,7 @@ class BucketDriver(Driver):
         self._wall_clock: Final = wall_clock
         self._token: Token = 0
         self._knows_loss = False  # True once the replica knows that the disk is an older copy.
-        self._answers: dict[Token, Answered] = {}
+        self._callbacks: dict[Token, Answered] = {}
         self._requesters: Final[dict[Token, Requester]] = {}
         self._withdrawals: Final = Withdrawals(self._requesters, self.replica.held_tokens)
         self._later_effects: list[Effect] = []  # Effects of the last turn that are still to be carried out.
@@ -142,22 +142,22 @@ class BucketDriver(Driver):
             self._host.clock.call_soon(partial(answered, None, stopped_error(failed)))
         elif self._host.suspension:
             self._host.clock.call_soon(partial(answered, None, NotExecuted(self._host.suspension)))
-        elif len(self._answers) >= MAX_PENDING_REQUESTS:
+        elif len(self._callbacks) >= MAX_PENDING_REQUESTS:
             reason = f"this member coordinates {MAX_PENDING_REQUESTS} requests for buckets already; nothing was done"
             self._host.clock.call_soon(partial(answered, None, Overloaded(f"{reason}; try again later")))
         else:
             self._token += 1
-            self._answers[self._token] = answered
+            self._callbacks[self._token] = answered
             if requester is not None:
                 self._requesters[self._token] = requester
-            self.add_event(Ask(self._token, request, self._wall_clock()))
+            self.add_event(ClientRequest(self._token, request, self._wall_clock()))
 
     def _take_events(self, now: Instant) -> list[Event]:
         """After a pause, a change arrives together with its cancellation. It would undo the client's later ones."""
         arrived: list[Event] = []
         for event in self.inbox:
-            if type(event) is Ask and has_left(self._requesters.get(event.token), now):
-                self._later_effects.append(Answer(event.token, withdrawal_error(event.request)))
+            if type(event) is ClientRequest and has_left(self._requesters.get(event.token), now):
+                self._later_effects.append(ClientReply(event.token, withdrawal_error(event.request)))
             else:
                 arrived.append(event)
         self.inbox = []
@@ -183,7 +183,7 @@ class BucketDriver(Driver):
         began = self._host.clock.now()
         self.replica.peers.set_time(self._wall_clock(), now)
         wanted = self.replica.step(arrived, now)
-        if self._answers:
+        if self._callbacks:
             self._host.apply_costs.share(self._host.clock.now() - began)
         self.deadline = self._withdrawals.next_turn(self.replica.deadline, now)
         for effect in wanted:
@@ -199,8 +199,8 @@ class BucketDriver(Driver):
     def finish_turn(self) -> None:
         rest, self._later_effects = self._later_effects, []
         for effect in rest:
-            if isinstance(effect, Answer):  # Faster than `match`.
-                answered = self._answers.pop(effect.token)
+            if isinstance(effect, ClientReply):  # Faster than `match`.
+                answered = self._callbacks.pop(effect.token)
                 self._requesters.pop(effect.token, None)
                 reply = effect.reply
                 if isinstance(reply, OstrakaError):
@@ -215,7 +215,7 @@ class BucketDriver(Driver):
         self.unsent.clear()
         self._later_effects.clear()
         self._requesters.clear()
-        replies, self._answers = self._answers, {}
+        replies, self._callbacks = self._callbacks, {}
         for token in sorted(replies):
             replies[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
 

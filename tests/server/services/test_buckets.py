@@ -9,7 +9,7 @@ import pytest
 from ostraka import errors
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
-from ostraka.buckets.requests import Announce, Ask, Changed, Found, Session
+from ostraka.buckets.requests import Announce, Changed, ClientRequest, Found, Session
 from ostraka.buckets.sessions import RECEIPTS
 from ostraka.client.connections.outcomes import error_of
 from ostraka.database.commands import ClusterVersion, CreateBucket, InitialMembers, SetSessionKey, encode
@@ -58,13 +58,13 @@ class BucketWorld(World):
     def _take_requests(self, then):
         """Take the requests out of the replica's inbox before its turn. A compiled replica can't be replaced."""
         if (driver := self.node.buckets.driver) is not None:
-            asks = [each for each in driver.inbox if isinstance(each, Ask)]
-            driver.inbox = [each for each in driver.inbox if not isinstance(each, Ask)]
+            asks = [each for each in driver.inbox if isinstance(each, ClientRequest)]
+            driver.inbox = [each for each in driver.inbox if not isinstance(each, ClientRequest)]
             self.asked += [(each.request, partial(self._answer, each.token)) for each in asks]
         then()
 
     def _answer(self, token, reply, error):
-        self.node.buckets.driver._answers.pop(token)(reply, error)
+        self.node.buckets.driver._callbacks.pop(token)(reply, error)
         self.clock.run()
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
 LEARNER: Final = "you"  # The client of the learner's own requests.
-Answer = Callable[[Any, OstrakaError | None], None]
+ReplyCallback = Callable[[Any, OstrakaError | None], None]
 
 
 class Call:
@@ -48,7 +48,7 @@ class Call:
 class Clients:
     """Clients that make only the calls of the lab. Each client is a session. Implements `registers.Workload`."""
 
-    def __init__(self, world: World, dice: object) -> None:
+    def __init__(self, world: World, rng: object) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
         self._calls: Final[list[Call]] = []
@@ -61,7 +61,7 @@ class Clients:
         call = Call(client, key, value, Consistency.LINEARIZABLE, self._position())
         request = Request(commands.encode(commands.Put(key.encode(), value.encode())))
 
-        def decoded(answer: Answer, reply: bytes | None, error: OstrakaError | None) -> None:
+        def decoded(answer: ReplyCallback, reply: bytes | None, error: OstrakaError | None) -> None:
             answer(None if reply is None else commands.decode_reply(reply), error)
 
         self._send(
@@ -74,7 +74,7 @@ class Clients:
         call = Call(client, key, None, level, self._position())
         revision = self._revisions[client] if level is Consistency.SESSION else 0
 
-        def read(group: Group, answer: Answer) -> None:
+        def read(group: Group, answer: ReplyCallback) -> None:
             def ready(error: OstrakaError | None) -> None:
                 answer(group.query(commands.Range(key.encode())) if error is None else None, error)
 
@@ -96,7 +96,7 @@ class Clients:
         self._positions += 1
         return self._positions
 
-    def _send(self, call: Call, node: NodeId, asks: str, send: Callable[[Group, Answer], None]) -> None:
+    def _send(self, call: Call, node: NodeId, asks: str, send: Callable[[Group, ReplyCallback], None]) -> None:
         trace = self._world.trace
         number = trace.called(call.client, node, asks)
 

@@ -33,7 +33,7 @@ from ostraka.node.flushing import Flusher
 from ostraka.node.group_parts.applier import Applier
 from ostraka.node.group_parts.certificates import Certificates
 from ostraka.node.group_parts.group_log import GroupLog
-from ostraka.node.group_parts.open_requests import Answer, OpenRequests, OperationDone
+from ostraka.node.group_parts.open_requests import OpenRequests, OperationDone, ReplyCallback
 from ostraka.node.group_parts.priority import LeaderPriority
 from ostraka.node.host_core import HostCore
 from ostraka.node.reads.waiting import ReadWaiters, Ready
@@ -159,7 +159,7 @@ class Group(Driver):
 
     # Requests of the server.
 
-    def propose(self, request: Request, answer: Answer, requester: Requester | None = None) -> None:
+    def propose(self, request: Request, answer: ReplyCallback, requester: Requester | None = None) -> None:
         """Order and execute a request; `answer` gets the machine's reply, or an error that says if it happened.
 
         The request is dropped if its `requester` leaves before it is sent.

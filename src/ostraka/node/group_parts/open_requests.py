@@ -16,7 +16,7 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.reads.waiting import ReadWaiters
 from ostraka.node.rejections import rejection_error, stopped_error
 
-Answer = Callable[[bytes | None, OstrakaError | None], None]
+ReplyCallback = Callable[[bytes | None, OstrakaError | None], None]
 """Called once, with the reply, or with an error that says whether the request was executed."""
 
 OperationDone = Callable[[OstrakaError | None], None]
@@ -31,11 +31,11 @@ class OpenRequests:
         self._reads: Final = reads
         self._proposals: list[tuple[Token, Request]] = []  # The engine gets them in its next turn.
         self._token: Token = 0
-        self._answers: dict[Token, Answer] = {}
+        self._answers: dict[Token, ReplyCallback] = {}
         self.requesters: Final[dict[Token, Requester]] = {}
         self._operations: dict[Token, OperationDone] = {}
 
-    def add_proposal(self, request: Request, answer: Answer, requester: Requester | None = None) -> None:
+    def add_proposal(self, request: Request, answer: ReplyCallback, requester: Requester | None = None) -> None:
         self._token += 1
         if requester is not None:
             self.requesters[self._token] = requester

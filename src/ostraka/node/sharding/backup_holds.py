@@ -16,7 +16,7 @@ from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Request
 from ostraka.model.timeouts import extra_election_time
 from ostraka.node.group import Group
-from ostraka.node.group_parts.open_requests import Answer
+from ostraka.node.group_parts.open_requests import ReplyCallback
 from ostraka.node.host import Host
 from ostraka.sharding.commands import HoldHistory, PauseCommits, RenewLeases, Timestamp, decode_command
 
@@ -31,11 +31,11 @@ class BackupHolds:
         self._host: Final = host
         self._group: Final = group
         self._pauses: Final[set[int]] = set()
-        self._waiting: list[tuple[bytes, Answer, Requester | None]] = []
+        self._waiting: list[tuple[bytes, ReplyCallback, Requester | None]] = []
         self._holds: dict[int, tuple[Timestamp, Instant]] = {}  # With their deadlines.
         group.notice_observers.append(self._applied)
 
-    def propose(self, payload: bytes, answer: Answer, requester: Requester | None = None) -> None:
+    def propose(self, payload: bytes, answer: ReplyCallback, requester: Requester | None = None) -> None:
         """Propose a command now, or after the pauses."""
         if self._pauses and not _ignores_pauses(payload):
             self._waiting.append((payload, answer, requester))

@@ -39,7 +39,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
-from ostraka.node.group_parts.open_requests import Answer
+from ostraka.node.group_parts.open_requests import ReplyCallback
 from ostraka.node.host import Host
 from ostraka.server.auth.passwords import Passwords
 from ostraka.server.auth.simple_tokens import SimpleTokens
@@ -236,8 +236,8 @@ class AccessControl:
         return _wrap(caller, command)
 
     def repeating(
-        self, call: ServerCall, request: Request, answer: Answer, requester: Requester | None = None
-    ) -> Answer:
+        self, call: ServerCall, request: Request, answer: ReplyCallback, requester: Requester | None = None
+    ) -> ReplyCallback:
         """Repeat a write that was refused because users or roles have changed since its caller was identified.
 
         Such a write was not executed. etcd returns an error for it, also if authentication was enabled meanwhile. A

@@ -24,7 +24,7 @@ from ostraka.model.ids import Duration, Instant
 from ostraka.model.requesters import GONE, NO_DEADLINE, NOT_SENT, RESERVE_DIVISOR
 from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
-from ostraka.node.group_parts.open_requests import Answer
+from ostraka.node.group_parts.open_requests import ReplyCallback
 from ostraka.node.metrics import Histogram
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, note_long_reply
@@ -165,7 +165,7 @@ class Rpc:
         deadline = call.deadline
         return NO_DEADLINE if deadline is None else deadline - (deadline - call.started) // RESERVE_DIVISOR
 
-    def propose(self, request: Request, answer: Answer) -> None:
+    def propose(self, request: Request, answer: ReplyCallback) -> None:
         """Propose the caller's request in the default group."""
         access = self.member.access
         if access.enabled or self.call.client_name:  # Without a user, the call can't be repeated for one.

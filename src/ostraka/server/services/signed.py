@@ -36,7 +36,7 @@ from ostraka.database.txn import has_puts, txn_error
 from ostraka.database.watches.watch import ChangeBatch, Watcher
 from ostraka.model.requests import KEY_BYTES, Request, claim_of
 from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
-from ostraka.node.group_parts.open_requests import Answer
+from ostraka.node.group_parts.open_requests import ReplyCallback
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.kv.deletions import when_counted
@@ -152,9 +152,9 @@ class Signed:
             if self._reservations.by_id and not only_waits:
                 together = Txn((), cast(Any, tuple(batch))) if isinstance(command, CommandBatch) else command
                 yield Wait(partial(self._reservations.when_free, together))
-        waiting: list[Answer] = []
+        waiting: list[ReplyCallback] = []
 
-        def begin(answer: Answer) -> None:
+        def begin(answer: ReplyCallback) -> None:
             waiting.append(answer)
             self._recent.wait(request, answer)
             if not only_waits:

@@ -16,7 +16,7 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import KEY_BYTES, Entry, Request, unpack
 from ostraka.node.clock import Clock
-from ostraka.node.group_parts.open_requests import Answer
+from ostraka.node.group_parts.open_requests import ReplyCallback
 
 MAX_KEPT_BYTES: Final = 32 << 20  # The latest reply may be larger.
 OVERHEAD_BYTES: Final = 400  # Memory for a reply besides its bytes.
@@ -32,15 +32,15 @@ class RecentReplies:
         self._expiries: Final[deque[tuple[Instant, bytes]]] = deque()
         self._size = 0
         self._has_timer = False
-        self._waiting: Final[dict[bytes, list[Answer]]] = {}
+        self._waiting: Final[dict[bytes, list[ReplyCallback]]] = {}
 
     def get(self, request: Request) -> bytes | None:
         return self._replies.get(_id_of(request))
 
-    def wait(self, request: Request, answer: Answer) -> None:
+    def wait(self, request: Request, answer: ReplyCallback) -> None:
         self._waiting.setdefault(_id_of(request), []).append(answer)
 
-    def stop_waiting(self, request: Request, answer: Answer) -> None:
+    def stop_waiting(self, request: Request, answer: ReplyCallback) -> None:
         name = _id_of(request)
         if others := [each for each in self._waiting.pop(name, []) if each is not answer]:
             self._waiting[name] = others

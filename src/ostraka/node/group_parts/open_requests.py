@@ -31,7 +31,7 @@ class OpenRequests:
         self._reads: Final = reads
         self._proposals: list[tuple[Token, Request]] = []  # The engine gets them in its next turn.
         self._token: Token = 0
-        self._answers: dict[Token, ReplyCallback] = {}
+        self._callbacks: dict[Token, ReplyCallback] = {}
         self.requesters: Final[dict[Token, Requester]] = {}
         self._operations: dict[Token, OperationDone] = {}
 
@@ -39,7 +39,7 @@ class OpenRequests:
         self._token += 1
         if requester is not None:
             self.requesters[self._token] = requester
-        self._answers[self._token] = answer
+        self._callbacks[self._token] = answer
         self._proposals.append((self._token, request))
 
     def add_operation(self, done: OperationDone) -> Token:
@@ -85,7 +85,7 @@ class OpenRequests:
                 position += 1
                 costs.current = unit * (1 + efforts.get(position, 0)) if efforts else unit
                 self.requesters.pop(token, None)
-                self._answers.pop(token)(reply, None)
+                self._callbacks.pop(token)(reply, None)
         costs.current = 0
 
     def on_done(self, effect: effects.Done) -> None:
@@ -94,7 +94,7 @@ class OpenRequests:
 
     def on_executed(self, effect: effects.Executed) -> None:
         self.requesters.pop(effect.token, None)
-        self._answers.pop(effect.token)(effect.reply, None)
+        self._callbacks.pop(effect.token)(effect.reply, None)
 
     def on_rejected(self, effect: effects.Rejected) -> None:
         self.refuse(effect.tokens, rejection_error(effect.why))
@@ -111,14 +111,14 @@ class OpenRequests:
             else:
                 self._host.metrics.proposals_failed += 1
                 self.requesters.pop(token, None)
-                self._answers.pop(token)(None, error)
+                self._callbacks.pop(token)(None, error)
 
     def end(self, failure: StorageError) -> None:
         """Answer all requests, since the group has ended."""
         unknown = OutcomeUnknown(f"this node ended before the outcome was known: {failure}")
         self._proposals.clear()  # Their answers are also in `_answers`.
         self.requesters.clear()
-        replies, self._answers = self._answers, {}
+        replies, self._callbacks = self._callbacks, {}
         for token in sorted(replies):
             replies[token](None, unknown)
         operations, self._operations = self._operations, {}

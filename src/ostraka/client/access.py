@@ -7,7 +7,7 @@ from typing import Any
 
 from ostraka.client.blocking import Client
 from ostraka.client.connections.calls import Calls
-from ostraka.client.threads import Answer
+from ostraka.client.threads import Result
 
 
 def calls_of(client: Client) -> Calls:
@@ -15,7 +15,7 @@ def calls_of(client: Client) -> Calls:
     return client._wrapped._calls
 
 
-def wait_for(client: Client, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+def wait_for(client: Client, coroutine: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine in the event loop of a client, and return its result."""
     return client._thread.wait(coroutine)
 

@@ -30,13 +30,13 @@ from ostraka.client.running_work import RunningWork
 from ostraka.client.session import AsyncSession
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import (
-    Answer,
     Arguments,
     AsyncFunction,
     AsyncMethod,
     AsyncTransaction,
     Attempts,
     CommitSessions,
+    Result,
 )
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
@@ -239,12 +239,12 @@ class AsyncClient(AsyncKV):
 
     @overload
     def transactional(
-        self, function: AsyncFunction[Arguments, Answer]
-    ) -> Transactional[AsyncTransaction, Arguments, Coroutine[Any, Any, Answer]]: ...
+        self, function: AsyncFunction[Arguments, Result]
+    ) -> Transactional[AsyncTransaction, Arguments, Coroutine[Any, Any, Result]]: ...
     @overload
     def transactional(
-        self, function: AsyncMethod[Arguments, Answer]
-    ) -> Transactional[AsyncTransaction, Arguments, Coroutine[Any, Any, Answer]]: ...
+        self, function: AsyncMethod[Arguments, Result]
+    ) -> Transactional[AsyncTransaction, Arguments, Coroutine[Any, Any, Result]]: ...
     def transactional(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Run a function in a transaction, which is its first argument. After a Conflict, run it again.
 
@@ -269,7 +269,7 @@ class AsyncClient(AsyncKV):
 
         return run
 
-    async def _transact(self, function: Callable[[AsyncTransaction], Awaitable[Answer]]) -> Answer:
+    async def _transact(self, function: Callable[[AsyncTransaction], Awaitable[Result]]) -> Result:
         """Run a function in a new transaction, and again after each conflict."""
         await to_loop()
         attempts = Attempts(is_retried=True)
@@ -441,4 +441,4 @@ def create_quorum_calls(
 
     key = None if user_key is None else read_node_key(Path(user_key), "--user-key")
     file = read_key_file(Path(cluster_keys))
-    return QuorumCalls(endpoints, timeout, file.members, key, file.cluster_id if file.is_founding else 0)
+    return QuorumCalls(endpoints, timeout, file.members, key, file.cluster_id if file.is_bootstrap_file else 0)

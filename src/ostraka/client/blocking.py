@@ -34,7 +34,7 @@ from ostraka.client.threads import (
     releasing,
 )
 from ostraka.client.transactional import Transactional, TransactionParameter
-from ostraka.client.transactions import Answer, Arguments, AsyncTransaction, Attempts
+from ostraka.client.transactions import Arguments, AsyncTransaction, Attempts, Result
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict, NotExecuted, OstrakaError
 
@@ -114,7 +114,7 @@ class KV(BasicKV[AnyKV]):
     commit = blocking_inline(AsyncKV.commit)
     compact = blocking(AsyncKV.compact)
 
-    def _run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def _run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         if self._wrapped._calls.direct.is_crowded:  # It will need the loop, and a later move would cost a fifth more.
             return self._thread.wait(coroutine)
         return self._thread.run(coroutine)
@@ -169,9 +169,9 @@ class Transaction(BasicKV[AsyncTransaction]):
     require = blocking_inline(AsyncTransaction.require)
 
 
-Function = Callable[Concatenate[Transaction, Arguments], Answer]
+Function = Callable[Concatenate[Transaction, Arguments], Result]
 """A function for `Client.transactional`."""
-Method = Callable[Concatenate[Any, Transaction, Arguments], Answer]
+Method = Callable[Concatenate[Any, Transaction, Arguments], Result]
 
 
 class Watch(BlockingContext[AsyncWatch[Item]]):
@@ -423,9 +423,9 @@ class Client(KV[AsyncClient]):
         return Transaction(self._wrapped.transaction(), self._thread)
 
     @overload
-    def transactional(self, function: Function[Arguments, Answer]) -> Transactional[Transaction, Arguments, Answer]: ...
+    def transactional(self, function: Function[Arguments, Result]) -> Transactional[Transaction, Arguments, Result]: ...
     @overload
-    def transactional(self, function: Method[Arguments, Answer]) -> Transactional[Transaction, Arguments, Answer]: ...
+    def transactional(self, function: Method[Arguments, Result]) -> Transactional[Transaction, Arguments, Result]: ...
     def transactional(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Run a function in a transaction, and again after a Conflict: see `AsyncClient.transactional`."""
         if inspect.iscoroutinefunction(function):

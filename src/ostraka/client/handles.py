@@ -29,7 +29,7 @@ from typing import Any, Final, TypeVar, cast
 from ostraka.client.connections import forks
 from ostraka.errors import OstrakaError
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Answer")
 Exit = TypeVar("Exit", bound=Callable[..., None])
 
 NOT_ENTERED: Final = "it was not acquired yet: use it in `with` or `async with`"
@@ -76,7 +76,7 @@ class Acquisition:
     is_abandoned: bool = False
     guard: object = None  # The result of `guard_block`, until the release begins.
 
-    async def run(self, call: Callable[[], Awaitable[Answer]]) -> Answer:
+    async def run(self, call: Callable[[], Awaitable[Result]]) -> Result:
         """Await a call whose end a cleanup must wait for."""
         self.task = asyncio.current_task()
         try:
@@ -103,7 +103,7 @@ class Holder:
         self.current = self._cleanup = None
         self._abandoned = deque()
 
-    async def acquire(self, acquisition: Acquisition, call: Callable[[], Awaitable[Answer]]) -> Answer:
+    async def acquire(self, acquisition: Acquisition, call: Callable[[], Awaitable[Result]]) -> Result:
         """Await a call that acquires the handle, unless it raises or returns False."""
         await self.clean_up()  # A program may try again at once, with the same object.
         if acquisition.is_abandoned:

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from ostraka.client.connections import forks
 from ostraka.client.handles import to_the_end
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Answer")
 
 _callers: Final[ContextVar[tuple[object, ...]]] = ContextVar("callers", default=())
 """A mark of each piece of work from which this code was called."""
@@ -39,7 +39,7 @@ class RunningWork:
     def _after_fork(self) -> None:
         self._tasks = {}
 
-    async def run(self, work: Coroutine[Any, Any, Answer], is_slow: Callable[[], bool] = bool) -> Answer:
+    async def run(self, work: Coroutine[Any, Any, Result], is_slow: Callable[[], bool] = bool) -> Result:
         """Await work that `stop` cancels. Raises Stopped.
 
         If the caller is cancelled, so is the work. The caller then waits for its end, unless it `is_slow`.

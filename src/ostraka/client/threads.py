@@ -31,41 +31,41 @@ from ostraka.errors import NotExecuted
 from ostraka.transport import clocks
 
 Arguments = ParamSpec("Arguments")
-Answer = TypeVar("Answer")
+Result = TypeVar("Answer")
 Original = TypeVar("Original")
 
 
 def blocking(
-    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
-) -> Callable[Concatenate[Any, Arguments], Answer]:
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Any, Arguments], Result]:
     """Convert a coroutine method to a blocking method of `BlockingWrapper`."""
 
     @wraps(method)
-    def wait(self: BlockingWrapper[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+    def wait(self: BlockingWrapper[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         return self._thread.wait(method(self._wrapped, *args, **kwargs))
 
-    return cast(Callable[Concatenate[Any, Arguments], Answer], wait)
+    return cast(Callable[Concatenate[Any, Arguments], Result], wait)
 
 
 def blocking_inline(
-    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
-) -> Callable[Concatenate[Any, Arguments], Answer]:
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Any, Arguments], Result]:
     """As `blocking`, for a method that follows the rules of `inline`."""
 
     @wraps(method)
-    def run(self: BlockingWrapper[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+    def run(self: BlockingWrapper[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         return self._run(method(self._wrapped, *args, **kwargs))
 
-    return cast(Callable[Concatenate[Any, Arguments], Answer], run)
+    return cast(Callable[Concatenate[Any, Arguments], Result], run)
 
 
 def acquiring(
-    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
-) -> Callable[Concatenate[Any, Arguments], Answer]:
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Any, Arguments], Result]:
     """As `blocking`, for a method that acquires a `BlockingContext`. After an exception, the call holds nothing."""
 
     @wraps(method)
-    def acquire(self: BlockingContext[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+    def acquire(self: BlockingContext[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         acquisition = Acquisition()
         try:
             return self._thread.wait(self._holder.acquire(acquisition, partial(method, self._wrapped, *args, **kwargs)))
@@ -73,7 +73,7 @@ def acquiring(
             self._abandon(acquisition)
             raise
 
-    return cast(Callable[Concatenate[Any, Arguments], Answer], acquire)
+    return cast(Callable[Concatenate[Any, Arguments], Result], acquire)
 
 
 def releasing(
@@ -128,7 +128,7 @@ class LoopThread:
         if threading.current_thread() is not self._thread:
             self._thread.join()
 
-    def wait(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def wait(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine in the loop, and return its result. An interrupt cancels it."""
         if os.getpid() != self.process:
             coroutine.close()
@@ -158,19 +158,19 @@ class LoopThread:
         """False if `wait` would refuse the call."""
         return os.getpid() == self.process and threading.get_ident() != self._thread.ident
 
-    def run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """As `wait`, but the coroutine begins inline. Check `can_serve_caller` before."""
         context = contextvars.copy_context()
         try:
             move = context.run(inline.begin, coroutine)
         except StopIteration as end:
-            answer: Answer = end.value
+            answer: Result = end.value
             return answer
         except StopAsyncIteration:
             raise StopIteration from None
         return self._finish(_Job(coroutine, context, move.if_closed))
 
-    def _finish(self, job: _Job[Answer]) -> Answer:
+    def _finish(self, job: _Job[Result]) -> Result:
         try:
             self._jobs.append(job)
             try:
@@ -188,7 +188,7 @@ class LoopThread:
             self.loop.call_soon_threadsafe(job.cancel)
             raise
         if job.error is None:
-            return cast(Answer, job.answer)
+            return cast(Result, job.answer)
         try:
             raise job.error
         except StopAsyncIteration:
@@ -257,13 +257,13 @@ def _selector() -> selectors.BaseSelector:
     return StoppedByFork() if uses_greenlets() else selectors.DefaultSelector()
 
 
-class _Job(Generic[Answer]):
+class _Job(Generic[Result]):
     """A coroutine and its result. It takes half as much time as `asyncio.run_coroutine_threadsafe`."""
 
     __slots__ = ("answer", "context", "coroutine", "done", "error", "if_closed", "task")
 
     def __init__(
-        self, coroutine: Coroutine[Any, Any, Answer], context: contextvars.Context, if_closed: Exception | None = None
+        self, coroutine: Coroutine[Any, Any, Result], context: contextvars.Context, if_closed: Exception | None = None
     ) -> None:
         """`context`: a copy of the caller's. `if_closed`: see `inline.Move`."""
         context.run(inline.end)
@@ -341,7 +341,7 @@ class ThreadShare:
     def _after_fork(self) -> None:
         self._is_inherited = self.leave.alive  # A child that makes no call needs no thread.
 
-    def wait(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def wait(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """See `LoopThread.wait`."""
         forks.reset_if_forked()
         if self._is_inherited:
@@ -350,7 +350,7 @@ class ThreadShare:
                     self._join()
         return self.thread.wait(coroutine)
 
-    def run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """See `LoopThread.run`."""
         return self.thread.run(coroutine) if self.thread.can_serve_caller() else self.wait(coroutine)
 
@@ -368,13 +368,13 @@ class ExclusiveShare(ThreadShare):
         self._is_busy = False
         self._is_contended = False
 
-    def wait(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def wait(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         return self._call(self.thread.wait, coroutine)
 
-    def run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         return self._call(self.thread.run, coroutine)
 
-    def _call(self, execute: Callable[[Any], Answer], coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def _call(self, execute: Callable[[Any], Result], coroutine: Coroutine[Any, Any, Result]) -> Result:
         if self.thread.can_serve_caller():
             if self._is_busy:
                 self._is_contended = True
@@ -398,7 +398,7 @@ class BlockingWrapper(Generic[Original]):
         self._wrapped: Final = wrapped
         self._thread: Final = thread
 
-    def _run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    def _run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Execute a call that may begin inline."""
         return self._thread.run(coroutine)
 

@@ -14,19 +14,19 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.transactions import AsyncTransaction
 
 Arguments = ParamSpec("Arguments")
-Answer = TypeVar("Answer", covariant=True)
+Result = TypeVar("Answer", covariant=True)
 AnyTransaction = TypeVar("AnyTransaction", contravariant=True)
 
 
-class Transactional(Protocol[AnyTransaction, Arguments, Answer]):
+class Transactional(Protocol[AnyTransaction, Arguments, Result]):
     """The type of a decorated function or method: its transaction is optional."""
 
     __name__: str
 
     @overload
-    def __call__(self, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer: ...
+    def __call__(self, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result: ...
     @overload
-    def __call__(self, transaction: AnyTransaction, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer: ...
+    def __call__(self, transaction: AnyTransaction, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result: ...
 
 
 class TransactionParameter:

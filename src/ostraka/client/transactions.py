@@ -71,7 +71,7 @@ MAX_CONCURRENT_READS: Final = 1000
 """Maximum number of concurrent requests for one query whose range contains keys that the transaction has written."""
 
 Arguments = ParamSpec("Arguments")
-Answer = TypeVar("Answer")
+Result = TypeVar("Answer")
 
 _SORT_FIELDS: Final[dict[int, str]] = {
     SortBy.KEY: "key",
@@ -692,9 +692,9 @@ def _refuse_levels(level: Level) -> None:
         raise ValueError("all reads of a transaction see one snapshot: omit consistency and max_staleness")
 
 
-AsyncFunction = Callable[Concatenate[AsyncTransaction, Arguments], Coroutine[Any, Any, Answer]]
+AsyncFunction = Callable[Concatenate[AsyncTransaction, Arguments], Coroutine[Any, Any, Result]]
 """A function for `AsyncClient.transactional`."""
-AsyncMethod = Callable[Concatenate[Any, AsyncTransaction, Arguments], Coroutine[Any, Any, Answer]]
+AsyncMethod = Callable[Concatenate[Any, AsyncTransaction, Arguments], Coroutine[Any, Any, Result]]
 
 
 def with_own_writes(

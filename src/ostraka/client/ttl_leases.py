@@ -23,7 +23,7 @@ MAX_EXTRA_PERCENT: Final = 2  # The part of its TTL for which a key may live lon
 MAX_REMEMBERED_KEYS = 10_000  # Keys that one client remembers. It forgets the least recently put ones.
 MAX_REMEMBERED_LEASES: Final = 32  # Leases that are remembered for one key. TTLs with a random part need several.
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Answer")
 
 
 class _KeyLeases:
@@ -64,9 +64,9 @@ def _leases_of(calls: Calls, keys: list[bytes]) -> _KeyLeases:
 async def write_with_ttls(
     calls: Calls,
     keys_by_ttl: Mapping[int, list[bytes]],
-    write: Callable[[Mapping[int, int]], Awaitable[Answer]],
+    write: Callable[[Mapping[int, int]], Awaitable[Result]],
     timeout: Seconds | None = None,
-) -> Answer:
+) -> Result:
     """Call `write` with a lease for each TTL."""
     if not keys_by_ttl:
         return await write({})

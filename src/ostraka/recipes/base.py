@@ -30,7 +30,7 @@ MAX_DELAY: Final = 3_000_000_000  # Maximum seconds of a delay. So times keep th
 MAX_FAILURE_BYTES: Final = 1000  # Maximum length of a stored error. JSON's escapes may double it.
 MAX_TRACEBACK_BYTES: Final = 4000
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Answer")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 log = logging.getLogger("ostraka.recipes")
@@ -102,7 +102,7 @@ def is_async(act: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(act) or inspect.iscoroutinefunction(inspect.unwrap(act))
 
 
-async def await_user(work: Awaitable[Answer]) -> Answer:
+async def await_user(work: Awaitable[Result]) -> Result:
     """Await a user's function. If it has awaited a cancelled task, that is its failure, and not the end of ours."""
     try:
         return await work
@@ -112,7 +112,7 @@ async def await_user(work: Awaitable[Answer]) -> Answer:
         raise RuntimeError("the function has awaited a cancelled task or future") from error
 
 
-async def once_more_if_cancelled(save: Callable[[], Awaitable[Answer]]) -> Answer:
+async def once_more_if_cancelled(save: Callable[[], Awaitable[Result]]) -> Result:
     """Await the end of some work, which is safe to repeat. A stop must not make others repeat or wait for that work."""
     try:
         return await save()
@@ -140,7 +140,7 @@ def ended_by_close(calls: Calls) -> Iterator[None]:
             raise
 
 
-async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]) -> Answer | None:
+async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Result]]) -> Result | None:
     """Repeat an attempt after each error that may pass, without a time limit. None: the client was closed."""
     with ended_by_close(calls):
         while not calls.endpoints.closed:

@@ -10,7 +10,7 @@ from ostraka.client import AsyncClient, AsyncTransaction, Client, Transaction
 from ostraka.client.threads import BlockingWrapper, ThreadShare
 
 Arguments = ParamSpec("Arguments")
-Answer = TypeVar("Answer", covariant=True)
+Result = TypeVar("Answer", covariant=True)
 
 
 def async_client(client: AsyncClient | Client, recipe: object) -> AsyncClient:
@@ -49,8 +49,8 @@ def _share_for(wrapper: BlockingWrapper[Any], kwargs: dict[str, Any]) -> ThreadS
 
 
 def blocking_in_transaction(
-    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
-) -> Callable[Concatenate[Any, Arguments], Answer]:
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Any, Arguments], Result]:
     """As `threads.blocking`, but the method begins inline if it is given a blocking `transaction`."""
 
     @wraps(method)
@@ -59,21 +59,21 @@ def blocking_in_transaction(
         execute = share.wait if share is self._thread else share.run
         return execute(method(self._wrapped, *args, **kwargs))
 
-    return cast(Callable[Concatenate[Any, Arguments], Answer], run)
+    return cast(Callable[Concatenate[Any, Arguments], Result], run)
 
 
-class _ForBoth(Protocol[Arguments, Answer]):
+class _ForBoth(Protocol[Arguments, Result]):
     @overload
     def __call__(
         self, client: AsyncClient, *args: Arguments.args, **kwargs: Arguments.kwargs
-    ) -> Coroutine[Any, Any, Answer]: ...
+    ) -> Coroutine[Any, Any, Result]: ...
     @overload
-    def __call__(self, client: Client, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer: ...
+    def __call__(self, client: Client, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result: ...
 
 
 def for_both_clients(
-    method: Callable[Concatenate[Any, AsyncClient | Client, Arguments], Coroutine[Any, Any, Answer]],
-) -> _ForBoth[Arguments, Answer]:
+    method: Callable[Concatenate[Any, AsyncClient | Client, Arguments], Coroutine[Any, Any, Result]],
+) -> _ForBoth[Arguments, Result]:
     """Let a coroutine method block if its first argument is a client for threads."""
 
     @wraps(method)

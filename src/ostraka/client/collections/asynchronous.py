@@ -25,7 +25,7 @@ from ostraka.client.collections.slips import advice_on_bound, advice_on_names, c
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import UNCOMMITTED, Answer, AsyncTransaction
+from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction, Result
 from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
@@ -396,12 +396,12 @@ class AsyncCollection(Generic[Row]):
         return spellings(fields, key, len(fields))
 
     async def _change(
-        self, change: Callable[[AsyncTransaction], Awaitable[Answer]], rows: Sequence[tuple[bytes, bytes | None]]
-    ) -> Answer:
+        self, change: Callable[[AsyncTransaction], Awaitable[Result]], rows: Sequence[tuple[bytes, bytes | None]]
+    ) -> Result:
         """Run a change of rows in a transaction. `rows`: their keys, each with its new JSON or None."""
         adds = any(data is not None for _, data in rows)
 
-        async def run(t: AsyncTransaction) -> Answer:
+        async def run(t: AsyncTransaction) -> Result:
             async with t._exclusive:
                 await self._indexes.load_for_write(t, rows)
                 for index in self._indexes.declared:

@@ -21,14 +21,14 @@ from ostraka.client.collections.asynchronous import (
 )
 from ostraka.client.collections.row_types import Row
 from ostraka.client.signals import may_run_handler
-from ostraka.client.threads import Answer, BlockingContext, BlockingWrapper, ThreadShare, blocking
+from ostraka.client.threads import BlockingContext, BlockingWrapper, Result, ThreadShare, blocking
 from ostraka.errors import NotExecuted
 
 if TYPE_CHECKING:
     from ostraka.client.blocking import Transaction
 
 
-def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Result]) -> Result:
     """Read or insert rows, inline if nothing else in this thread can interfere.
 
     Validators and conversions catch errors, so they would hide one of a signal's handler. A running loop would adopt

@@ -150,7 +150,7 @@ class Links:
             if self._host.peers_may_lie and not self._may_use(sender, said):
                 self._host.metrics.messages_discarded += 1
                 return
-            if isinstance(said, (wire.Calls, wire.Answers)):
+            if isinstance(said, (wire.Calls, wire.Replies)):
                 if not self._host.suspension:
                     self.calls.received(sender, said)
                 return

@@ -24,7 +24,7 @@ class Spread(InspectedCluster):
         self.frames.observe = self._observe
 
     def _observe(self, sender, to, frame):
-        if isinstance(frame, wire.Calls | wire.Answers):
+        if isinstance(frame, wire.Calls | wire.Replies):
             self.calls.append((sender, to, frame))
 
     def pause(self, milliseconds):

@@ -184,7 +184,7 @@ def test_gets_go_to_a_replica_in_the_same_zone_unless_it_has_just_failed(cluster
 
 
 def test_a_proposal_whose_connection_breaks_has_an_unknown_outcome(cluster):
-    cluster.frames.hold = lambda sender, to, frame: isinstance(frame, wire.Answers)
+    cluster.frames.hold = lambda sender, to, frame: isinstance(frame, wire.Replies)
     proposed = cluster.launch(5, step(LOCK))
     cluster.pause(20)
     cluster.disconnect(5)

@@ -91,9 +91,9 @@ class PeerCalls:
         if peer in self._callees and not self._host.stopped:
             self._callees[peer].end_session()
 
-    def received(self, sender: NodeId, frame: wire.Calls | wire.Answers) -> None:
+    def received(self, sender: NodeId, frame: wire.Calls | wire.Replies) -> None:
         """Raises `msgspec.DecodeError` for an invalid call or answer."""
-        if isinstance(frame, wire.Answers):
+        if isinstance(frame, wire.Replies):
             if sender in self._callees:
                 self._callees[sender].received(frame)
             return
@@ -158,7 +158,7 @@ class Callee:
             self._alarm.start()
         return call
 
-    def received(self, frame: wire.Answers) -> None:
+    def received(self, frame: wire.Replies) -> None:
         if frame.session != self._session:
             return
         if self._nonce and frame.nonce != self._nonce:  # The callee has restarted.
@@ -287,4 +287,4 @@ class _Caller:
             self.send(results)
 
     def send(self, answers: list[tuple[int, bytes]]) -> None:
-        self._host.network.send(self._node, wire.encode(wire.Answers(self.session, self.nonce, self._sent, answers)))
+        self._host.network.send(self._node, wire.encode(wire.Replies(self.session, self.nonce, self._sent, answers)))

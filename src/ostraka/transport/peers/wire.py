@@ -277,7 +277,7 @@ class Calls(Frame, frozen=True, gc=False, tag=20):
     calls: list[tuple[int, GroupId, bytes]]  # The number, group and request of each call.
 
 
-class Answers(Frame, frozen=True, gc=False, tag=21):
+class Replies(Frame, frozen=True, gc=False, tag=21):
     """Answers to the receiver's calls."""
 
     session: int
@@ -348,7 +348,7 @@ AnyFrame = (
     ConsensusMessage
     | AuthVersion
     | Calls
-    | Answers
+    | Replies
     | ReplicaMessage
     | Usage
     | ChunkRequest

@@ -86,7 +86,7 @@ class Cluster:
                 self.series = replace(begun, newest=name)
         return name
 
-    def rivals(self):
+    def foreign_backups(self):
         return foreign_backups(self.series, self.saver.origin.cluster, survey(Directory(self.saver.place)))
 
 

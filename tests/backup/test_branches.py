@@ -42,9 +42,9 @@ def test_staging_deletes_nothing_of_production(saver, production, start):
     staging = {"empty": Cluster(saver), "restored": Cluster.restored(saver), "copied": production.copy(False)}[start]
     staging.save(3, 4, 5, 6, member="b")
     assert saver.hours("*") == sorted([1, 2, 5, 6] * 3)
-    assert production.rivals().hide_own == (start != "empty")
+    assert production.foreign_backups().hide_own == (start != "empty")
     production.save(7, 8)
-    assert saver.hours() == [5, 6, 7, 8] and production.rivals().branches == [staging.series.id]
+    assert saver.hours() == [5, 6, 7, 8] and production.foreign_backups().branches == [staging.series.id]
     assert_needs_choice(saver)
     assert [chosen(saver, series=each.series.id) for each in (staging, production)] == [6, 8]
 
@@ -53,7 +53,7 @@ def test_copies_of_volumes_keep_their_common_past_until_one_is_retired(saver, pr
     twin = production.copy(True)
     saver.keep = 1
     twin.save(3, 4, is_settled=False)
-    assert saver.hours() == [1, 2, 4] and production.rivals().hide_own
+    assert saver.hours() == [1, 2, 4] and production.foreign_backups().hide_own
     saver.meanwhile.append(lambda: twin.save(6))  # The first backup of production may take long.
     production.save(5, 7)
     twin.save(8)
@@ -90,7 +90,7 @@ def test_restores_of_the_newest_backup_are_one_branch_and_keep_their_parents(sav
     for hour in range(5, 15):
         last.restart()
         last.save(hour)
-    assert saver.hours() == [1, 2, 4, 13, 14] and len(last.series.writers) == 5 and not last.rivals().manifests
+    assert saver.hours() == [1, 2, 4, 13, 14] and len(last.series.writers) == 5 and not last.foreign_backups().manifests
     assert (chosen(saver), chosen(saver, before=MIDNIGHT + timedelta(hours=1.5))) == (14, 1)
 
 
@@ -141,7 +141,7 @@ def test_members_with_separate_directories_keep_one_series(saver, production, tm
     restored = Cluster.restored(saver)
     saver.place = first
     restored.save(6)
-    assert chosen(saver) == 6 and restored.rivals().branches == []
+    assert chosen(saver) == 6 and restored.foreign_backups().branches == []
 
 
 def test_only_the_first_series_deletes_the_backups_from_before_the_upgrade(saver):
@@ -174,11 +174,11 @@ def test_the_members_of_pbft_are_one_branch_unlike_their_copies(saver):
     first, second = Cluster(saver, is_private=True), Cluster(saver, is_private=True)
     first.save(1, 2, 3)
     second.save(4, member="b")
-    assert chosen(saver) == 4 and first.rivals() == ({}, [], False)
+    assert chosen(saver) == 4 and first.foreign_backups() == ({}, [], False)
     first.copy(False).save(5, 6, 7)
-    assert first.rivals().hide_own
+    assert first.foreign_backups().hide_own
     first.save(8)
-    assert saver.hours() == [3, 4, 6, 7, 8] and first.rivals().branches
+    assert saver.hours() == [3, 4, 6, 7, 8] and first.foreign_backups().branches
     assert_needs_choice(saver)
 
 

@@ -83,7 +83,7 @@ class World:
             assert cluster in self.owners[name], f"{name} is another cluster's"
             newer = [each for each in after & self.past[cluster] if name in self.past[each]]
             assert len(newer) >= self.saver.keep, f"{name} was not replaced"
-        assert set(cluster.rivals().manifests) == after - self.past[cluster]
+        assert set(cluster.foreign_backups().manifests) == after - self.past[cluster]
         self.check_choice(after)
 
     def check_retention(self, cluster):

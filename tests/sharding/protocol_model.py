@@ -624,7 +624,7 @@ SKEW = (Txn("rw", ("a", "b"), "a"), Txn("rw", ("a", "b"), "b"), Txn("ro", ("a", 
 BLIND = (Txn("rw", (), "ab"), Txn("rw", ("b",), "ab"), Txn("stale", ("a", "b")))
 MIXED = (Txn("rw", ("b",), "ab"), Txn("direct", ("b",), "b"), Txn("ro", ("a", "b")))
 BATCH = (Txn("rw", ("b",), "ac", batched=True), Txn("rw", (), "b", batched=True), Txn("stale", ("a", "bc")))
-BASELINE_ENDPOINTS = (
+CONTENDERS = (
     Txn("rw", ("b",), "c", batched=True),
     Txn("rw", ("c",), "b", batched=True),
     Txn("direct", ("b",), "b"),
@@ -639,7 +639,7 @@ STACKED = (
 LEASE = (Txn("rw", (), "b", leased=True), Txn("rw", (), "b"), Txn("rw", ends=True), Txn("rw", ("b",), "b", ends=True))
 WORLDS = {
     "batch": World(BATCH, moves=True),
-    "rivals": World(BASELINE_ENDPOINTS, cleans=True),
+    "rivals": World(CONTENDERS, cleans=True),
     "stacked": World(STACKED),
     "swept": World(CLEANED, cleans=True, gaps=True),
     "ticked": World(MIXED, moves=True, gaps=True),

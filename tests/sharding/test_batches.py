@@ -303,14 +303,14 @@ def test_a_write_outlasts_a_slow_group_in_its_batch(keyspace):
 
 
 def test_writers_of_a_key_that_another_node_has_share_one_turn(keyspace):
-    execute, rival, started = keyspace.coordinator.execute, TxnId(1, 9, 9, 1), []
-    keyspace.run(propose(RIGHT, prepare(rival, writes="z")))
+    execute, contender, started = keyspace.coordinator.execute, TxnId(1, 9, 9, 1), []
+    keyspace.run(propose(RIGHT, prepare(contender, writes="z")))
     for _ in range(5):
         started.append(keyspace.start(execute(Put(b"z"))))
         for _ in range(5):
             keyspace.turn(MILLISECOND)
     assert keyspace.kinds() == [Prepare, LockBatch, Enqueue]
-    keyspace.run(propose(RIGHT, Resolve(((rival, 0),))))
+    keyspace.run(propose(RIGHT, Resolve(((contender, 0),))))
     assert sorted(each.revision for each in keyspace.finish(*started)) == [2, 3, 4, 5, 6]
     assert keyspace.kinds().count(LockBatch) == 2
     began = keyspace.clock.time

@@ -124,8 +124,8 @@ def test_consents_to_users_and_alarms_are_listed_and_withdrawn_too(four):
 
 
 def test_a_change_ends_the_changes_that_it_makes_impossible_and_the_consents_of_its_old_member(four):
-    rival, third = replace(SWAP, key=key_of(8)), replace(SWAP, key=key_of(9))
-    for voter, change in (1, SWAP), (2, SWAP), (1, rival), (3, rival), (2, third), (4, ADD):
+    contender, third = replace(SWAP, key=key_of(8)), replace(SWAP, key=key_of(9))
+    for voter, change in (1, SWAP), (2, SWAP), (1, contender), (3, contender), (2, third), (4, ADD):
         four.do(voter, change)
     four.make(SWAP)
     assert four.listed() == [] and not four.addresses()

@@ -56,7 +56,7 @@ class Replies:
         loop, endpoints, members = self._calls.loop, self._calls.endpoints, self._members
         first = [each for each in self._first if each.connected]
         asks_all = len(first) <= members.voters.faulty
-        replies = Answers(self._calls, members, request, deadline)
+        replies = ReplyCollector(self._calls, members, request, deadline)
         asked: dict[Endpoint, asyncio.Task[None]] = {}
         began, is_broadcast = loop.time(), asks_all
         until = began + min(self._timeout, max(FIRST_MEMBERS_TIMEOUT, (deadline - began) / 2))
@@ -101,7 +101,7 @@ class Replies:
             self._first = sorted(signers, key=lambda each: each in self._slow[:1])
 
 
-class Answers:
+class ReplyCollector:
     """The answers of single members to one request."""
 
     def __init__(self, calls: Calls, members: TrustedMembers, request: Request, deadline: float) -> None:

@@ -15,7 +15,7 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.client.bft.batches import Batches
-from ostraka.client.bft.replies import RETRY_PAUSE, Answers, Replies
+from ostraka.client.bft.replies import RETRY_PAUSE, Replies, ReplyCollector
 from ostraka.client.bft.trusted_members import TrustedMembers
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.login import NO_USER
@@ -189,7 +189,7 @@ class SignedSession:
         loop, key = self._calls.loop, _random_key()
         while True:
             request = self._signed(Request(encode(RegisterSession(secrets.randbits(63)))), key)
-            replies = Answers(self._calls, self._members, request, loop.time() + REGISTER_TIMEOUT)
+            replies = ReplyCollector(self._calls, self._members, request, loop.time() + REGISTER_TIMEOUT)
             await replies.ask(await self._calls.endpoints.next(loop, deadline))
             for reply in replies.replies:
                 with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):

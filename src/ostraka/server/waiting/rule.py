@@ -112,15 +112,15 @@ class Peer(Enum):
 class Plan(NamedTuple):
     """A cluster that may be founded."""
 
-    founders: list[Notice]
+    initial_members: list[Notice]
     by_consent: bool  # True if it must stay closed for the operator's command.
 
 
-Answers = Mapping[str, Notice | Peer]
+Responses = Mapping[str, Notice | Peer]
 """The last answers, by peer URL."""
 
 
-def expected_members(own: Notice, responses: Answers) -> dict[str, Notice | Peer]:
+def expected_members(own: Notice, responses: Responses) -> dict[str, Notice | Peer]:
     """The members that must answer before this one founds a cluster, itself included, with their answers.
 
     Its own list is not enough. Suppose that a cluster has grown from a, b and c to five members, and these three lose
@@ -157,7 +157,7 @@ def _named_urls(own: Notice, notices: list[Notice]) -> list[str]:
     return [by_address[address] for address in sorted(by_address)]
 
 
-def decide(own: Notice, responses: Answers, has_begun: bool = False) -> Plan | Finding:
+def decide(own: Notice, responses: Responses, has_begun: bool = False) -> Plan | Finding:
     """The cluster to found, or the reason to wait. `has_begun`: another member has founded it already."""
     expected = expected_members(own, responses)
     empty = [*{each.peer_urls: each for each in expected.values() if isinstance(each, Notice)}.values()]

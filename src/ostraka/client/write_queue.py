@@ -41,12 +41,12 @@ class WriteQueue:
         self._waiting: deque[_Turn] = deque()  # Some may be cancelled or expired.
         self._suspended = 0  # The number of writes in `acquire`. Some may have got their turn, and not yet continued.
         self._pauses = 0
-        self._last_answer = float("-inf")
+        self._last_response = float("-inf")
         self._longest_timeout = 0.0  # Among the writes since the queue was last idle.
 
     def deadline(self, arrived: float, timeout: float, is_firm: bool) -> float:
         """The present deadline of a write that has not been sent."""
-        return (arrived if is_firm else max(arrived, self._last_answer)) + timeout
+        return (arrived if is_firm else max(arrived, self._last_response)) + timeout
 
     async def acquire(self, arrived: float, timeout: float, is_firm: bool = False) -> None:
         """Wait for a turn. Raises TimeoutError."""
@@ -83,7 +83,7 @@ class WriteQueue:
     def release(self, was_answered: bool) -> None:
         """End a write's turn, and pass it to the write that has waited longest."""
         if was_answered:
-            self._last_answer = loop_time()
+            self._last_response = loop_time()
         self._free += 1
         if self._waiting:
             self._give_turns()

@@ -51,7 +51,7 @@ class Channel(asyncio.Protocol):
         self.http2: Final = ClientConnection(authority, self._has_output, now(), "https" if secure else "http")
         self.last_received = loop.time()  # The time of the last bytes.
         self._silent_since = loop.time()  # The same, or the time of the first call after a period without calls.
-        self._awaits_answer = False  # True from a call or a ping until the next bytes.
+        self._awaits_response = False  # True from a call or a ping until the next bytes.
         self._probe: asyncio.Future[None] | None = None
         self._probe_call: ClientCall | None = None
         self._ping_sent: float | None = None  # The time of a ping that is not answered yet.
@@ -163,7 +163,7 @@ class Channel(asyncio.Protocol):
     async def close(self, reason: str) -> None:
         """End all calls and the connection. This takes at most `CLOSE_TIMEOUT`, even if the server does not read."""
         transport = self._transport
-        if transport is not None and self._awaits_answer:
+        if transport is not None and self._awaits_response:
             discard_unsent_at_close(transport.get_extra_info("socket"))
         self.http2.close(reason=reason)
         self._flush()
@@ -188,7 +188,7 @@ class Channel(asyncio.Protocol):
             self._transport.abort()
             return
         self.last_received = self._silent_since = self._loop.time()
-        self._ping_sent, self._awaits_answer = None, False
+        self._ping_sent, self._awaits_response = None, False
         self._count_received(len(data))
         self.http2.feed(data, now())
         if not self.ready.done() and not self.http2.closed:
@@ -238,7 +238,7 @@ class Channel(asyncio.Protocol):
 
     def _start_timers(self) -> None:
         """Start the timers for a new call: for its deadline, and for pings."""
-        self._awaits_answer = True
+        self._awaits_response = True
         if self._ping_timer is None:
             self._silent_since = self._loop.time()
             self._ping_timer = self._loop.call_later(PING_AFTER, self._ping_if_silent)
@@ -267,7 +267,7 @@ class Channel(asyncio.Protocol):
     def _ping_if_silent(self) -> None:
         """Ping the server if it sends nothing although it was called. End the connection if it does not answer."""
         self._ping_timer = None
-        if not (self.http2.streams or self._awaits_answer) or self.http2.closed:
+        if not (self.http2.streams or self._awaits_response) or self.http2.closed:
             return
         moment = self._loop.time()
         if self._ping_sent is not None and moment - self._ping_sent >= PING_TIMEOUT:
@@ -277,7 +277,7 @@ class Channel(asyncio.Protocol):
                 self._transport.abort()
             return
         if self._ping_sent is None and moment - self._silent_since >= PING_AFTER:
-            self._ping_sent, self._awaits_answer = moment, True
+            self._ping_sent, self._awaits_response = moment, True
             self.http2.ping(_on_pong)
         next_check = self._ping_sent + PING_TIMEOUT if self._ping_sent is not None else self._silent_since + PING_AFTER
         self._ping_timer = self._loop.call_later(max(next_check - moment, 0.01), self._ping_if_silent)

@@ -294,7 +294,7 @@ class OutlierDetector:
             return
         round_trips[endpoint] = loop.time() - began
         outcome = await self._list_members(channel, linearizable=True)
-        if _is_answer(outcome):
+        if _is_response(outcome):
             # A node that runs only part of the time is fast now and then, so a sick one must lose against a healthy
             # one. But it must beat a silent one. Otherwise that race would have no winner, and calls would stay at a
             # dead server, only because the other one has had a pause some minutes ago.
@@ -303,7 +303,7 @@ class OutlierDetector:
     async def _serves(self, channel: Channel) -> bool:
         """True if the server answers a linearizable read, and is not sick."""
         outcome = await self._list_members(channel, linearizable=True)
-        return _is_answer(outcome) and DEGRADED not in outcome.trailers
+        return _is_response(outcome) and DEGRADED not in outcome.trailers
 
     async def _list_members(self, channel: Channel, linearizable: bool) -> Outcome:
         request = etcd.MemberListRequest(linearizable=linearizable).SerializeToString()
@@ -320,7 +320,7 @@ class OutlierDetector:
                 stream.give_up(Status.UNAVAILABLE, _SILENT)
 
 
-def _is_answer(outcome: Outcome) -> bool:
+def _is_response(outcome: Outcome) -> bool:
     """True for a reply, and for a refusal that any endpoint would send, such as that of an old token."""
     return outcome.status == Status.OK or not is_retryable(error_of("", outcome, writes=False))
 

@@ -336,7 +336,7 @@ class GroupRoute:
         # A replica without a leader must refuse in time. Otherwise the outcome is unknown, and the work repeats it.
         wait = step.wait if step.requester is None else min(time_left, timeout // 2)
         request = encode(RemoteStep(step.action, self.seen, self._digest, body, query, wait))
-        answered = partial(self._on_answer, step, node, self._snapshot.ranges)
+        answered = partial(self._on_response, step, node, self._snapshot.ranges)
         step.seen = self.seen
         step.call = host.links.calls.to(node).call(self._group, request, timeout, answered, step.requester)
 
@@ -369,7 +369,7 @@ class GroupRoute:
                     best, best_rank = node, rank
         return best
 
-    def _on_answer(self, step: _OpenStep, node: NodeId, ranges: tuple[OwnedRange, ...], answer: bytes | None) -> None:
+    def _on_response(self, step: _OpenStep, node: NodeId, ranges: tuple[OwnedRange, ...], answer: bytes | None) -> None:
         """`ranges`: the range map whose digest the call has named."""
         if step.action is Action.PROPOSE and step.call is not None and answer != NO_REPLICA:
             # A timeout counts, too, and so doubles the next one. Otherwise no answer of a slow group would be in time.

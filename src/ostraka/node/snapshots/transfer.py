@@ -158,7 +158,7 @@ class SnapshotPull:
         while True:
             self._ask(everybody=not self._answers and (attempts > 0 or self._refused))
             attempts, asked_at, taken, more = attempts + 1, host.clock.now(), 0, True
-            while more and (response := (yield from self._next_answer())) is not None:
+            while more and (response := (yield from self._next_response())) is not None:
                 if isinstance(response, wire.NoChunk):
                     return
                 attempts, taken = 0, taken + 1
@@ -200,7 +200,7 @@ class SnapshotPull:
         for source in self._sources if everybody else self._sources[:1]:
             self._host.network.send(source, wire.encode(request), Channel.BULK)
 
-    def _next_answer(self) -> Waits[wire.Chunk | wire.NoChunk | None]:
+    def _next_response(self) -> Waits[wire.Chunk | wire.NoChunk | None]:
         """The answer that continues the table. None: it is missing or damaged.
 
         Wait longer if bytes arrive: they belong to the piece, or to those of other groups before it.
@@ -209,13 +209,13 @@ class SnapshotPull:
         deadline, has_progress = clock.now() + MAX_CHUNK_TIME, True
         while self._after not in self._arrived and has_progress and clock.now() < deadline:
             before = self._received_bytes()
-            yield Wait(self._await_answer)
+            yield Wait(self._await_response)
             has_progress = self._received_bytes() > before + SMALL_MESSAGE_BYTES
         response = self._arrived.pop(self._after, None)
         is_damaged = isinstance(response, wire.Chunk) and google_crc32c.value(response.pairs) != response.checksum
         return None if is_damaged else response
 
-    def _await_answer(self, wake: Callable[[], None]) -> None:
+    def _await_response(self, wake: Callable[[], None]) -> None:
         host, self._wake = self._host, wake
         host.clock.call_at(host.clock.now() + CHUNK_TIMEOUT * max(1, host.largest_row // CHUNK_TIMEOUT_BYTES), wake)
 

@@ -126,10 +126,10 @@ def _needs_no_member(call: ServerCall) -> bool:
 
 
 def _trailers_for_client(rpc: Rpc, outcome: Outcome) -> list[tuple[str, str]]:
-    """The member's trailers. A reply to `MemberList` also gets the `SICK` trailer if this data node is sick.
+    """The member's trailers. A reply to `MemberList` also gets the `DEGRADED` trailer if this data node is sick.
 
     The Python client probes its endpoints with `MemberList`. A healthy member answers the forwarded probe quickly, even
-    if this node's disk is slow. Without `SICK`, the client would keep returning to this node, and would wait for this
+    if this node's disk is slow. Without `DEGRADED`, the client would keep returning to this node, and would wait for this
     node's replicas each time.
     """
     trailers, member = outcome.trailers, rpc.member
@@ -149,7 +149,7 @@ class _Upstream(asyncio.Protocol):
         self._client: Final = first.connection
         self._on_closed: Callable[[], object] | None = on_closed
         self._heard = self._clock.now()  # When the member has last sent something, or the first open call began.
-        self._awaits_answer = False  # True from a call until the next bytes, even if the call times out.
+        self._awaits_response = False  # True from a call until the next bytes, even if the call times out.
         self.target: Final = target
         self.relays: Final[dict[_Relay, None]] = {}
         self.transport: asyncio.Transport | None = None  # None: no byte of a call has left this node.
@@ -169,9 +169,9 @@ class _Upstream(asyncio.Protocol):
             self._write()
 
     def add(self, relay: _Relay) -> None:
-        if not self.relays and not self._awaits_answer:
+        if not self.relays and not self._awaits_response:
             self._heard = self._clock.now()
-        self._awaits_answer = True
+        self._awaits_response = True
         self.relays[relay] = None
 
     def _check(self) -> None:
@@ -180,7 +180,7 @@ class _Upstream(asyncio.Protocol):
         # A pipe checks for all its tunnels that the member is alive, so they send no pings. Such a tunnel must not wait
         # for an answer after a cancelled call, because none may ever come.
         is_piped = isinstance(self.transport, PipedTunnel)
-        waits = bool(self.relays) or (self._awaits_answer and not is_piped)
+        waits = bool(self.relays) or (self._awaits_response and not is_piped)
         if self._client.closed or (not waits and silence > IDLE_TIMEOUT):
             self.close("the client needs it no more")
             return
@@ -200,7 +200,7 @@ class _Upstream(asyncio.Protocol):
             self.transport.write(self.connection.take())
 
     def data_received(self, data: bytes) -> None:
-        self._heard, self._awaits_answer = self._clock.now(), False
+        self._heard, self._awaits_response = self._clock.now(), False
         self.connection.feed(data, self._heard)
         if self.connection.closed:
             self.close(self.connection.reason)

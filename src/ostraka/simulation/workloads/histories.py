@@ -19,7 +19,7 @@ from ostraka.database import commands
 from ostraka.database.commands import Compare, DeleteRange, Put, Range, RangeDone, Txn, TxnDone
 from ostraka.database.etcd_enums import CompareResult, CompareTarget, SortOrder, SortTarget
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -56,13 +56,13 @@ class RecordedWorkload:
     Subclasses define the operations of the clients, and the check of the history.
     """
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.history: Final[list[Event]] = []
         self._world: Final = world
-        self._dice: Final = dice
-        self._pause: Final = min(world.paced((2, 10, 40)[roll(dice, 3)] * MILLISECOND), 60 * MILLISECOND)
-        self._answer_timeout: Final = (50, 200, 700)[roll(dice, 3)] * MILLISECOND
+        self._rng: Final = rng
+        self._pause: Final = min(world.paced((2, 10, 40)[roll(rng, 3)] * MILLISECOND), 60 * MILLISECOND)
+        self._response_timeout: Final = (50, 200, 700)[roll(rng, 3)] * MILLISECOND
         self._open: Final[dict[NodeId, list[Call]]] = defaultdict(list)
         self._clients = 0  # Count of client ids. After an unknown outcome, a client continues under a new id.
         self._called = 0
@@ -79,7 +79,7 @@ class RecordedWorkload:
         """The last reads, after all other operations. Their programs may not write."""
         return ()
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         """Check the history. Raises AssertionError if it is wrong."""
         raise NotImplementedError
 
@@ -94,7 +94,7 @@ class RecordedWorkload:
         """Do nothing: the clients of this workload need no service."""
 
     def begin(self) -> None:
-        clients = range(2 + roll(self._dice, 5))
+        clients = range(2 + roll(self._rng, 5))
         for _ in clients[: self._world.scenario.clients or None]:
             self._schedule_call(self._new_client())
 
@@ -116,13 +116,13 @@ class RecordedWorkload:
         return self._clients
 
     def _schedule_call(self, client: int) -> None:
-        self._world.at(self._world.now + 1 + roll(self._dice, 2 * self._pause), partial(self._call, client))
+        self._world.at(self._world.now + 1 + roll(self._rng, 2 * self._pause), partial(self._call, client))
 
     def _call(self, client: int) -> None:
         nodes = self._world.serving_nodes
         if self._world.faults_ended and self._world.scenario.data_nodes:  # The run waits for these.
             nodes = [each for each in nodes if each not in self.served] or nodes
-        node = nodes[roll(self._dice, len(nodes))]
+        node = nodes[roll(self._rng, len(nodes))]
         if self._over:
             return
         if not self._is_served(node) or not self._world.allows_call(self._called):
@@ -134,7 +134,7 @@ class RecordedWorkload:
             self._schedule_call(client)
             return
         self._begin(call)
-        self._world.at(self._world.now + self._answer_timeout, partial(self._give_up, call))
+        self._world.at(self._world.now + self._response_timeout, partial(self._give_up, call))
 
     def _begin(self, call: Call) -> None:
         """Record a call, and start its program at the node."""
@@ -162,7 +162,7 @@ class RecordedWorkload:
             call.writes = True
             request = Request(commands.encode(command))
             self._world.trace.proposed(call.trace_id, request)
-            self._world.judge.effects.propose(group, request, partial(self._executed, call))
+            self._world.oracle.effects.propose(group, request, partial(self._executed, call))
 
     def _begin_read(self, call: Call, command: commands.Command) -> None:
         """Let the call wait until the node's state is recent enough. By default, the reads are linearizable."""
@@ -237,7 +237,7 @@ class RecordedWorkload:
                 except StopIteration as done:
                     self._record(call, Type.OK, done.value)
                     break
-        self.judge(operations(self.history))
+        self.check_history(operations(self.history))
 
 
 def _only_reads(command: commands.Command) -> bool:
@@ -258,17 +258,17 @@ class Bank(RecordedWorkload):
     INITIAL_BALANCE = 10
 
     def operation(self) -> tuple[str, Value, Program]:
-        if roll(self._dice, 3) == 0:
+        if roll(self._rng, 3) == 0:
             return "read", None, self._read()
-        source = roll(self._dice, len(self.ACCOUNTS))
-        to = (source + 1 + roll(self._dice, len(self.ACCOUNTS) - 1)) % len(self.ACCOUNTS)
-        amount = 1 + roll(self._dice, 5)
+        source = roll(self._rng, len(self.ACCOUNTS))
+        to = (source + 1 + roll(self._rng, len(self.ACCOUNTS) - 1)) % len(self.ACCOUNTS)
+        amount = 1 + roll(self._rng, 5)
         return "transfer", (source, to, amount), self._transfer(self.ACCOUNTS[source], self.ACCOUNTS[to], amount)
 
     def final(self) -> Sequence[tuple[str, Value, Program]]:
         return [("read", None, self._read())]
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         _assert_no_failures(domain.bank, history)
         last = history[-1].result
         assert isinstance(last, FrozenMap), "the last operation reads all accounts"
@@ -303,7 +303,7 @@ class GrowingSet(RecordedWorkload):
     """A workload that adds elements to a set. Each element is a key."""
 
     def operation(self) -> tuple[str, Value, Program]:
-        if roll(self._dice, 3) == 0:
+        if roll(self._rng, 3) == 0:
             return "read", None, self._read()
         element = self._element()
         return "add", element, self._add(element)
@@ -311,7 +311,7 @@ class GrowingSet(RecordedWorkload):
     def final(self) -> Sequence[tuple[str, Value, Program]]:
         return [("read", None, self._read())]
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         _assert_no_failures(domain.set_full, history)
 
     def _add(self, element: int) -> Program:
@@ -327,12 +327,12 @@ class IncrementedCounter(RecordedWorkload):
     """A workload that increments a counter. The counter is the version of a key, which grows with each put."""
 
     def operation(self) -> tuple[str, Value, Program]:
-        return ("add", 1, self._add()) if roll(self._dice, 2) else ("read", None, self._read())
+        return ("add", 1, self._add()) if roll(self._rng, 2) else ("read", None, self._read())
 
     def final(self) -> Sequence[tuple[str, Value, Program]]:
         return [("read", None, self._read())]
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         _assert_no_failures(domain.counter, history)
 
     def _add(self) -> Program:
@@ -348,7 +348,7 @@ class Queue(RecordedWorkload):
     """A workload that enqueues and dequeues elements. Each element is a key; dequeuing deletes the oldest one."""
 
     def operation(self) -> tuple[str, Value, Program]:
-        if roll(self._dice, 2):
+        if roll(self._rng, 2):
             return "dequeue", None, self._dequeue()
         element = self._element()
         return "enqueue", element, self._enqueue(element)
@@ -362,7 +362,7 @@ class Queue(RecordedWorkload):
             if element not in dequeued
         ]
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         _assert_no_failures(domain.total_queue, history)
         dequeued = {each.result for each in history if each.f == "dequeue" and each.type is Type.OK}
         lost = [
@@ -404,16 +404,16 @@ class AppendedLists(RecordedWorkload):
 
     def operation(self) -> tuple[str, Value, Program]:
         steps: list[Step] = []
-        for _ in range(1 + roll(self._dice, 4)):
-            name = roll(self._dice, self.LIST_COUNT)
-            steps.append(("append", name, self._element()) if roll(self._dice, 2) else ("r", name, None))
+        for _ in range(1 + roll(self._rng, 4)):
+            name = roll(self._rng, self.LIST_COUNT)
+            steps.append(("append", name, self._element()) if roll(self._rng, 2) else ("r", name, None))
         return "txn", tuple(steps), self._txn(steps)
 
     def final(self) -> Sequence[tuple[str, Value, Program]]:
         steps = [("r", name, None) for name in range(self.LIST_COUNT)]
         return [("txn", tuple(steps), self._txn(steps))]
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         verdict = check_list_append(history)
         broken = verdict.broken.get(Level.STRICT_SERIALIZABLE)
         assert broken is None, f"not strictly serializable: {broken}"
@@ -435,7 +435,7 @@ class AppendedLists(RecordedWorkload):
         )
 
 
-HISTORIES: Final[dict[str, Callable[[Simulation, Dice], RecordedWorkload]]] = {
+HISTORIES: Final[dict[str, Callable[[Simulation, Rng], RecordedWorkload]]] = {
     "bank": Bank,
     "set": GrowingSet,
     "counter": IncrementedCounter,

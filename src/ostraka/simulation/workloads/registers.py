@@ -117,7 +117,7 @@ class Registers:
         self._size: Final = size  # Maximum size of a value in bytes.
         self._pause: Final = pause
         self._open: Final[dict[NodeId, list[Attempt]]] = defaultdict(list)
-        self._answer_timeout: Final[Duration] = RESPONSE_TIMEOUTS[roll(rng, 3)] * MILLISECOND
+        self._response_timeout: Final[Duration] = RESPONSE_TIMEOUTS[roll(rng, 3)] * MILLISECOND
         self._called = 0  # Count of operations.
         self._over = False
 
@@ -170,7 +170,7 @@ class Registers:
         self._open[node].append(attempt)
         attempt.call = self._world.trace.called(f"client {client.number}", node, attempt.operation.description)
         self._world.members[node].post(partial(self._send, attempt))
-        self._world.at(self._world.now + self._answer_timeout, partial(self._give_up, attempt))
+        self._world.at(self._world.now + self._response_timeout, partial(self._give_up, attempt))
 
     def _new_operation(self, client: Client) -> ClientOperation:
         now = self._world.now
@@ -202,7 +202,7 @@ class Registers:
         session = operation.client.session if operation.number else 0
         request = Request(commands.encode(command), session, operation.number, max(operation.number - 1, 0))
         self._world.trace.proposed(attempt.call, request)
-        self._world.judge.effects.propose(group, request, partial(self._executed, attempt))
+        self._world.oracle.effects.propose(group, request, partial(self._executed, attempt))
 
     # Answers.
 

@@ -121,7 +121,7 @@ class Connection(FrameReader, Generic[StreamType]):
         self._held = 0  # Received bytes on paused streams.
         self._table_update = b""  # HPACK's "dynamic table size update", to send with our next header block.
         self._reset_streams: dict[int, None] = {}  # Streams that we have reset: see `MAX_RESET_STREAMS`.
-        self._unread_answers = 0
+        self._unread_replies = 0
         # Overhead frames are counted in periods. `_overhead_since`: start of the period, and useful frames before it.
         self._overhead_frames = 0
         self._overhead_since: tuple[Instant, int] = (now, 0)
@@ -174,7 +174,7 @@ class Connection(FrameReader, Generic[StreamType]):
         """Remove and return all output. It must be written at once."""
         data = b"".join(self.out)
         self.out.clear()
-        self._unread_answers = 0
+        self._unread_replies = 0
         return data
 
     def pause_writing(self) -> None:
@@ -298,7 +298,7 @@ class Connection(FrameReader, Generic[StreamType]):
 
     def stream_error(self, stream_id: int, code: ErrorCode, reason: str) -> None:
         """Reset a stream because of an error of the peer. The stream may be closed already. (RFC 9113 §5.4.2)"""
-        self._count_answer()
+        self._count_reply()
         self._count_reset()
         stream = self.streams.get(stream_id)
         if stream is None:
@@ -396,7 +396,7 @@ class Connection(FrameReader, Generic[StreamType]):
 
     def ping_arrived(self, payload: bytes) -> None:
         self._count_overhead()
-        self._count_answer()
+        self._count_reply()
         self.answer_ping(frames.ping(payload, ack=True))
 
     def ping_acknowledged(self, payload: bytes) -> None:
@@ -427,7 +427,7 @@ class Connection(FrameReader, Generic[StreamType]):
 
     def settings_arrived(self, values: Sequence[tuple[int, int]]) -> None:
         self._count_overhead()
-        self._count_answer()
+        self._count_reply()
         for key, value in values:
             self._apply_setting(key, value)
         self.emit(frames.SETTINGS_ACK)
@@ -467,9 +467,9 @@ class Connection(FrameReader, Generic[StreamType]):
         if len(self._reset_streams) > MAX_RESET_STREAMS:
             del self._reset_streams[next(iter(self._reset_streams))]
 
-    def _count_answer(self) -> None:
-        self._unread_answers += 1
-        if self._unread_answers > MAX_UNREAD_REPLIES:
+    def _count_reply(self) -> None:
+        self._unread_replies += 1
+        if self._unread_replies > MAX_UNREAD_REPLIES:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"the peer has not read {MAX_UNREAD_REPLIES} answers")
 
     def _count_overhead(self) -> None:

@@ -84,7 +84,7 @@ async def _greeted(
                 raise ConnectionRefusedError(reason)
             frame = wire.encode(hello)
             transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
-            return _decode_answer(await _read_frame(reader)), reader, transport
+            return _decode_response(await _read_frame(reader)), reader, transport
         except BaseException:
             transport.close()
             raise
@@ -110,7 +110,7 @@ async def _greeted(
         raise ConnectionAbortedError("it does not answer") from error
 
 
-def _decode_answer(frame: bytes) -> Hello:
+def _decode_response(frame: bytes) -> Hello:
     hello = wire.decode_hello(frame)
     return wire.decode_empty_hello(frame) if hello.refusal == wire.NO_DATA else hello
 

@@ -101,7 +101,7 @@ class Inquiry:
         self.failures: Final[dict[str, str]] = {}  # The reason why the last request to each URL has failed.
         self._hello: Final = hello
         self._credentials: Final = credentials
-        self._answers: Final = _signed_answers(config)
+        self._answers: Final = _signed_responses(config)
 
     async def ask(self) -> JoinInfo | None:
         """Ask each other member once. Returns the first answer that can be trusted; None if there is none."""
@@ -148,7 +148,7 @@ def load_client_credentials(config: ServerConfig) -> Credentials | None:
     return load_credentials(config, config.client_tls, (*listened, *config.advertise_client_urls))
 
 
-def _signed_answers(config: ServerConfig) -> JoinResponses | None:
+def _signed_responses(config: ServerConfig) -> JoinResponses | None:
     """The counter for a new member's answers; None if nothing is signed. Raises ConfigurationError."""
     if config.node_key is None or config.cluster_keys is None:
         return None
@@ -156,14 +156,16 @@ def _signed_answers(config: ServerConfig) -> JoinResponses | None:
     from ostraka.transport.voters import Voters
 
     file = read_key_file(config.cluster_keys)
-    trusted = Voters(file.cluster_id if file.is_founding else 0, 0, frozenset(file.members.values()), file.is_founding)
+    trusted = Voters(
+        file.cluster_id if file.is_bootstrap_file else 0, 0, frozenset(file.members.values()), file.is_bootstrap_file
+    )
     return JoinResponses(trusted, read_node_key(config.node_key).public)
 
 
 def bootstrap_file(config: ServerConfig) -> KeyFile | None:
     """The founding file, if `--cluster-keys` is one. Raises ConfigurationError."""
     file = None if config.cluster_keys is None else read_key_file(config.cluster_keys)
-    return file if file is not None and file.is_founding else None
+    return file if file is not None and file.is_bootstrap_file else None
 
 
 def as_initial_member(config: ServerConfig, keys: Mapping[NodeId, bytes] = MappingProxyType({})) -> InitialMember:

@@ -163,9 +163,10 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], contende
     cluster.connect_only(*[node for node in cluster.nodes if node not in (first, second)])
     cluster.until(lambda: cluster.leader() == contender and not cluster.position(third, "y=b"))
     yield cluster.explain(
-        f"n{leader} crashes, and n{contender} restarts. Its last entry has a later term than y=b, so it wins the election, "
-        f"and replaces y=b on n{third}. So an entry of an earlier term can be lost although a majority had it. An "
-        "entry of the leader's own term can't: when it is on a majority, no member without it can win an election. "
+        f"n{leader} crashes, and n{contender} restarts. Its last entry has a later term than y=b, so it wins the "
+        f"election, and replaces y=b on n{third}. So an entry of an earlier term can be lost although a majority had "
+        "it. An entry of the leader's own term can't: when it is on a majority, no member without it can win an "
+        "election. "
         "Then all entries before it are committed, too.",
         look_at=f"the log of n{third}: y=b is gone.",
         function=replication.append_missing,

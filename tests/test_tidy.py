@@ -50,7 +50,7 @@ def flaws_of(path: Path) -> list[str]:
 
 
 def test_each_file_is_tidy() -> None:
-    wrong = [f"{named(path)}: {flaw}" for path in FILES for flaw in flaws_of(path)]
+    wrong = [f"{named(path)}: {defect}" for path in FILES for defect in flaws_of(path)]
     assert not wrong, "\n".join(wrong)
 
 

@@ -67,7 +67,7 @@ class Fault(NamedTuple):
 
     text: str
     victims: str  # "leader" or "follower" of the default keyspace, or "all".
-    afflict: Callable[[MemberProcess], Awaitable[None]]
+    inject_at: Callable[[MemberProcess], Awaitable[None]]
 
 
 FAULTS = {
@@ -117,7 +117,7 @@ async def measure(cluster: Cluster, keyspace: str, fault: Fault, victims: list[M
         for lock in locks:
             await lock.acquire()
         usual = await put_steadily(writer, USUAL_TIME)
-        afflicting = [asyncio.ensure_future(fault.afflict(node)) for node in victims]
+        afflicting = [asyncio.ensure_future(fault.inject_at(node)) for node in victims]
         during = await put_steadily(writer, seconds)
         lost = sum(lock.lost.is_set() for lock in locks)
         for task, node in zip(afflicting, victims, strict=True):

@@ -213,9 +213,9 @@ def test_a_lost_disk_loses_its_rights_but_creates_none():
 
 
 def test_late_and_repeated_transfers_create_no_rights():
-    giver = Replica(T.BOUNDED_COUNTER, A)
-    first = giver.write(Add(5))
-    transfers = [giver.write(Transfer(1, B)) for _ in range(3)]
+    donor = Replica(T.BOUNDED_COUNTER, A)
+    first = donor.write(Add(5))
+    transfers = [donor.write(Transfer(1, B)) for _ in range(3)]
     receiver = Replica(T.BOUNDED_COUNTER, B)
     assert applied(receiver.cell, transfers[2]) is None, "it lacks the writes before"
     for delta in (first, *transfers, transfers[0], transfers[2], first):

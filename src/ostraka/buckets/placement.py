@@ -111,20 +111,20 @@ def _move_one(lists: list[list[NodeId]], replicas: int, domains: dict[NodeId, st
     """Give one partition to a member that has at least two fewer than its owner. Returns False if none can move."""
     shares = Counter(node for order in lists for node in order[:replicas])
     emptiest_first = sorted(domains, key=lambda node: (shares[node], node))
-    for giver in reversed(emptiest_first):
-        takers = {node for node in domains if shares[node] <= shares[giver] - 2}
+    for donor in reversed(emptiest_first):
+        takers = {node for node in domains if shares[node] <= shares[donor] - 2}
         moves = []
         for partition, order in enumerate(lists):
-            if giver in order[:replicas]:
-                others = [domains[node] for node in order[:replicas] if node != giver]
+            if donor in order[:replicas]:
+                others = [domains[node] for node in order[:replicas] if node != donor]
                 for rank, taker in enumerate(order[replicas:], replicas):
-                    if taker in takers and others.count(domains[taker]) <= others.count(domains[giver]):
+                    if taker in takers and others.count(domains[taker]) <= others.count(domains[donor]):
                         moves.append((shares[taker] * len(domains) >= shares.total(), rank, partition))
         if moves:
             # A taker below the average comes first. Then the weights decide, so that similar rings get similar moves.
             _, rank, partition = min(moves)
             order = lists[partition]
-            order[order.index(giver)], order[rank] = order[rank], giver
+            order[order.index(donor)], order[rank] = order[rank], donor
             return True
     return False
 

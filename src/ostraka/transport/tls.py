@@ -378,7 +378,7 @@ class Credentials:
         certificates = pem.read_certificates(flag, path)
         self._loaded[flag] = certificates
         context.load_verify_locations(cadata=_as_pem(certificates))
-        _log_flaws(flag, path, certificate_flaws.find_usage_flaws(certificates, purpose is ssl.Purpose.SERVER_AUTH))
+        _log_defects(flag, path, certificate_flaws.find_usage_defects(certificates, purpose is ssl.Purpose.SERVER_AUTH))
         return certificates
 
     def _load_key_pair(
@@ -396,7 +396,7 @@ class Credentials:
         cert_flag, key_flag = self.config.flag(f"{prefix}cert-file"), self.config.flag(f"{prefix}key-file")
         chain = self._loaded[cert_flag] = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file, trusted)
         as_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
-        _log_flaws(cert_flag, cert_file, certificate_flaws.find_flaws(chain, as_server))
+        _log_defects(cert_flag, cert_file, certificate_flaws.find_defects(chain, as_server))
         return certificate_flaws.names_of(chain[0])
 
     def _restrict(self, context: ssl.SSLContext) -> None:
@@ -406,9 +406,9 @@ class Credentials:
         _set_cipher_suites(context, self.config.cipher_suites)
 
 
-def _log_flaws(flag: str, path: Path, flaws: Iterable[str]) -> None:
-    for flaw in flaws:
-        log.warning("%s: the certificate in %s %s", flag, path, flaw)
+def _log_defects(flag: str, path: Path, defects: Iterable[str]) -> None:
+    for defect in defects:
+        log.warning("%s: the certificate in %s %s", flag, path, defect)
 
 
 def _set_cipher_suites(context: ssl.SSLContext, suites: Sequence[str]) -> None:

@@ -22,7 +22,7 @@ from ostraka.node.host_core import Problem
 from ostraka.node.metrics import NodeMetrics
 from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.status import node_statuses
-from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.transport.certificates.renewals import Renewals
@@ -51,7 +51,7 @@ class Checked:
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = self.live_size = lambda: self.size
-        self.checks = Checks(self, BackupSettings(backups), Vitals(**vitals))
+        self.checks = Checks(self, BackupSettings(backups), ProcessStats(**vitals))
 
     def found(self, after=0, **facts):
         vars(self).update(facts, time=self.time + after)

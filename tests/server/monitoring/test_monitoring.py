@@ -16,7 +16,7 @@ from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.ranges import Ranges, range_changes
 from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.sampling import Sampler, Threshold
-from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.sharding.commands import OwnedRange
 from ostraka.transport.peers import wire
 from tests.server.machines import until
@@ -118,7 +118,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
 
 async def check_measurements(server, config):
     server.node.monitor._ranges.take_loads = lambda seconds: []  # It would reset the counts.
-    ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness, Vitals())
+    ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness, ProcessStats())
     async with AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING, keyspace="k") as client:
         await client.get("a")
         ranges.take_loads(1), sampler.take(0, 1)

@@ -69,12 +69,12 @@ def value(entries: Iterable[Entry], path: EntryPath) -> int:
 def rights(entries: Iterable[Entry], path: EntryPath = ()) -> dict[Actor, int]:
     """For each actor, how much it can take from the counter."""
     held: dict[Actor, int] = {}
-    for where, (giver, _), total in entries:
+    for where, (donor, _), total in entries:
         receiver, amount = int(where[len(path)]), int(total or 0)
         if receiver != TAKEN:
             held[receiver] = held.get(receiver, 0) + amount
-        if receiver != giver:
-            held[giver] = held.get(giver, 0) - amount
+        if receiver != donor:
+            held[donor] = held.get(donor, 0) - amount
     return {actor: held[actor] for actor in sorted(held)}
 
 

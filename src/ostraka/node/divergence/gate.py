@@ -22,7 +22,7 @@ from ostraka.model.lineage import Lineage
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.divergence.clones import Clones
-from ostraka.node.divergence.strangers import Strangers
+from ostraka.node.divergence.strangers import ForeignNodes
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
@@ -38,7 +38,7 @@ class PeerGate:
         self._host: Final = host
         self._catalog: Final = catalog
         self._name: Final = name[:MAX_NAME_LENGTH]
-        self._strangers: Final = Strangers(host, catalog)
+        self._strangers: Final = ForeignNodes(host, catalog)
         self._clones: Final = Clones(host, incarnation)
         self._lineage = lineage.current(catalog.table)
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk

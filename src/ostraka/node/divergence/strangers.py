@@ -42,20 +42,20 @@ _ORPHANED: Final = Problem(
 )
 
 
-class _Stranger(NamedTuple):
+class _ForeignNode(NamedTuple):
     name: str
     rejection: Rejection
     is_competitor: bool  # True if it has led a cluster that expects another disk at this node's place.
     met_at: Instant
 
 
-class Strangers:
+class ForeignNodes:
     """The strangers that this node has met, and the forked nodes in its catalog."""
 
     def __init__(self, host: Host, catalog: Group) -> None:
         self._host: Final = host
         self._catalog: Final = catalog
-        self._met: dict[NodeId, _Stranger] = {}
+        self._met: dict[NodeId, _ForeignNode] = {}
         self._callers: dict[str, Instant] = {}  # Distrusted callers, which have no id, and their last calls.
         self._is_orphaned = host.descriptors.get(_ORPHANED_KEY) is not None
         catalog.notice_observers.append(self._applied)
@@ -73,14 +73,14 @@ class Strangers:
             known and known.is_competitor
         )
         if known or len(self._met) < nodes.MAX_NODES:
-            self._met[peer] = _Stranger(greeting.name, rejection, is_competitor, self._host.clock.now())
+            self._met[peer] = _ForeignNode(greeting.name, rejection, is_competitor, self._host.clock.now())
             self._host.attempt(self._update)
 
     def add_distrusted(self, peer: NodeId, address: str) -> None:
         """Add a node with a certificate of another authority. `peer`: the node whose place it has; 0: it has called."""
         name, now = f"{address} (its certificate is of another authority)", self._host.clock.now()
         if peer:
-            self._met[peer] = _Stranger(name, Rejection.OTHER_CLUSTER, False, now)
+            self._met[peer] = _ForeignNode(name, Rejection.OTHER_CLUSTER, False, now)
         elif name in self._callers or len(self._callers) < MAX_NAMED:
             self._callers[name] = now
         self._host.attempt(self._update)

@@ -85,7 +85,7 @@ class _Plan:
         self._nodes: Final = overview.nodes
         self.usable: Final = [node for node, view in overview.nodes.items() if view.takes_replicas]
         self._targets: Final = overview.alive(self.usable)
-        self._healthy: Final = [node for node in self._targets if node not in overview.sick]
+        self._healthy: Final = [node for node in self._targets if node not in overview.degraded]
         self._commands: Final[list[Command]] = []
         placements = overview.placements
         self._keyspaces: Final = overview.placed_keyspaces
@@ -198,20 +198,20 @@ class _Plan:
         """Remove, add or replace one replica, if their number is wrong, or a node can't keep its replica."""
         nodes, wanted = placement.nodes, self._wanted[self._keyspace_of[placement.group]]
         worst = max(nodes, key=lambda node: self._need_to_leave(placement, node))
-        others, flaw = [node for node in nodes if node != worst], self._flaw(worst, nodes)
+        others, defect = [node for node in nodes if node != worst], self._defect(worst, nodes)
         if len(nodes) > wanted:
             if 2 * len(self._overview.alive(others)) <= len(others):  # The group would stop.
                 worst = min((worst, *others), key=lambda node: bool(self._overview.alive([node])))
                 others = [node for node in nodes if node != worst]
             self._begin(placement, others, f"the keyspace has {wanted} replicas")
-        elif flaw and (targets := self._best_targets(placement, others, FULL_SHARE)):
-            self._move(placement, others, targets, f"{self._overview.name(worst)} {flaw}")
+        elif defect and (targets := self._best_targets(placement, others, FULL_SHARE)):
+            self._move(placement, others, targets, f"{self._overview.name(worst)} {defect}")
         elif (worst not in self._nodes or self._shares_machine(worst, nodes)) and others:
-            self._begin(placement, others, f"{self._overview.name(worst)} {flaw}")
+            self._begin(placement, others, f"{self._overview.name(worst)} {defect}")
         elif len(nodes) < wanted:
             self._move(placement, nodes, self._best_targets(placement, nodes, FULL_SHARE), "a replica is missing")
 
-    def _flaw(self, node: NodeId, group: Sequence[NodeId] = ()) -> str:
+    def _defect(self, node: NodeId, group: Sequence[NodeId] = ()) -> str:
         """The reason why this node must give its replicas away, or that of a group on these nodes, or ""."""
         view = self._nodes.get(node)
         if view is None:
@@ -236,7 +236,7 @@ class _Plan:
         is_gone, is_down = node not in self._nodes, not self._overview.alive([node])
         number = self._keyspace_of[placement.group]
         crowding = self._crowding(number, node, [each for each in placement.nodes if each != node])
-        return is_gone, bool(self._flaw(node, placement.nodes)), is_down, crowding, self._replicas.of(number, node)
+        return is_gone, bool(self._defect(node, placement.nodes)), is_down, crowding, self._replicas.of(number, node)
 
     # Zones, groups, and even counts.
 
@@ -332,7 +332,7 @@ class _Plan:
             nodes.append(
                 min(
                     ranked,
-                    key=lambda node: (node not in self._targets, bool(self._flaw(node)), node not in self._healthy),
+                    key=lambda node: (node not in self._targets, bool(self._defect(node)), node not in self._healthy),
                 )
             )
         fit = self._fit_to_lead(keyspace, nodes)
@@ -348,7 +348,7 @@ class _Plan:
         keyspace, among = self._keyspace_of[placement.group], self._targets if among is None else among
         fitting = [node for node in among if not self._refusal(placement, node, free_share)]
         ranked = self._ranked(keyspace, others, fitting)
-        ranked = [node for node in ranked if node not in self._overview.sick] or ranked
+        ranked = [node for node in ranked if node not in self._overview.degraded] or ranked
         ranks = [(self._crowding(keyspace, node, others), self._replicas.of(keyspace, node)[0]) for node in ranked]
         return [node for node, rank in zip(ranked, ranks, strict=True) if rank == ranks[0]]
 

@@ -17,7 +17,7 @@ from ostraka.node.host_core import Problem
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Account
 from ostraka.server.monitoring.call_texts import shown, shown_address
 from ostraka.server.monitoring.records import MAX_CALLERS, heaviest
-from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.rpc.member import Member
 
 MIN_HEAVY_SHARE: Final = 0.1  # The failures of a caller with less of a node's time have another cause.
@@ -32,10 +32,10 @@ _NO_USE: Final = (0, 0, 0, 0, 0, 0)
 class CallerSampler:
     """Turns the totals of the accounts into rates, and gives the accounts their caps."""
 
-    def __init__(self, member: Member, vitals: Vitals) -> None:
+    def __init__(self, member: Member, vitals: ProcessStats) -> None:
         self._member: Final = member
         self._host: Final = member.host
-        self._vitals: Final = vitals
+        self._process_stats: Final = vitals
         self._caps: Caps = []
         self._totals: dict[Account, tuple[int, ...]] = {}
         self._sampled_at = member.host.clock.now()
@@ -64,7 +64,7 @@ class CallerSampler:
         ]
 
     def _measure(self, seconds: float) -> list[Usage]:
-        connections = dict(self._vitals.connections())
+        connections = dict(self._process_stats.connections())
         before, self._totals = self._totals, {}
         found = []
         for caller, it in self._host.accounts.open.items():
@@ -93,7 +93,7 @@ class CallerSampler:
             yield "caller time", Problem(what, advice)
 
     def _leaking(self, callers: Sequence[Usage]) -> Iterator[tuple[str, Problem]]:
-        addresses, limit = [each for each in callers if each.kind == ADDRESS], self._vitals.max_connections
+        addresses, limit = [each for each in callers if each.kind == ADDRESS], self._process_stats.max_connections
         if limit and sum([each.connections for each in addresses]) >= FULL_SHARE * limit:
             largest = max(addresses, key=lambda each: each.connections)
             what = f"its {limit} connections are nearly used up, and the address {_name(largest)} has the most"

@@ -16,7 +16,7 @@ from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.needed_space import SLACK, largest_snapshot, snapshot_headroom, warning_threshold
-from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
 
@@ -42,10 +42,10 @@ def closed_mirrors(member: Member) -> dict[str, MirrorState]:
 class Checks:
     """Reports the problems that it finds, and withdraws those that have ended."""
 
-    def __init__(self, member: Member, backups: BackupSettings, vitals: Vitals) -> None:
+    def __init__(self, member: Member, backups: BackupSettings, vitals: ProcessStats) -> None:
         self._member: Final = member
         self._backups: Final = backups
-        self._vitals: Final = vitals
+        self._process_stats: Final = vitals
         self._prefixes: Final = LargestPrefixes(member)
         self._found: dict[str, Problem] = {}
         self._started_at = member.host.clock.now()
@@ -64,7 +64,7 @@ class Checks:
         advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
         if "backup_disk" in member.host.problems:
             advice = f"give --backup-dir another disk; or {advice}"
-        if self._is_low("space disk", member.disk_headroom, warning_threshold(member, self._vitals.volume)):
+        if self._is_low("space disk", member.disk_headroom, warning_threshold(member, self._process_stats.volume)):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
         elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_headroom(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
@@ -95,21 +95,23 @@ class Checks:
         return headroom <= needed * (SLACK if key in self._found else 1)
 
     def _certificates(self, time: float) -> Problems:
-        periods = [each for port in self._vitals.ports for each in port.credentials.validity().items()]
+        periods = [each for port in self._process_stats.ports for each in port.credentials.validity().items()]
         for flag, (end, begin) in periods:
             self._member.host.metrics.certificate_ends[flag] = end
             if _ends_soon(begin, end, time):
                 what = f"a certificate of {flag} {'expires' if time < end else 'has expired'} on {_date(end)}"
                 advice = "renew it, since new connections fail without it; the node loads the new file by itself"
                 yield f"certificate {flag}", Problem(what, advice, outage=time >= end)
-        ending = {(each.end, each.user) for each in self._vitals.clients() if _ends_soon(each.begin, each.end, time)}
+        ending = {
+            (each.end, each.user) for each in self._process_stats.clients() if _ends_soon(each.begin, each.end, time)
+        }
         for end, user in sorted(ending)[:MAX_NAMED_CLIENTS]:
             what = f"a certificate of the user {user} {'expires' if time < end else 'has expired'} on {_date(end)}"
             advice = "renew it, as with `ostraka init --renew`, and restart the application"
             yield f"certificate user {user}", Problem(what, advice)
 
     def _renewals(self) -> Problems:
-        for port in self._vitals.ports:
+        for port in self._process_stats.ports:
             flag = port.credentials.config.flag("cert-file")
             for subject, error in port.load_errors().items():
                 what = f"a changed file can't be used, so the previous {subject} stay in use: {error}"
@@ -121,7 +123,7 @@ class Checks:
                 yield f"certificate {flag} refused", Problem(what, advice)
 
     def _rotations(self) -> Problems:
-        users = {each.user for each in self._vitals.clients() if self._member.access.is_superseded(each)}
+        users = {each.user for each in self._process_stats.clients() if self._member.access.is_superseded(each)}
         for user in sorted(users)[:MAX_NAMED_CLIENTS]:
             advice = f"restart it with the new key, and only then run `ostraka init --finish-rotation {user}`"
             yield f"certificate old {user}", Problem(f"a client of the user {user} still uses an old key", advice)

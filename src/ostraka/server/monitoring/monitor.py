@@ -32,7 +32,7 @@ from ostraka.server.monitoring.sampling import Sampler
 from ostraka.server.monitoring.shared_settings import shared_settings
 from ostraka.server.monitoring.slow_calls import SlowCallLog
 from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
-from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers.peer_network import PeerNetwork
@@ -49,7 +49,7 @@ class Monitor:
         self,
         member: Member,
         config: ServerConfig,
-        vitals: Vitals,
+        vitals: ProcessStats,
         network: PeerNetwork,
         file: EventFile | None,
         wall_clock: Callable[[], int],

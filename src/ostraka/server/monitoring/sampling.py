@@ -10,7 +10,7 @@ from typing import Final
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Sample
 from ostraka.model.ids import SECOND
 from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
-from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.rpc.member import Member
 
 UNCOUNTED: Final = (
@@ -79,13 +79,13 @@ class Threshold:
 class Sampler:
     """Measures one node."""
 
-    def __init__(self, member: Member, lateness: Histogram, vitals: Vitals) -> None:
+    def __init__(self, member: Member, lateness: Histogram, vitals: ProcessStats) -> None:
         """`lateness`: the delays of the event loop."""
         self.slow_disk: Final = Threshold(MAX_FSYNC_DURATION)
         self.overload: Final = Threshold(MAX_LOOP_DELAY)
         self._member: Final = member
         self._lateness: Final = lateness
-        self._vitals: Final = vitals
+        self._process_stats: Final = vitals
         self._p99: Final = P99()
         self._calls, self._cpu = 0, vitals.cpu_seconds()
         self._latency, self._sync, self._delay = Mean(), Mean(), Mean()
@@ -96,7 +96,7 @@ class Sampler:
         tallies = [tally for path, tally in member.tallies.items() if not path.startswith(UNCOUNTED)]
         timed = [times for each in tallies if each.path not in UNTIMED for times in (each.successes, each.failures)]
         before, self._calls = self._calls, sum(each.started for each in tallies)
-        cpu, self._cpu = self._cpu, self._vitals.cpu_seconds()
+        cpu, self._cpu = self._cpu, self._process_stats.cpu_seconds()
         headroom = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
         sync = self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal."))
         unfinished = host.log.delay(host.clock.now()) / SECOND
@@ -111,7 +111,7 @@ class Sampler:
             lag=sum(max(0, group.status().commit - group.applied) for group in host.groups.values()),
             p99=self._p99.read(timed),
             cpu=round((self._cpu - cpu) / seconds, 3),
-            memory=self._vitals.memory(),
+            memory=self._process_stats.memory(),
             free=min(headroom, member.disk_headroom),
         )
         name = host.timeline.name(member.id)

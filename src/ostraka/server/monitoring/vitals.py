@@ -10,7 +10,7 @@ from ostraka.transport.certificates.renewals import Renewals
 
 
 @dataclass
-class Vitals:
+class ProcessStats:
     """Functions that measure a process. The defaults are those of a simulated node."""
 
     cpu_seconds: Callable[[], float] = lambda: 0.0

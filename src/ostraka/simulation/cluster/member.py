@@ -50,7 +50,7 @@ def peer_url(node: NodeId) -> str:
     return f"http://n{node}:2380"
 
 
-class Surroundings(EventQueue, Protocol):
+class MemberEnvironment(EventQueue, Protocol):
     """The parts of `Simulation` that a member uses."""
 
     config: ClusterConfig
@@ -68,7 +68,7 @@ class Surroundings(EventQueue, Protocol):
 class SimulatedMember:
     """A member or a data node: it crashes and restarts, and its disk and flushed table survive."""
 
-    def __init__(self, world: Surroundings, node: NodeId, zones: int, birth: Birth | None = None) -> None:
+    def __init__(self, world: MemberEnvironment, node: NodeId, zones: int, birth: Birth | None = None) -> None:
         """Create a member. Without a birth record, it joins a running cluster, and creates one at its first start."""
         self.node: Final = node
         self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
@@ -253,7 +253,7 @@ class SimulatedMember:
 class SimulatedPlatform(Platform):
     """The platform of one process of a member."""
 
-    def __init__(self, world: Surroundings, member: SimulatedMember, clock: Clock) -> None:
+    def __init__(self, world: MemberEnvironment, member: SimulatedMember, clock: Clock) -> None:
         config, process = world.config, f"n{member.node}, life {member.computer.incarnation}"
         super().__init__(clock, world.rng(f"node {process}"))
         self._world: Final = world

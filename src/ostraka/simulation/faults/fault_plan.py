@@ -11,17 +11,17 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from ostraka.model.engine import Consensus
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 from ostraka.simulation.faults import data_loss, faults, link_faults
-from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
+from ostraka.simulation.faults.byzantine_nodes import PROTOCOL_ATTACKS
+from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, seed_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.faulty_nodes import NODE_ATTACKS
-from ostraka.simulation.faults.lasting import LASTING_FAULTS
-from ostraka.simulation.faults.mishaps import MISHAPS
+from ostraka.simulation.faults.mishaps import SCRIPTED_FAULTS
 from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
 from ostraka.simulation.faults.signed_lies import SignedLies
-from ostraka.simulation.faults.traitors import TRAITOR_FAULTS
+from ostraka.simulation.faults.sustained import SUSTAINED_FAULTS
 from ostraka.simulation.faults.upgrades import Upgrades
 
 MAX_STRENGTH: Final = 3
@@ -83,7 +83,7 @@ def _hyphenated(name: str) -> str:
 STANDARD_FAULTS: Final = {name_of(kind): kind for kind in (*COMMON_FAULTS, *STORAGE_FAULTS)}
 """Faults that all built-in engines tolerate, by command-line name."""
 
-BYZANTINE_FAULTS: Final[tuple[type[Fault], ...]] = (*TRAITOR_FAULTS, SignedLies, *NODE_ATTACKS, FaultyClients)
+BYZANTINE_FAULTS: Final[tuple[type[Fault], ...]] = (*PROTOCOL_ATTACKS, SignedLies, *NODE_ATTACKS, FaultyClients)
 """Byzantine faults. They require an engine like PBFT, and a cluster of four members or more."""
 
 MIX_FAULTS: Final[tuple[type[Fault], ...]] = (
@@ -115,8 +115,8 @@ FAULTS_BY_NAME: Final = STANDARD_FAULTS | {
         *MIX_FAULTS,
         NodeChanges,
         ReplicaMoves,
-        *MISHAPS,
-        *LASTING_FAULTS,
+        *SCRIPTED_FAULTS,
+        *SUSTAINED_FAULTS,
     )
 }
 """All faults by command-line name."""
@@ -147,17 +147,17 @@ def drawable_faults(consensus: Consensus, nodes: int, seed: int) -> tuple[type[F
     return kinds
 
 
-def draw_faults(dice: Callable[[str], Dice], kinds: Sequence[type[Fault]]) -> list[PlannedFault]:
-    """Draw a random subset of these kinds of faults, and a strength for each. `dice` is `World.dice`."""
-    drawn = [(kind, dice(f"whether {dice_name(kind)}")) for kind in kinds]
+def draw_faults(rng: Callable[[str], Rng], kinds: Sequence[type[Fault]]) -> list[PlannedFault]:
+    """Draw a random subset of these kinds of faults, and a strength for each. `rng` is `World.rng`."""
+    drawn = [(kind, rng(f"whether {seed_name(kind)}")) for kind in kinds]
     return [PlannedFault(kind, 1 + roll(source, 3)) for kind, source in drawn if source.getrandbits(1)]
 
 
-def draw_with_data_nodes(dice: Callable[[str], Dice], kinds: Sequence[type[Fault]]) -> list[PlannedFault]:
+def draw_with_data_nodes(rng: Callable[[str], Rng], kinds: Sequence[type[Fault]]) -> list[PlannedFault]:
     """Draw faults beside `NodeChanges`. Most runs have only a few, since replicas move only while the cluster works."""
-    source = dice("faults with data nodes")
+    source = rng("faults with data nodes")
     one_in = (1, 2, 4, 4)[roll(source, 4)]
-    return [*[each for each in draw_faults(dice, kinds) if roll(source, one_in) == 0], PlannedFault(NodeChanges)]
+    return [*[each for each in draw_faults(rng, kinds) if roll(source, one_in) == 0], PlannedFault(NodeChanges)]
 
 
 def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
@@ -167,16 +167,16 @@ def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
 
 def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:
     """The minimum cluster size for these faults. Traitors must be a minority, and with PBFT less than a third."""
-    if not any(issubclass(as_planned(each).kind, (*TRAITOR_FAULTS, SignedLies, *NODE_ATTACKS)) for each in plans):
+    if not any(issubclass(as_planned(each).kind, (*PROTOCOL_ATTACKS, SignedLies, *NODE_ATTACKS)) for each in plans):
         return 1
     return 4 if consensus.signs else 3
 
 
-def create_faults(dice: Callable[[str], Dice], plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:
+def create_faults(rng: Callable[[str], Rng], plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:
     """Create the faults of a run from their plans."""
     created = []
     for each in plans:
         kind, strength, occurrences = as_planned(each)
-        created.append(kind(strength, dice(dice_name(kind))))
+        created.append(kind(strength, rng(seed_name(kind))))
         created[-1].selected = occurrences
     return created

@@ -1,6 +1,6 @@
 """Mishaps: an operator's mistakes with disks and machines. Only the workload `operator` has them.
 
-They exceed what consensus tolerates. So a cluster may lose writes or stop, but `judges.mishaps` must still hold.
+They exceed what consensus tolerates. So a cluster may lose writes or stop, but `oracles.mishaps` must still hold.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from typing import ClassVar, Final, Protocol
 
 from ostraka.database.commands import Command, UpdateMember, UpdateNode
-from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.model.ids import NodeId, Rng, roll
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.volumes import Volume
@@ -27,15 +27,15 @@ class Operations(Protocol):
     def create_keyspace(self) -> None: ...
     def move_group(self) -> None: ...
     def copy_disks(self) -> dict[NodeId, Volume]: ...
-    def some_nodes(self, dice: Dice) -> list[NodeId]: ...
+    def some_nodes(self, rng: Rng) -> list[NodeId]: ...
     def stop(self, nodes: Sequence[NodeId]) -> None: ...
     def start(self, nodes: Sequence[NodeId]) -> None: ...
     def meet(self) -> None: ...
     def new_volume(self, node: NodeId, is_restored: bool) -> Volume: ...
-    def changing_disks(self, nodes: Sequence[NodeId], dice: Dice) -> AbstractContextManager[None]: ...
+    def changing_disks(self, nodes: Sequence[NodeId], rng: Rng) -> AbstractContextManager[None]: ...
 
 
-class Mishap(Fault):
+class ScriptedFault(Fault):
     """A fault that happens when the operator's script calls it. It may leave nodes stopped."""
 
     loses_data: ClassVar[bool] = True  # False: afterwards, the cluster must serve all acknowledged writes.
@@ -44,21 +44,21 @@ class Mishap(Fault):
         raise NotImplementedError
 
 
-class OlderCopies(Mishap):
+class OlderCopies(ScriptedFault):
     name = "any nodes start from older copies of their disks"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
         """Start nodes from older copies. The copies are from one moment, or each from its own."""
-        nodes, count = operator.some_nodes(self._dice), len(operator.copies)
-        moment, is_common = roll(self._dice, count), self._dice.getrandbits(1)
-        moments = {node: moment if is_common else roll(self._dice, count) for node in nodes}
-        with operator.changing_disks(nodes, self._dice):
+        nodes, count = operator.some_nodes(self._rng), len(operator.copies)
+        moment, is_common = roll(self._rng, count), self._rng.getrandbits(1)
+        moments = {node: moment if is_common else roll(self._rng, count) for node in nodes}
+        with operator.changing_disks(nodes, self._rng):
             for node, number in moments.items():
                 world.note(f"n{node} gets copy {number + 1} of its disk")
                 operator.copies[number][node].put_into(world.members[node])
 
 
-class OlderCatalogs(Mishap):
+class OlderCatalogs(ScriptedFault):
     name = "the members lose changes of the catalog, and make others"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
@@ -69,27 +69,27 @@ class OlderCatalogs(Mishap):
         copies = operator.copy_disks()
         for _ in range(2):
             operator.move_group()
-        with operator.changing_disks(world.nodes, self._dice):
+        with operator.changing_disks(world.nodes, self._rng):
             for node in world.nodes:
                 world.note(f"n{node} gets the last copy of its disk")
                 copies[node].put_into(world.members[node])
-        for _ in range(roll(self._dice, 8)):
+        for _ in range(roll(self._rng, 8)):
             operator.create_keyspace()
 
 
-class WipedNodes(Mishap):
+class WipedNodes(ScriptedFault):
     name = "nodes start empty, with their old flags"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
         """Give empty disks to nodes. One node, or all members."""
-        nodes = world.nodes if self._dice.getrandbits(1) else [self._pick(world.all_nodes)]
-        with operator.changing_disks(nodes, self._dice):
+        nodes = world.nodes if self._rng.getrandbits(1) else [self._pick(world.all_nodes)]
+        with operator.changing_disks(nodes, self._rng):
             for node in nodes:
                 world.note(f"n{node} gets an empty disk")
                 operator.new_volume(node, is_restored=False).put_into(world.members[node])
 
 
-class SecondRestores(Mishap):
+class SecondRestores(ScriptedFault):
     name = "a backup is restored twice"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
@@ -99,14 +99,14 @@ class SecondRestores(Mishap):
         """
         forgotten = self._pick(world.nodes) if world.nodes[1:] else 0
         for nodes in (world.nodes, [each for each in world.nodes if each != forgotten]):
-            with operator.changing_disks(nodes, self._dice):
+            with operator.changing_disks(nodes, self._rng):
                 for node in nodes:
                     world.note(f"n{node} is restored from the backup")
                     operator.new_volume(node, is_restored=True).put_into(world.members[node])
             operator.work()
 
 
-class Clones(Mishap):
+class Clones(ScriptedFault):
     name = "a clone runs beside its original"
     loses_data = False
 
@@ -126,7 +126,7 @@ class Clones(Mishap):
             clone.boot()
 
 
-class NewAddresses(Mishap):
+class NewAddresses(ScriptedFault):
     name = "a node moves to another address"
     loses_data = False
 
@@ -136,13 +136,13 @@ class NewAddresses(Mishap):
         operator.stop([member.node])
         member.url = f"http://n{member.id}-{self.occurrences}:2380"
         world.note(f"n{member.id} moves to {member.url}")
-        if member.is_member or self._dice.getrandbits(1):
+        if member.is_member or self._rng.getrandbits(1):
             operator.start([member.node])
         operator.insist(UpdateMember(member.id, (member.url,)) if member.is_member else UpdateNode(member.describe()))
         operator.start([member.node])
 
 
-MISHAPS: Final[tuple[type[Mishap], ...]] = (
+SCRIPTED_FAULTS: Final[tuple[type[ScriptedFault], ...]] = (
     OlderCopies,
     OlderCatalogs,
     WipedNodes,

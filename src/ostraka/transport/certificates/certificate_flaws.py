@@ -22,7 +22,7 @@ _REFUSED: Final = "so Ostraka's members and other programs with OpenSSL refuse i
 Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 
-def find_flaws(chain: Sequence[Certificate], as_server: bool) -> Iterator[str]:
+def find_defects(chain: Sequence[Certificate], as_server: bool) -> Iterator[str]:
     """The flaws of a certificate and its issuers, each with the next step."""
     own = chain[0].fields
     if own.not_valid_after_utc < datetime.now(UTC):
@@ -34,10 +34,10 @@ def find_flaws(chain: Sequence[Certificate], as_server: bool) -> Iterator[str]:
     usage = _extension(own, x509.KeyUsage)
     if usage and not (usage.digital_signature or usage.key_agreement or (as_server and usage.key_encipherment)):
         yield f"lacks the key usage digitalSignature, {_REFUSED}: issue one with this usage"
-    yield from find_usage_flaws(chain, as_server)
+    yield from find_usage_defects(chain, as_server)
 
 
-def find_usage_flaws(certificates: Sequence[Certificate], as_server: bool) -> Iterator[str]:
+def find_usage_defects(certificates: Sequence[Certificate], as_server: bool) -> Iterator[str]:
     """The certificates that rely on the extended key usage `any`, which OpenSSL ignores. This includes CAs."""
     needed = ExtendedKeyUsageOID.SERVER_AUTH if as_server else ExtendedKeyUsageOID.CLIENT_AUTH
     for each in certificates:

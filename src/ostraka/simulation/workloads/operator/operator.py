@@ -28,9 +28,9 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults import faults
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults, name_of
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.faults.mishaps import MISHAPS, Mishap, OlderCopies
+from ostraka.simulation.faults.mishaps import SCRIPTED_FAULTS, OlderCopies, ScriptedFault
 from ostraka.simulation.faults.volumes import Volume, new_volume, snapshot_of
-from ostraka.simulation.judges.mishaps import LastCopies, Values
+from ostraka.simulation.oracles.mishaps import LastCopies, Values
 from ostraka.simulation.tools.trace import FaultInjected, FaultsEnded
 from ostraka.simulation.workloads.operator.client import DEFAULT, KEYS, SHARDED, MarkingClient, values_of
 from ostraka.simulation.workloads.sharded import change_any_range
@@ -68,13 +68,13 @@ class Operator:
         self._changes: Final = self._any(([self._change_range], of_catalog, [*of_catalog, self._change_range]))
         self._backup: Values = {}
         self._additional_keyspaces = 0
-        world.judge.has_one_lineage = False
+        world.oracle.has_one_lineage = False
         world.max_restart_delay = SECOND  # A node that refuses to run is started again and again.
 
     def draw_faults(self) -> list[PlannedFault]:
         """One or two kinds of mishaps. After more, hardly any node would still answer."""
         rng = self._world.rng("mishaps")
-        kinds: tuple[type[Mishap], ...] = (OlderCopies, OlderCopies, OlderCopies, *MISHAPS)
+        kinds: tuple[type[ScriptedFault], ...] = (OlderCopies, OlderCopies, OlderCopies, *SCRIPTED_FAULTS)
         drawn = dict.fromkeys([kinds[roll(rng, len(kinds))] for _ in range(1 + roll(rng, 2))])
         return [*map(PlannedFault, drawn), *draw_faults(self._world.rng, OTHER_FAULTS)]
 
@@ -84,7 +84,7 @@ class Operator:
         self._set_up()
         for _ in range(3):
             self.work()
-        for mishap in [each for each in world.faults if isinstance(each, Mishap)]:
+        for mishap in [each for each in world.faults if isinstance(each, ScriptedFault)]:
             for _ in range(1 + (roll(self._rng, 6) < mishap.strength - 1)):
                 if mishap.occurs():
                     world.trace.add(FaultInjected, mishap.name, mishap.occurrences)
@@ -236,7 +236,7 @@ class Operator:
     def changing_disks(self, nodes: Sequence[NodeId], rng: Rng) -> Iterator[None]:
         """Stop these nodes while their disks are changed. Some others may be stopped, too, and stay so."""
         self._last_copies.check()
-        self._client.judges.clear()
+        self._client.oracles.clear()
         self.stop([*nodes, *([], self.some_nodes(rng), self._world.all_nodes)[roll(rng, 3)]])
         self._world.run_for(ELECTION_TIME)
         yield
@@ -261,8 +261,8 @@ class Operator:
 def require_fitting_faults(workload: object, planned: Sequence[faults.Fault]) -> None:
     """Raise ConfigurationError for a mishap in another workload, and for a fault that `Operator` does not support."""
     for fault in planned:
-        if isinstance(workload, Operator) and not isinstance(fault, (*MISHAPS, *OTHER_FAULTS)):
-            names = ", ".join(map(name_of, (*MISHAPS, *OTHER_FAULTS)))
+        if isinstance(workload, Operator) and not isinstance(fault, (*SCRIPTED_FAULTS, *OTHER_FAULTS)):
+            names = ", ".join(map(name_of, (*SCRIPTED_FAULTS, *OTHER_FAULTS)))
             raise ConfigurationError(f"the workload operator has no fault {name_of(type(fault))}; it has {names}")
-        if isinstance(fault, Mishap) and not isinstance(workload, Operator):
+        if isinstance(fault, ScriptedFault) and not isinstance(workload, Operator):
             raise ConfigurationError(f"the fault {name_of(type(fault))} needs --workload operator")

@@ -91,14 +91,14 @@ def test_a_table_is_replaced_if_the_end_of_its_older_history_is_damaged(tmp_path
     for file in _tables(path):
         file.write_bytes(file.read_bytes().replace(last, bytes(1000)))
     server: Any = SimpleNamespace(
-        _table=path,
+        _store_path=path,
         _config=SimpleNamespace(data_dir=tmp_path, processes=1),
         _loop=SimpleNamespace(call_soon_threadsafe=None),
         open_files=1000,
         metrics=SimpleNamespace(observe_sync=None),
     )
     log: Any = None  # Is not read, since the other members can fill the table.
-    replaced = ServerPlatform._open_table(server, birth=log, can_refill=True)
+    replaced = ServerPlatform._open_store(server, birth=log, can_refill=True)
     assert (tmp_path / "table.damaged").is_dir() and not list(replaced.table(P).scan(b"", None))
     replaced.close()
 

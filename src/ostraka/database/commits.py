@@ -62,7 +62,7 @@ def _until_proven(rows: Iterator[bytes], table: TableView, keys: Range, revision
     A range with few keys may have very many deleted ones. The history may be long, too, so both are read in turn.
     """
     yield from islice(rows, SHORT_RANGE_ROWS)
-    start, stop = mvcc.current_rows(keys.key, keys.range_end)
+    start, stop = mvcc.current_row_bounds(keys.key, keys.range_end)
     changes, credit = mvcc.history(table, revision + 1), 0
     for row in rows:
         yield row

@@ -386,7 +386,7 @@ def kept(old: KeyValue | None, sent_bytes: int = 0) -> KeyValue | None:
 def _delete_each(
     table: Table, command: DeleteRange, revision: int, sub: int, limit: int = UNLIMITED_ROWS
 ) -> Iterator[KeyValue]:
-    for at, row in enumerate(current(table, command.key, command.range_end), sub):
+    for at, row in enumerate(current_rows(table, command.key, command.range_end), sub):
         delete_rows(table, [row], revision, at)
         yield decode_pair(row)
         limit -= row_cost(row)
@@ -434,18 +434,18 @@ def history(table: TableView, first: int) -> Iterator[KeyValue]:
         yield decode_pair(row)
 
 
-def current(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
+def current_rows(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
     """The current rows of the keys in a range, in the order of keys."""
     if not range_end:
         if (row := table.get(b"c" + key)) is not None:
             yield row
     elif range_end == OPEN_END or range_end > key:
-        start, stop = current_rows(key, range_end)
+        start, stop = current_row_bounds(key, range_end)
         for _, row in table.scan(start, stop, reverse):
             yield row
 
 
-def current_rows(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
+def current_row_bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     """The rows of a range's present keys are between these two."""
     return b"c" + key, b"d" if range_end == OPEN_END else b"c" + range_end
 
@@ -476,17 +476,17 @@ def last_changes(table: TableView, key: bytes, range_end: bytes) -> Iterator[byt
         if (only := table.get(b"c" + key) or table.get(b"d" + key)) is not None:
             yield only
     elif range_end == OPEN_END or range_end > key:
-        start, stop = current_rows(key, range_end)
+        start, stop = current_row_bounds(key, range_end)
         for _, row in scan_last_changes(table, start, stop, False):
             yield row
 
 
 def scan_last_changes(table: TableView, start: bytes, stop: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
     """A scan of present rows, merged with the deletions of the keys between them. Each key occurs once."""
-    current = table.scan(start, stop, reverse)
+    existing = table.scan(start, stop, reverse)
     deleted = table.scan(b"d" + start[1:], b"e" if stop == b"d" else b"d" + stop[1:], reverse)
     other, deletion = next(deleted, _NO_ROW)
-    for name, row in current:
+    for name, row in existing:
         while other and (other[1:] >= name[1:] if reverse else other[1:] <= name[1:]):
             if other[1:] != name[1:]:
                 yield other, deletion

@@ -390,7 +390,7 @@ class _Execution:
     def _read(self, query: Range) -> RangeDone:
         revision, counts = self._before + bool(self.changes), self._cost.counts
         if counts is not None and query in counts:
-            start, stop = mvcc.current_rows(query.key, query.range_end)
+            start, stop = mvcc.current_row_bounds(query.key, query.range_end)
             within = [each for each in self.changes if start <= b"c" + each.key < stop]
             added = sum([(each.old is None) - (each.new is None) for each in within])
             return RangeDone(revision, (), False, counts[query] + added)

@@ -109,7 +109,7 @@ class Context:
         if self.deletions.pending or self.deletions.removed or not self.state.knows(Feature.INDEXED_COUNTS):
             return None  # The indexes include hidden keys. Older members count large values against the limit.
         counts, total = self.current_indexes().keys, 0
-        start, stop = mvcc.current_rows(query.key, query.range_end)
+        start, stop = mvcc.current_row_bounds(query.key, query.range_end)
         while start and total <= most:
             found, start = counts.count(self.table, start, stop, self.state.revision)
             total += found

@@ -62,7 +62,7 @@ class KeyCounts:
         """`newest`: the table has no later change. `item_depth`: see `is_counted`."""
         self.item_depth: Final = item_depth
         # The first possible present row of each block, in order. The last block only marks the end of all keys.
-        self._starts = list(mvcc.current_rows(b"", mvcc.OPEN_END))
+        self._starts = list(mvcc.current_row_bounds(b"", mvcc.OPEN_END))
         self._sizes = [0, 0]
         self._since = [_UNCOUNTED, _UNCOUNTED]
         self._earlier: Final[dict[bytes, dict[int, int]]] = {}  # Counts before `_since`, by block and revision.

@@ -15,7 +15,7 @@ from ostraka.database.commands import KeyValue, Range
 from ostraka.database.mvcc import (
     UNLIMITED_ROWS,
     change_id_of,
-    current_rows,
+    current_row_bounds,
     decode_metadata,
     decode_pair,
     existing_row_upto,
@@ -87,7 +87,7 @@ class PageReader:
 
     def read_cached(self, query: Range, revision: int, max_cached_bytes: int) -> Page:
         """Like `read` for packed keys, but through the cache of pages. The page may have more than `max_rows`."""
-        start, stop = current_rows(query.key, query.range_end)
+        start, stop = current_row_bounds(query.key, query.range_end)
         if self._indexes is None or start >= stop:
             return self.read(query, revision, False, True)
         cache, has_values = self._indexes.pages, needs_values(query)
@@ -120,7 +120,7 @@ class PageReader:
         if not query.range_end:
             self._look_up(table, query.key, last, keys)
             return keys.page(b"")
-        start, stop = current_rows(query.key, query.range_end)
+        start, stop = current_row_bounds(query.key, query.range_end)
         if start >= stop:
             return keys.page(b"")
         if indexes is not None and query.count_only:

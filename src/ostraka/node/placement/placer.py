@@ -172,7 +172,7 @@ class Placer:
         states = [
             (node, state_of(view), view.takes_replicas, not view.free_bytes) for node, view in overview.nodes.items()
         ]
-        facts = overview.placements, states, overview.sick, self._host.clock.now() // (IDLE_ROUNDS * self._interval)
+        facts = overview.placements, states, overview.degraded, self._host.clock.now() // (IDLE_ROUNDS * self._interval)
         commands = [] if facts == self._idle_facts else plan(overview)
         self._idle_facts = None if commands else facts
         for command in commands:
@@ -220,8 +220,8 @@ class Placer:
                 )
         if additional := overview.alive(ending - removed):
             return (
-                f"its further processes {overview.names(additional)} would end with this member; nothing was done; first "
-                "remove them with `ostraka node remove`"
+                f"its further processes {overview.names(additional)} would end with this member; nothing was done; "
+                "first remove them with `ostraka node remove`"
             )
         return ""
 

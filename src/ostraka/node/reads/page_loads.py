@@ -19,7 +19,7 @@ from ostraka.database.commands import Range
 from ostraka.database.mvcc import (
     UNLIMITED_ROWS,
     change_id_of,
-    current_rows,
+    current_row_bounds,
     is_stub,
     last_change_id,
     linked_change_upto,
@@ -45,7 +45,7 @@ def plan_load(
     prefetcher: Prefetcher, table: MvccTable, query: Range, revision: int, backwards: bool
 ) -> PageLoad | None:
     """The load for the first page of a query, or None if that page is short or has no large values."""
-    start, stop = current_rows(query.key, query.range_end)
+    start, stop = current_row_bounds(query.key, query.range_end)
     if not (table.has_stubs and query.range_end and start < stop and needs_values(query)):
         return None
     load = PageLoad(prefetcher, table.prefix, revision)

@@ -57,8 +57,8 @@ def warning_threshold(member: Member, volume: int) -> int:
 def needed_space(member: Member, for_history: int = 0, after_rewrite: bool = False) -> int:
     """The room that unprotected backups leave. With it, a snapshot fits, and a node slows no writers.
 
-    `for_history`: the `space_for_history`, while history is about to go. If it always counted, a large database with few
-    changes would lose its backups, although it has no history worth dropping.
+    `for_history`: the `space_for_history`, while history is about to go. If it always counted, a large database with
+    few changes would lose its backups, although it has no history worth dropping.
     `after_rewrite`: count obsolete rows as free space, and not as data.
     """
     size = member.state_size()

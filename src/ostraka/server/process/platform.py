@@ -209,8 +209,8 @@ class ServerPlatform(Platform):
                     f"{damage}; it can't be rebuilt, because the log does not have all entries, and {reason}"
                 ) from damage
             kept = (
-                f"{damage}: the damaged table is kept as {set_aside(self._store_path)}, and a new one is filled from the "
-                "log or the other members"
+                f"{damage}: the damaged table is kept as {set_aside(self._store_path)}, and a new one is filled from "
+                "the log or the other members"
             )
         log.warning("%s", kept)
         return make()  # Within the `except` block, the error would still keep the damaged table open.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.mvcc import OPEN_END, current_rows
+from ostraka.database.mvcc import OPEN_END, current_row_bounds
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
@@ -16,7 +16,7 @@ KEYS_PER_STEP: Final = 500
 STEP_INTERVAL: Final = 2 * MILLISECOND
 STEPS_AT_ONCE: Final = 10  # Steps per request for the number. With few keys, the first request gets it.
 
-_FIRST_ROW, _END = current_rows(b"", OPEN_END)
+_FIRST_ROW, _END = current_row_bounds(b"", OPEN_END)
 
 
 class KeyCount:

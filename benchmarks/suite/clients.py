@@ -30,7 +30,7 @@ CLIENTS = ("ostraka, asyncio", "aetcd", "ostraka, threads", "etcd3gw")
 OPERATIONS = ("put", "get")
 CALLERS = (1, 64)
 
-Ask = Callable[[int], Any]
+Operation = Callable[[int], Any]
 
 
 class Row(NamedTuple):
@@ -158,7 +158,7 @@ def with_ostraka_threads(endpoint: str, operation: str, callers: int, seconds: f
 def with_etcd3gw(endpoint: str, operation: str, callers: int, seconds: float) -> Row:
     import etcd3gw
 
-    def ask_of(client: Any) -> Ask:
+    def ask_of(client: Any) -> Operation:
         def get(number: int) -> None:
             (found,) = client.get(key_of(number))
             assert len(found) == len(VALUE)
@@ -194,7 +194,7 @@ async def tasks(ask: Callable[[int], Coroutine[Any, Any, None]], callers: int, s
     return result(waits, await all_of_them(seconds), cpu() - before)
 
 
-def threads(asks: list[Ask], seconds: float) -> Row:
+def threads(asks: list[Operation], seconds: float) -> Row:
     """Run a thread for each caller, and measure them after a short warm-up."""
     waits: list[float] = []
 

@@ -161,7 +161,7 @@ def error(failure: Failed) -> errors.OstrakaError:
 
 
 class ClientRequest(Event, frozen=True, gc=False):
-    """A request of this member's own client. The token is answered exactly once, in `Answer`."""
+    """A request of this member's own client. The token is answered exactly once, in `ClientReply`."""
 
     token: Token
     request: BucketRequest | Announce
@@ -192,7 +192,7 @@ class Stopping(Event, frozen=True, gc=False):
 
 
 class ClientReply(Effect, frozen=True, gc=False):
-    """The answer to `Ask`. `NotExecuted` and `OutcomeUnknown` say if a failed write is on some replica."""
+    """The reply to `ClientRequest`. `NotExecuted` and `OutcomeUnknown` say if a failed write is on some replica."""
 
     token: Token
     reply: BucketReply | errors.OstrakaError

@@ -29,7 +29,7 @@ from typing import Any, Final, TypeVar, cast
 from ostraka.client.connections import forks
 from ostraka.errors import OstrakaError
 
-Result = TypeVar("Answer")
+Result = TypeVar("Result")
 Exit = TypeVar("Exit", bound=Callable[..., None])
 
 NOT_ENTERED: Final = "it was not acquired yet: use it in `with` or `async with`"

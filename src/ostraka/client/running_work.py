@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from ostraka.client.connections import forks
 from ostraka.client.handles import to_the_end
 
-Result = TypeVar("Answer")
+Result = TypeVar("Result")
 
 _callers: Final[ContextVar[tuple[object, ...]]] = ContextVar("callers", default=())
 """A mark of each piece of work from which this code was called."""

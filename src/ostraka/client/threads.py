@@ -31,7 +31,7 @@ from ostraka.errors import NotExecuted
 from ostraka.transport import clocks
 
 Arguments = ParamSpec("Arguments")
-Result = TypeVar("Answer")
+Result = TypeVar("Result")
 Original = TypeVar("Original")
 
 

@@ -14,7 +14,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.transactions import AsyncTransaction
 
 Arguments = ParamSpec("Arguments")
-Result = TypeVar("Answer", covariant=True)
+Result = TypeVar("Result", covariant=True)
 AnyTransaction = TypeVar("AnyTransaction", contravariant=True)
 
 

@@ -71,7 +71,7 @@ MAX_CONCURRENT_READS: Final = 1000
 """Maximum number of concurrent requests for one query whose range contains keys that the transaction has written."""
 
 Arguments = ParamSpec("Arguments")
-Result = TypeVar("Answer")
+Result = TypeVar("Result")
 
 _SORT_FIELDS: Final[dict[int, str]] = {
     SortBy.KEY: "key",

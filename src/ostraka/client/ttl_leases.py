@@ -23,7 +23,7 @@ MAX_EXTRA_PERCENT: Final = 2  # The part of its TTL for which a key may live lon
 MAX_REMEMBERED_KEYS = 10_000  # Keys that one client remembers. It forgets the least recently put ones.
 MAX_REMEMBERED_LEASES: Final = 32  # Leases that are remembered for one key. TTLs with a random part need several.
 
-Result = TypeVar("Answer")
+Result = TypeVar("Result")
 
 
 class _KeyLeases:

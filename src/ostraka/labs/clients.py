@@ -61,8 +61,8 @@ class Clients:
         call = Call(client, key, value, Consistency.LINEARIZABLE, self._position())
         request = Request(commands.encode(commands.Put(key.encode(), value.encode())))
 
-        def decoded(answer: ReplyCallback, reply: bytes | None, error: OstrakaError | None) -> None:
-            answer(None if reply is None else commands.decode_reply(reply), error)
+        def decoded(on_reply: ReplyCallback, reply: bytes | None, error: OstrakaError | None) -> None:
+            on_reply(None if reply is None else commands.decode_reply(reply), error)
 
         self._send(
             call, node, f"put {key}={value}", lambda group, answer: group.propose(request, partial(decoded, answer))
@@ -74,9 +74,9 @@ class Clients:
         call = Call(client, key, None, level, self._position())
         revision = self._revisions[client] if level is Consistency.SESSION else 0
 
-        def read(group: Group, answer: ReplyCallback) -> None:
+        def read(group: Group, on_reply: ReplyCallback) -> None:
             def ready(error: OstrakaError | None) -> None:
-                answer(group.query(commands.Range(key.encode())) if error is None else None, error)
+                on_reply(group.query(commands.Range(key.encode())) if error is None else None, error)
 
             self._reads[node].wait(ReadLevel(level, max_staleness, revision), ready)
 

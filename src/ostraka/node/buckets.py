@@ -215,7 +215,7 @@ class BucketDriver(Driver):
         self.unsent.clear()
         self._later_effects.clear()
         self._requesters.clear()
-        replies, self._callbacks = self._callbacks, {}
+        callbacks, self._callbacks = self._callbacks, {}
         for token in sorted(replies):
             replies[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
 

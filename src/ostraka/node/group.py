@@ -159,16 +159,16 @@ class Group(Driver):
 
     # Requests of the server.
 
-    def propose(self, request: Request, answer: ReplyCallback, requester: Requester | None = None) -> None:
-        """Order and execute a request; `answer` gets the machine's reply, or an error that says if it happened.
+    def propose(self, request: Request, on_reply: ReplyCallback, requester: Requester | None = None) -> None:
+        """Order and execute a request; `on_reply` gets the machine's reply, or an error that says if it happened.
 
         The request is dropped if its `requester` leaves before it is sent.
         """
         failed = self._host.failed
         if failed is not None:
-            self._host.clock.call_soon(lambda: answer(None, stopped_error(failed)))
+            self._host.clock.call_soon(lambda: on_reply(None, stopped_error(failed)))
             return
-        self.requests.add_proposal(request, answer, requester)
+        self.requests.add_proposal(request, on_reply, requester)
         self._turns.schedule(self)
 
     def read_index(self, ready: Ready, since: Instant | None = None) -> None:

@@ -30,7 +30,7 @@ MAX_DELAY: Final = 3_000_000_000  # Maximum seconds of a delay. So times keep th
 MAX_FAILURE_BYTES: Final = 1000  # Maximum length of a stored error. JSON's escapes may double it.
 MAX_TRACEBACK_BYTES: Final = 4000
 
-Result = TypeVar("Answer")
+Result = TypeVar("Result")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 log = logging.getLogger("ostraka.recipes")

@@ -10,7 +10,7 @@ from ostraka.client import AsyncClient, AsyncTransaction, Client, Transaction
 from ostraka.client.threads import BlockingWrapper, ThreadShare
 
 Arguments = ParamSpec("Arguments")
-Result = TypeVar("Answer", covariant=True)
+Result = TypeVar("Result", covariant=True)
 
 
 def async_client(client: AsyncClient | Client, recipe: object) -> AsyncClient:
@@ -81,4 +81,4 @@ def for_both_clients(
         coroutine = method(self, client, *args, **kwargs)
         return _share_for(client, kwargs).wait(coroutine) if isinstance(client, Client) else coroutine
 
-    return cast("_ForBoth[Arguments, Answer]", run)
+    return cast("_ForBoth[Arguments, Result]", run)

@@ -47,7 +47,7 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
     c.Enqueue,
     c.ListKeys,
 )
-"""Each query that a work may `Ask`, except `ReadClock`. Its place here is its number."""
+"""Each query that `RunQuery` may carry, except `ReadClock`. Its place here is its number."""
 
 
 def _result_type(query: Any) -> Any:

@@ -12,7 +12,7 @@ all works end when their keyspace is deleted, or their node is suspended.
 
     def clock(ledger: GroupId) -> Work[Snapshot]:
         yield ReadIndex(ledger)
-        return (yield Ask(ledger, ReadClock()))
+        return (yield RunQuery(ledger, ReadClock()))
 """
 
 from __future__ import annotations

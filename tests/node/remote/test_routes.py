@@ -345,7 +345,7 @@ def test_each_query_that_the_source_asks_can_travel():
     for path in Path(ostraka.__file__).parent.rglob("*.py"):
         if "ostraka.sharding.steps" in (text := path.read_text()):
             calls = [each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Call)]
-            queries = [each.args[1] for each in calls if getattr(each.func, "id", "") in ("Ask", "ask")]
+            queries = [each.args[1] for each in calls if getattr(each.func, "id", "") in ("RunQuery", "ask")]
             asked |= {ast.unparse(each.func) for each in queries if isinstance(each, ast.Call)}
     assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in QUERIES}
 

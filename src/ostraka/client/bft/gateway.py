@@ -122,9 +122,9 @@ class Gateway:
 
     def ask(self, call: ServerCall, message: bytes, answer: Callable[[bytes], None]) -> None:
         """Pass a request to the cluster. `answer` gets the confirmed reply; after an error, the call ends."""
-        ask = parsed(call, message)
-        if ask is not None:
-            self._calls.in_background(self._ask(call, ask, answer))
+        request = parsed(call, message)
+        if request is not None:
+            self._calls.in_background(self._ask(call, request, answer))
 
     async def _ask(self, call: ServerCall, request: Any, answer: Callable[[bytes], None]) -> None:
         outcome = await self.outcome(call, call.path, request, call.metadata)

@@ -17,7 +17,7 @@ from ostraka.consensus.pending_requests import PendingRequests, SeenNumbers, on_
 from ostraka.labs.raft.member import Entry, Message, RaftMember
 from ostraka.model import effects, events, requests
 from ostraka.model.engine import Consensus, Settings, Sign, Status
-from ostraka.model.ids import ClusterTime, Dice, Index, Instant, NodeId, roll
+from ostraka.model.ids import ClusterTime, Index, Instant, NodeId, Rng, roll
 from ostraka.model.requests import Batch, Kind, SnapshotMeta
 
 ENGINE_NAME: Final = "lab-raft"
@@ -65,7 +65,7 @@ class Logged(effects.Record, frozen=True, tag=2):
 
 
 def make_engine(member: type[RaftMember], messages: Any) -> Consensus:
-    """Make an engine from a subclass of `RaftMember`, and the union of its messages, such as `Ask | Answer`."""
+    """Make an engine from a subclass of `RaftMember`, and the union of its messages, such as `Ping | Pong`."""
     if member.__init__ is not RaftMember.__init__:
         raise TypeError(f"{member.__name__} must not define __init__: create its attributes in on_start")
     restore = partial(Replica, member, msgspec.msgpack.Decoder(messages))
@@ -83,7 +83,7 @@ class Replica:
         decoder: msgspec.msgpack.Decoder[Message],
         own_id: NodeId,
         settings: Settings,
-        rng: Dice,
+        dice: Rng,
         sign: Sign,
         records: Sequence[effects.Record],
         applied: SnapshotMeta,
@@ -94,10 +94,10 @@ class Replica:
         self.member: Final = member(own_id, tuple(n for n in applied.members.voters if n != own_id), self)
         self.handling: events.Message | None = None  # The last handler's message, for the report of a mistake.
         self._effects: Final[list[effects.Effect]] = []
-        self.pending = PendingRequests(own_id, rng.getrandbits(62), settings, self._effects)
+        self.pending = PendingRequests(own_id, dice.getrandbits(62), settings, self._effects)
         self.pending.stopped = own_id not in applied.members.voters
         self._decoder: Final = decoder
-        self._dice: Final = rng
+        self._rng: Final = dice
         self._members: Final = applied.members
         self._inbox: Final[deque[events.Receive]] = deque()
         self._forwarded: Final[dict[tuple[NodeId, int], SeenNumbers]] = {}
@@ -293,7 +293,7 @@ class Replica:
 
     def reset_election_timer(self) -> None:
         timeout = self.settings.election_timeout
-        self.election_at = self._now + timeout + roll(self._dice, timeout)
+        self.election_at = self._now + timeout + roll(self._rng, timeout)
 
     def answer_read(self, read: Any) -> None:
         if not isinstance(read, Read):

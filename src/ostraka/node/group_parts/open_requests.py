@@ -35,11 +35,11 @@ class OpenRequests:
         self.requesters: Final[dict[Token, Requester]] = {}
         self._operations: dict[Token, OperationDone] = {}
 
-    def add_proposal(self, request: Request, answer: ReplyCallback, requester: Requester | None = None) -> None:
+    def add_proposal(self, request: Request, on_reply: ReplyCallback, requester: Requester | None = None) -> None:
         self._token += 1
         if requester is not None:
             self.requesters[self._token] = requester
-        self._callbacks[self._token] = answer
+        self._callbacks[self._token] = on_reply
         self._proposals.append((self._token, request))
 
     def add_operation(self, done: OperationDone) -> Token:
@@ -118,7 +118,7 @@ class OpenRequests:
         unknown = OutcomeUnknown(f"this node ended before the outcome was known: {failure}")
         self._proposals.clear()  # Their answers are also in `_answers`.
         self.requesters.clear()
-        replies, self._callbacks = self._callbacks, {}
+        callbacks, self._callbacks = self._callbacks, {}
         for token in sorted(replies):
             replies[token](None, unknown)
         operations, self._operations = self._operations, {}

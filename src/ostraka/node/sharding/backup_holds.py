@@ -35,12 +35,12 @@ class BackupHolds:
         self._holds: dict[int, tuple[Timestamp, Instant]] = {}  # With their deadlines.
         group.notice_observers.append(self._applied)
 
-    def propose(self, payload: bytes, answer: ReplyCallback, requester: Requester | None = None) -> None:
+    def propose(self, payload: bytes, on_reply: ReplyCallback, requester: Requester | None = None) -> None:
         """Propose a command now, or after the pauses."""
         if self._pauses and not _ignores_pauses(payload):
-            self._waiting.append((payload, answer, requester))
+            self._waiting.append((payload, on_reply, requester))
         else:
-            self._group.propose(Request(payload), answer, requester)
+            self._group.propose(Request(payload), on_reply, requester)
 
     def end(self) -> None:
         """End all pauses while the replica can still answer."""

@@ -121,7 +121,7 @@ class AuditLog:
             self._end(call, reply, None)
 
     def refused(self, call: ServerCall, path: str, refusal: Refusal, request: Any, error_name: str = "") -> None:
-        """A call, or a request on a stream, has failed. `ask`: see `named_ranges`."""
+        """A call, or a request on a stream, has failed. `request`: see `named_ranges`."""
         error = error_for(refusal, error_name)
         if call in self._open:
             self._end(call, None, error)

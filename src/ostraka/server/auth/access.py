@@ -236,7 +236,7 @@ class AccessControl:
         return _wrap(caller, command)
 
     def repeating(
-        self, call: ServerCall, request: Request, answer: ReplyCallback, requester: Requester | None = None
+        self, call: ServerCall, request: Request, on_reply: ReplyCallback, requester: Requester | None = None
     ) -> ReplyCallback:
         """Repeat a write that was refused because users or roles have changed since its caller was identified.
 
@@ -253,9 +253,9 @@ class AccessControl:
                 again = self.for_caller(call, command)
                 if isinstance(again, ForUser) and again.auth_revision > before:
                     repeated = msgspec.structs.replace(request, payload=encode(again))
-                    self._group.propose(repeated, self.repeating(call, repeated, answer, requester), requester)
+                    self._group.propose(repeated, self.repeating(call, repeated, on_reply, requester), requester)
                     return
-            answer(reply, error)
+            on_reply(reply, error)
 
         return call.guarded(answered)
 

@@ -69,7 +69,7 @@ class KV:
             f"{_SERVICE}/DeleteRange",
             self.delete_range,
             recall=partial(recall_write, DeleteRange),
-            may_be_costly=lambda ask: bool(ask.range_end),
+            may_be_costly=lambda request: bool(request.range_end),
         )
         methods.unary(
             f"{_SERVICE}/Txn", self.txn, _txn_served_by, self._parse_txn, partial(recall_write, Txn), _may_be_costly

@@ -68,7 +68,7 @@ def shown_keys(ranges: Sequence[NamedRange], location: str) -> str:
 
 
 def named_ranges(path: str, request: Any) -> list[NamedRange]:
-    """The keys in a request of this method. `ask`: its bytes, a parser's result, or a command."""
+    """The keys in a request of this method. `request`: its bytes, a parser's result, or a command."""
     if isinstance(request, bytes):
         try:
             request = METHODS[path].request.FromString(request)

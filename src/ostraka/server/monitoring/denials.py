@@ -1,7 +1,7 @@
 """Counts the calls that a node denies for lack of a permission, and reports the lasting denials.
 
 A program may ignore such an error for months: kube-apiserver is ready, even if it may never compact. A single denial
-is more likely a typing error, so a denial is *lasting* only once it is repeated after `LASTING_TIME`.
+is more likely a typing error, so a denial is *lasting* only once it is repeated after `PERSISTENCE_TIME`.
 
 Denials are counted by user, method and keyspace, and not by key: a program may name a new key in each call.
 
@@ -75,7 +75,7 @@ class DenialLog:
     def add(self, call: ServerCall, path: str, refusal: Refusal, request: Any, caller: Caller | None = None) -> None:
         """Count a refused request, if it lacks a permission or a user.
 
-        `ask`: see `named_ranges`. `caller`: its user, if that is not the user of the call.
+        `request`: see `named_ranges`. `caller`: its user, if that is not the user of the call.
         """
         access = self._member.access
         status, text = refusal  # As in etcd, locks and elections have the same texts with the status UNKNOWN.

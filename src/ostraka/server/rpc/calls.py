@@ -165,14 +165,14 @@ class Rpc:
         deadline = call.deadline
         return NO_DEADLINE if deadline is None else deadline - (deadline - call.started) // RESERVE_DIVISOR
 
-    def propose(self, request: Request, answer: ReplyCallback) -> None:
+    def propose(self, request: Request, on_reply: ReplyCallback) -> None:
         """Propose the caller's request in the default group."""
         access = self.member.access
         if access.enabled or self.call.client_name:  # Without a user, the call can't be repeated for one.
-            answer = access.repeating(self.call, request, answer, self)
+            on_reply = access.repeating(self.call, request, on_reply, self)
         self.writes = True
         self.is_held = False
-        self.member.group.propose(request, answer, self)
+        self.member.group.propose(request, on_reply, self)
 
     def reply(self, message: bytes, now: Instant = 0) -> None:
         """End the call with its reply. `now`: the time, if the caller has just read the clock."""

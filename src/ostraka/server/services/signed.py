@@ -154,11 +154,11 @@ class Signed:
                 yield Wait(partial(self._reservations.when_free, together))
         waiting: list[ReplyCallback] = []
 
-        def begin(answer: ReplyCallback) -> None:
-            waiting.append(answer)
-            self._recent.wait(request, answer)
+        def begin(on_reply: ReplyCallback) -> None:
+            waiting.append(on_reply)
+            self._recent.wait(request, on_reply)
             if not only_waits:
-                self.member.group.propose(request, answer, rpc)
+                self.member.group.propose(request, on_reply, rpc)
 
         try:
             return self._recent.get(request) or (yield Wait(begin))

@@ -37,12 +37,12 @@ class RecentReplies:
     def get(self, request: Request) -> bytes | None:
         return self._replies.get(_id_of(request))
 
-    def wait(self, request: Request, answer: ReplyCallback) -> None:
-        self._waiting.setdefault(_id_of(request), []).append(answer)
+    def wait(self, request: Request, on_reply: ReplyCallback) -> None:
+        self._waiting.setdefault(_id_of(request), []).append(on_reply)
 
-    def stop_waiting(self, request: Request, answer: ReplyCallback) -> None:
+    def stop_waiting(self, request: Request, on_reply: ReplyCallback) -> None:
         name = _id_of(request)
-        if others := [each for each in self._waiting.pop(name, []) if each is not answer]:
+        if others := [each for each in self._waiting.pop(name, []) if each is not on_reply]:
             self._waiting[name] = others
 
     def applied(self, entry: Entry, outcome: Outcome) -> None:

@@ -273,7 +273,7 @@ class Calls(Frame, frozen=True, gc=False, tag=20):
     session: int
     nonce: int
     number: int  # Counts the frames.
-    received: int  # The highest `Answers.sent` that has arrived in this session.
+    received: int  # The highest `Replies.sent` that has arrived in this session.
     calls: list[tuple[int, GroupId, bytes]]  # The number, group and request of each call.
 
 

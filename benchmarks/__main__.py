@@ -22,11 +22,11 @@ from benchmarks.harness.usage import IN_MEMORY, describe_machine, is_machine_bus
 from ostraka.cli.serve.settings import TEST_VARIABLES
 from ostraka.harness.cluster import ClusterFailed
 
-ROWS = [module.name.replace("_", "-") for module in pkgutil.iter_modules(suite.__path__)]
+BENCHMARKS = [module.name.replace("_", "-") for module in pkgutil.iter_modules(suite.__path__)]
 
 
-def module_of(row: str) -> ModuleType:
-    return importlib.import_module(f"{suite.__name__}.{row.replace('-', '_')}")
+def module_of(benchmark: str) -> ModuleType:
+    return importlib.import_module(f"{suite.__name__}.{benchmark.replace('-', '_')}")
 
 
 def check_conditions() -> None:
@@ -44,21 +44,21 @@ def check_conditions() -> None:
 
 def main() -> int | str | None:
     """Returns the argument for `sys.exit`."""
-    row, *options = sys.argv[1:] or ["--list"]
-    if row in ("--list", "--help", "-h"):
-        print(__doc__, *(f"{each:15} {module_of(each).__doc__.splitlines()[0]}" for each in ROWS), sep="\n")
+    benchmark, *options = sys.argv[1:] or ["--list"]
+    if benchmark in ("--list", "--help", "-h"):
+        print(__doc__, *(f"{each:15} {module_of(each).__doc__.splitlines()[0]}" for each in BENCHMARKS), sep="\n")
         return 0
-    if row not in ROWS:
-        return f"There is no row {row}. The rows are: {', '.join(ROWS)}"
-    sys.argv = [f"python -m benchmarks {row}", *options]
+    if benchmark not in BENCHMARKS:
+        return f"There is no row {benchmark}. The rows are: {', '.join(BENCHMARKS)}"
+    sys.argv = [f"python -m benchmarks {benchmark}", *options]
     try:
         if not {"--help", "-h"} & set(options):
             check_conditions()
-        return module_of(row).main()
+        return module_of(benchmark).main()
     except (Missing, ClusterFailed, LoadFailed) as error:
-        return f"{row}: {error}"
+        return f"{benchmark}: {error}"
     except KeyboardInterrupt:
-        return f"{row}: interrupted"
+        return f"{benchmark}: interrupted"
 
 
 if __name__ == "__main__":

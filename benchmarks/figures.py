@@ -42,7 +42,7 @@ class Block:
     command: str
 
     @property
-    def row(self) -> str:
+    def benchmark(self) -> str:
         return self.command.split()[0]
 
     def write(self, text: str) -> None:
@@ -107,7 +107,7 @@ def renew(blocks: Sequence[Block], run: Callable[[str], str]) -> list[str]:
         try:
             block.write(run(block.command))
         except NotMeasured as error:
-            failures.append(f"The row {block.row} keeps its old figures, since {error}.")
+            failures.append(f"The row {block.benchmark} keeps its old figures, since {error}.")
             progress(failures[-1])
     return failures
 
@@ -115,13 +115,13 @@ def renew(blocks: Sequence[Block], run: Callable[[str], str]) -> list[str]:
 def main() -> str | None:
     """Returns the argument for `sys.exit`."""
     blocks = find_blocks(REPOSITORY / "docs")
-    rows = sorted({block.row for block in blocks})
+    benchmarks = sorted({block.benchmark for block in blocks})
     parser = new_parser(__doc__)
-    parser.add_argument("--only", nargs="+", choices=rows, default=rows)
+    parser.add_argument("--only", nargs="+", choices=benchmarks, default=benchmarks)
     chosen = parser.parse_args().only
     if not ostraka.is_compiled():
         return "The manual's figures are those of the compiled build: run `make figures`."
-    failures = renew([block for block in blocks if block.row in chosen], measure)
+    failures = renew([block for block in blocks if block.benchmark in chosen], measure)
     draw_chart()
     return "\n".join(failures) or None
 

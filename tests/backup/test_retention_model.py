@@ -84,7 +84,7 @@ def test_the_hours_before_the_last_day_go_first_if_space_is_short():
 
 
 def test_incomplete_backups_make_room_before_whole_ones():
-    points = [Point("", hour * HOUR, is_whole=hour < 3) for hour in range(5)]
+    points = [Point("", hour * HOUR, is_complete=hour < 3) for hour in range(5)]
     assert eviction_order(points, Rule(24)) == [*points[3:], *points[:3]]
 
 
@@ -122,7 +122,7 @@ def test_few_points_still_cover_the_period_evenly(room, gap):
 
 
 def test_a_month_of_incomplete_backups_replaces_no_whole_one():
-    points = [Point("", day * DAY, is_whole=day < 5) for day in range(35)]
+    points = [Point("", day * DAY, is_complete=day < 5) for day in range(35)]
     assert kept(points, Rule(1, WEEK)) == {*points[:5], *points[-8:]}
 
 
@@ -333,34 +333,34 @@ def test_a_period_that_cannot_be_encoded_is_refused(flag):
 @pytest.mark.parametrize("seed", range(40 if IS_SOAK else 2))
 def test_each_kept_point_restores_through_months_of_faults(saver, monkeypatch, seed):
     def delete(place, name):
-        if is_failing and dice.random() < 0.3:
+        if is_failing and rng.random() < 0.3:
             raise OSError("refused")
         (place.path / name).unlink(missing_ok=True)
 
-    dice, values, is_failing, member = Random(seed), {b"z": Random(0).randbytes(COPY)}, False, "a"
+    rng, values, is_failing, member = Random(seed), {b"z": Random(0).randbytes(COPY)}, False, "a"
     monkeypatch.setattr(Directory, "delete", delete)
     newest = saver.save()
     expected, findings = {newest.path: dict(values)}, set()
     is_interrupted = False  # A deletion may be half done. The next save must end it.
     for step in range(200):
-        match dice.randrange(25):
+        match rng.randrange(25):
             case 0:  # An outage, or a jump of the clock.
-                saver.time += timedelta(days=dice.choice([-400, -1, 3, 30, 400]))
+                saver.time += timedelta(days=rng.choice([-400, -1, 3, 30, 400]))
             case 1:
                 saver.restart()
-                member = dice.choice("ab")
+                member = rng.choice("ab")
         if step % 20 == 0:
-            saver.room = COPY * dice.choice([2, 5, 7] if step % 40 else [20, 1000])
-        key = dice.choice([b"a", b"b", b"c", b"d", b"z"])
-        if dice.random() < 0.7:
-            values[key] = dice.randbytes(COPY if key == b"z" else 200)
+            saver.room = COPY * rng.choice([2, 5, 7] if step % 40 else [20, 1000])
+        key = rng.choice([b"a", b"b", b"c", b"d", b"z"])
+        if rng.random() < 0.7:
+            values[key] = rng.randbytes(COPY if key == b"z" else 200)
             saver.database.do(Put(key, values[key]))
         elif key != b"z" and values.pop(key, None):
             saver.database.do(DeleteRange(key))
-        is_failing = dice.random() < 0.1
+        is_failing = rng.random() < 0.1
         is_interrupted = is_interrupted or is_failing
         with suppress(OSError):
-            newest = run(saver, 1, dice.choice([1, 1, 20, 60, 720, 1440, 1440]), lambda _: None, member)
+            newest = run(saver, 1, rng.choice([1, 1, 20, 60, 720, 1440, 1440]), lambda _: None, member)
             expected[newest.path] = dict(values)
             is_interrupted = is_failing
             findings.add(bool(saver.record.shortfall))

@@ -35,10 +35,10 @@ class Disks:
     def look(self):
         pass
 
-    def spare_size(self, is_whole):
+    def spare_size(self, is_restorable):
         return self.spare
 
-    def free_up(self, size, is_whole):
+    def free_up(self, size, is_restorable):
         size = min(size, self.spare)
         self.spare -= size
         self._changes.append((time.monotonic(), size))

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from benchmarks.__main__ import ROWS
+from benchmarks.__main__ import BENCHMARKS
 from benchmarks.figures import BEGIN, END, TABLE, NotMeasured, find_blocks, renew, tables_in
 from benchmarks.harness.cluster import REPOSITORY
 from benchmarks.harness.report import ETCD, OSTRAKA, LoadResult, Results, Row, Sample, brief_tables
@@ -61,7 +61,7 @@ def test_each_table_of_a_page_comes_from_its_command(name):
     blocks = re.compile(rf"{BEGIN.pattern}((?s:.*?)){END}", re.MULTILINE)
     assert not TABLE.search(blocks.sub("", text))
     for command, content in blocks.findall(text):
-        assert command.split()[0] in ROWS
+        assert command.split()[0] in BENCHMARKS
         assert TABLE.search(content) and "*Commit " in content and f"`{command}`" in content
 
 

@@ -12,19 +12,21 @@ from benchmarks import __main__ as command
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks read /proc")
 
 
-@pytest.mark.parametrize("row", command.ROWS)
-def test_each_row_explains_its_method(row, monkeypatch, capsys):
-    monkeypatch.setattr(sys, "argv", ["benchmarks", row, "--help"])
+@pytest.mark.parametrize("benchmark", command.BENCHMARKS)
+def test_each_row_explains_its_method(benchmark, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["benchmarks", benchmark, "--help"])
     with pytest.raises(SystemExit, match="0"):
         command.main()
-    assert command.module_of(row).__doc__.strip() in capsys.readouterr().out
+    assert command.module_of(benchmark).__doc__.strip() in capsys.readouterr().out
 
 
 def test_the_manual_names_every_row_and_no_other():
     manual = " ".join(page.read_text() for page in (REPOSITORY / "docs").rglob("*.md"))
     in_commands = set(re.findall(r"(?:ROWS=|-m benchmarks |make figures: )(\w[\w-]*)", manual))
-    assert in_commands <= set(command.ROWS)
-    assert [row for row in command.ROWS if row not in in_commands and f"`{row}`" not in manual] == []
+    assert in_commands <= set(command.BENCHMARKS)
+    assert [
+        benchmark for benchmark in command.BENCHMARKS if benchmark not in in_commands and f"`{benchmark}`" not in manual
+    ] == []
 
 
 def test_a_file_system_in_memory_is_refused(monkeypatch, tmp_path):
@@ -58,11 +60,11 @@ def test_a_row_warns_only_of_programs_that_run_now(load_average, busy_percent, w
 
 @pytest.mark.parametrize(("name", "package"), [("postgresql", "dbos"), ("service", "'psycopg")])
 def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other(name, package, monkeypatch, capsys):
-    row = command.module_of(name)
+    benchmark = command.module_of(name)
     monkeypatch.setattr(sys, "argv", ["benchmarks", name])
     monkeypatch.setattr(command, "check_conditions", lambda: None)
-    monkeypatch.setattr(row, "find_pg_ctl", lambda: None)
-    monkeypatch.setattr(row, "find_spec", lambda _: None)
+    monkeypatch.setattr(benchmark, "find_pg_ctl", lambda: None)
+    monkeypatch.setattr(benchmark, "find_spec", lambda _: None)
     assert command.main() is None
     assert re.search(rf"install postgresql.*\n.*-m pip install {package}", capsys.readouterr().out)
 
@@ -70,11 +72,11 @@ def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other
 @pytest.mark.slow
 @pytest.mark.real("the benchmark's processes")
 def test_the_service_answers_on_each_store_that_needs_no_server(monkeypatch, tmp_path, capsys):
-    row = command.module_of("service")
+    benchmark = command.module_of("service")
     options = "--guests 2 --rounds 1 --workers 1 --callers 2 --stores none sqlite directory"
     monkeypatch.setattr(sys, "argv", ["benchmarks", "service", *options.split()])
     monkeypatch.setattr(command, "check_conditions", lambda: None)
-    monkeypatch.setattr(row, "DATA", tmp_path)
+    monkeypatch.setattr(benchmark, "DATA", tmp_path)
     assert command.main() is None
     measured = re.findall(r"^\| `(\w+)`.*?(?: \| [\d,]+){3} \|$", capsys.readouterr().out, re.MULTILINE)
     assert measured == 2 * ["insert", "get", "find"]

@@ -27,7 +27,7 @@ def test_the_ids_never_change_and_depend_on_the_meaning_alone(tmp_path):
 def test_each_line_is_part_of_the_id(tmp_path):
     others = [["cluster=other", *LINES[1:]], LINES[:3], [*LINES, "restored=1f"], [*LINES, f"n3 {'03' * 32}"]]
     assert len({read(tmp_path, each).cluster_id for each in (LINES, *others)}) == 5
-    assert not read(tmp_path, LINES[1:3]).is_founding
+    assert not read(tmp_path, LINES[1:3]).is_bootstrap_file
 
 
 @pytest.mark.parametrize(

@@ -297,12 +297,16 @@ class Cluster:
     def node_flags(self, node: MemberProcess) -> list[str]:
         """The flags of a node for etcd's or Ostraka's server."""
         members = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
-        founding = "--initial-cluster", members, "--initial-cluster-token", "loopback"
+        bootstrap_flags = "--initial-cluster", members, "--initial-cluster-token", "loopback"
         return [
             *("--name", node.name, "--data-dir", str(node.data)),
             *("--listen-client-urls", node.client_url, "--advertise-client-urls", node.client_url),
             *("--listen-peer-urls", node.peer_url, "--initial-advertise-peer-urls", node.peer_url),
-            *(("--join", ",".join(each.client_url for each in self.nodes)) if node in self.data_nodes else founding),
+            *(
+                ("--join", ",".join(each.client_url for each in self.nodes))
+                if node in self.data_nodes
+                else bootstrap_flags
+            ),
             *(("--zone", node.zone) if node.zone else ()),
             *(("--consensus", self.consensus) if self.consensus != "raft" else ()),
             *(("--node-key", f"{self.keys}/{node.name}.key") if self.keys else ()),

@@ -40,7 +40,7 @@ class KeyFile(msgspec.Struct, frozen=True):
     restored: str = ""  # The hash of the backup from which the cluster begins; "": it begins empty.
 
     @property
-    def is_founding(self) -> bool:
+    def is_bootstrap_file(self) -> bool:
         return self.name != ""
 
     @property

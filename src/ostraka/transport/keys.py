@@ -141,7 +141,7 @@ def add_key(directory: Path, name: str) -> bytes:
 def _add_key(directory: Path, name: str) -> bytes:
     public = directory / CLUSTER_KEYS_FILE
     text, known = decode_text(public.read_bytes()), read_key_file(public)
-    if known.is_founding:
+    if known.is_bootstrap_file:
         raise ConfigurationError(f"{public} is a founding file, which never changes: use `ostraka keys new`")
     if name in known.members:
         raise ConfigurationError(f"{public} has a key for {name} already: a new member needs another name")

@@ -12,7 +12,7 @@ import pytest
 from ostraka.admin import Catalog
 from ostraka.backup.complete.links import position_of
 from ostraka.backup.complete.locations import location_of
-from ostraka.backup.complete.names import UNFINISHED, WHOLE
+from ostraka.backup.complete.names import COMPLETE, UNFINISHED
 from ostraka.client import Client, Put
 from ostraka.errors import OstrakaError
 from tests.backup.minio import running_minio
@@ -52,7 +52,7 @@ def number_in(keyspace):
 def is_saving_after_an_increment(location):
     names = location.names()
     begun = [name.removesuffix(UNFINISHED) for name in names if name.endswith(UNFINISHED)]
-    if all(each + WHOLE in names for each in begun):
+    if all(each + COMPLETE in names for each in begun):
         return False
     return any(
         all(position_of(part.file) for part in each._manifest.parts[:2]) for each in Catalog(LOCATION).backups[-1:]

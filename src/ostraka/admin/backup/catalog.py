@@ -22,7 +22,7 @@ from ostraka.backup.complete.branches import Branch, branches_of, of_series, pas
 from ostraka.backup.complete.links import Chains
 from ostraka.backup.complete.locations import Archived, Location, location_of
 from ostraka.backup.complete.manifest import MANIFEST, Manifest, Part, read_manifests
-from ostraka.backup.complete.names import INCOMPLETE, WHOLE, backup_of, time_of
+from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, backup_of, time_of
 from ostraka.backup.complete.survey import survey
 from ostraka.backup.restoring.local_files import LocalFiles
 from ostraka.errors import Corruption, Refused, StorageError
@@ -169,7 +169,7 @@ class Backup:
         past = sorted(past_of(self._file, manifests).items(), key=lambda pair: (pair[1].past.number, pair[1].began))
         advice = "put that file back, since no backup before it is whole"
         for name, each in reversed(past):
-            if not each.is_empty and checks.is_whole(each):
+            if not each.is_empty and checks.is_restorable(each):
                 last = Backup(self.path.removesuffix(self._file) + name, self._location, each)
                 advice = (
                     f"put that file back, or give the last whole backup before it, of {last._shown_end()}: {last.path}"
@@ -379,7 +379,7 @@ def _may_pass(error: StorageError) -> bool:
 
 
 def names_manifest(text: str) -> bool:
-    return Path(text).name == MANIFEST or text.endswith((WHOLE, INCOMPLETE))
+    return Path(text).name == MANIFEST or text.endswith((COMPLETE, INCOMPLETE))
 
 
 def _stamp(time: datetime) -> str:

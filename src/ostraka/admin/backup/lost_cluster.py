@@ -51,8 +51,8 @@ def restore_lost(job: BackupJob, reporter: Reporter = LOG) -> str:
 def _own_catalog(job: BackupJob) -> Catalog:
     assert job.flags is not None, "members give their flags"
     catalog = Catalog(job.location)
-    regular = {each._file: each._manifest for each in catalog.backups if each._file != MANIFEST}
-    own = own_backups(Survey(set(regular), regular, {}), job.flags).manifests
+    scheduled = {each._file: each._manifest for each in catalog.backups if each._file != MANIFEST}
+    own = own_backups(Survey(set(scheduled), scheduled, {}), job.flags).manifests
     catalog.backups[:] = [each for each in catalog.backups if each._file in own]
     return catalog
 

@@ -1,7 +1,8 @@
 """The process that a member starts for each regular backup. It runs the ordinary save, and deletes old backups.
 
 A slow or full backup disk therefore delays no request. Its output has the texts for events. The same process runs
-the ordinary restore for `--auto-restore`.
+the ordinary restore for `--auto-restore`. The module keeps its name, since a running member starts it by name, also
+after its package was upgraded.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
     others = [each for name, each in found.unretired.items() if name not in backups]
     has_data = not all(each.is_empty for each in backups.values())
     checks = ChainChecks(storage, storage.stamps(), {})
-    if delete and has_data and not any(not each.is_empty and checks.is_whole(each) for each in others):
+    if delete and has_data and not any(not each.is_empty and checks.is_restorable(each) for each in others):
         raise Refused(
             f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
             "room, delete the files of the oldest backups yourself. But never delete a .zst file, which newer backups "

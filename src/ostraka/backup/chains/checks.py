@@ -54,7 +54,7 @@ class ChainChecks:
         self._stamps: Final = stamps
         self._read([name for name, each in self.files.items() if each.stamp != stamps[name]])
 
-    def is_whole(self, manifest: Manifest) -> bool:
+    def is_restorable(self, manifest: Manifest) -> bool:
         """True if a backup has all parts, and no broken chain."""
         return not manifest.missing and all(self.is_intact(part) for part in manifest.parts if part.chain)
 

@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from ostraka.backup.complete.manifest import Part
 
-WHOLE: Final = ".manifest.json"
+COMPLETE: Final = ".manifest.json"
 INCOMPLETE: Final = ".incomplete.json"
 UNFINISHED: Final = ".unfinished"
 EVICTED: Final = ".evicted"
@@ -45,7 +45,7 @@ def file_name(backup: str, part: Part, revision: int) -> str:
 
 def backup_of(manifest: str) -> str:
     """The name of the backup with this manifest file."""
-    return manifest.removesuffix(WHOLE).removesuffix(INCOMPLETE)
+    return manifest.removesuffix(COMPLETE).removesuffix(INCOMPLETE)
 
 
 def member_of(name: str) -> str:

@@ -10,7 +10,7 @@ from ostraka.backup.complete.branches import Branch, branches_of, retired_series
 from ostraka.backup.complete.links import Chains
 from ostraka.backup.complete.locations import Archived, Location
 from ostraka.backup.complete.manifest import Manifest, read_manifests
-from ostraka.backup.complete.names import INCOMPLETE, WHOLE, backup_of
+from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, backup_of
 from ostraka.errors import StorageError
 
 
@@ -44,7 +44,7 @@ class Survey:
         `recorded`: those that this member remembers. `heard`: the newest of each other member.
         """
         known = {*recorded, *heard}
-        for name in [backup + suffix for backup in known.difference(recorded) for suffix in (WHOLE, INCOMPLETE)]:
+        for name in [backup + suffix for backup in known.difference(recorded) for suffix in (COMPLETE, INCOMPLETE)]:
             cause = self.unreadable[name].__cause__ if name in self.unreadable else None
             if isinstance(cause, OSError) and not isinstance(cause, Archived):
                 raise cause  # A passing error must not cut the line of descent for good.
@@ -67,7 +67,7 @@ def survey_of(location: Location, names: set[str], before: Survey) -> Survey:
         for name, error in before.unreadable.items()
         if name in names and isinstance(error.__cause__, Archived)
     }
-    wanted = sorted([name for name in names.difference(known, archived) if name.endswith((WHOLE, INCOMPLETE))])
+    wanted = sorted([name for name in names.difference(known, archived) if name.endswith((COMPLETE, INCOMPLETE))])
     if names == before.names and known.keys() == before.manifests.keys() and not wanted:
         return before
     found, unreadable = read_manifests(location, wanted)

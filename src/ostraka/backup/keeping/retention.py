@@ -166,22 +166,22 @@ class Retention:
         for each in markers:
             self._location.delete(each)
 
-    def _evictable(self, is_whole: Callable[[Manifest], bool]) -> dict[str, list[Part]]:
+    def _evictable(self, is_restorable: Callable[[Manifest], bool]) -> dict[str, list[Part]]:
         """The backups that may go for space, in that order. The newest whole one never does, nor a protected one."""
         assert isinstance(self._location, Directory), "only a directory lacks space"
         directory = self._location.path
         own = self._deletable()
-        whole, incomplete = _by_kind(own)
-        if not whole:
+        complete, incomplete = _by_kind(own)
+        if not complete:
             return {}
-        with_files = (name for name in reversed(whole) if self.found.has_files(own[name]))
-        intact = next(([name] for name in with_files if is_whole(own[name])), [])
-        spared = {*whole[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
+        with_files = (name for name in reversed(complete) if self.found.has_files(own[name]))
+        intact = next(([name] for name in with_files if is_restorable(own[name])), [])
+        spared = {*complete[-1:], *incomplete[-1:], *intact, *beside_unreadable(self.found)}
         spared.add(self._series.newest + COMPLETE)  # A running save continues it, even if a later one was not recorded.
         spared |= self._protected(own, shutil.disk_usage(directory).total)
         spared |= {name for name in own if all(has_hard_links(directory / part.file) for part in own[name].parts)}
         names = [each.name for each in eviction_order(self._points(own), self._rule) if each.name not in spared]
-        return {name: _replaced_parts(own[name], own[whole[-1]]) for name in names}
+        return {name: _replaced_parts(own[name], own[complete[-1]]) for name in names}
 
     def _protected(self, backups: dict[str, Manifest], volume: int) -> set[str]:
         """See `protected`. A backup that would not restore the data leaves its day to the next one."""
@@ -193,15 +193,15 @@ class Retention:
                 sizes[dated] = {chain_of(part.file) or part.file: part.size for part in backup.parts}
         return {point.name for point in protected(sizes, self._rule, volume)}
 
-    def spare_size(self, is_whole: Callable[[Manifest], bool]) -> int:
+    def spare_size(self, is_restorable: Callable[[Manifest], bool]) -> int:
         """The most bytes that `free_up` can free."""
-        evictable = self._evictable(is_whole)
+        evictable = self._evictable(is_restorable)
         uses = ChainUses(self.found)
         return sum(uses.release(part) for parts in evictable.values() for part in parts)
 
-    def free_up(self, size: int, is_whole: Callable[[Manifest], bool]) -> int:
+    def free_up(self, size: int, is_restorable: Callable[[Manifest], bool]) -> int:
         """Delete backups until their files have `size` bytes. Returns the bytes that they had."""
-        evictable = self._evictable(is_whole)
+        evictable = self._evictable(is_restorable)
         uses = ChainUses(self.found)
         chosen: dict[str, list[Part]] = {}
         released = 0

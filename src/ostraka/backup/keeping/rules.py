@@ -22,7 +22,7 @@ class Point(NamedTuple):
 
     name: str
     time: int  # See `series_time`.
-    is_whole: bool = True
+    is_complete: bool = True
     date: int = 0  # The calendar day in UTC, as an ordinal. Only `protected` needs it.
 
 
@@ -35,12 +35,12 @@ class Rule(NamedTuple):
 
 def kept(points: Sequence[Point], rule: Rule) -> set[Point]:
     """The points that stay if there is room. The whole ones are chosen by themselves, so no other replaces them."""
-    whole = [each for each in points if each.is_whole]
+    complete = [each for each in points if each.is_complete]
     if rule.period:
-        return _within(whole, rule.period) | _within(points, rule.period)
-    first = points.index(whole[-rule.keep]) if len(whole) >= rule.keep else 0
-    others = [each for each in points[first:] if not each.is_whole]
-    return {*whole[-rule.keep :], *others[-rule.keep :]}
+        return _within(complete, rule.period) | _within(points, rule.period)
+    first = points.index(complete[-rule.keep]) if len(complete) >= rule.keep else 0
+    others = [each for each in points[first:] if not each.is_complete]
+    return {*complete[-rule.keep :], *others[-rule.keep :]}
 
 
 def _within(points: Sequence[Point], period: int) -> set[Point]:
@@ -99,15 +99,17 @@ def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:
 
     Incomplete points go before all others, or the retries of a save that does not fit would replace the whole ones.
     """
-    whole = [each for each in points if each.is_whole]
-    if not rule.period or not whole:
-        return sorted(points, key=lambda each: each.is_whole)
-    ranks = {whole[0]: (0, 0)}
-    for before, point in pairwise(whole):
+    complete = [each for each in points if each.is_complete]
+    if not rule.period or not complete:
+        return sorted(points, key=lambda each: each.is_complete)
+    ranks = {complete[0]: (0, 0)}
+    for before, point in pairwise(complete):
         slot = _slot_begun(before, point)
         number = point.time // slot if slot else 0
         is_old_hour = slot == HOUR and points[-1].time - point.time >= DAY + HOUR
         ranks[point] = -1 if is_old_hour else slot, number & -number  # The largest power of two that divides it.
-    if points[-1].time - whole[0].time < 2 * (rule.period + DAY):  # With room for no successor, it would stay for ever.
-        ranks[whole[0]] = DAY + 1, 0
-    return sorted(points, key=lambda each: (each.is_whole, ranks.get(each, (0, 0))))
+    if points[-1].time - complete[0].time < 2 * (
+        rule.period + DAY
+    ):  # With room for no successor, it would stay for ever.
+        ranks[complete[0]] = DAY + 1, 0
+    return sorted(points, key=lambda each: (each.is_complete, ranks.get(each, (0, 0))))

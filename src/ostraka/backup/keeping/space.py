@@ -77,13 +77,17 @@ class BackupSpace:
     """The room in one directory, during one save or one thinning. Each method raises OSError."""
 
     def __init__(
-        self, directory: Path, space: MemberSpace, retention: Retention | None, is_whole: Callable[[Manifest], bool]
+        self,
+        directory: Path,
+        space: MemberSpace,
+        retention: Retention | None,
+        is_restorable: Callable[[Manifest], bool],
     ) -> None:
         """`retention`: None if the backups are not in this directory, so that their deletion frees nothing."""
         self._directory: Final = directory
         self._member: Final = space
         self._retention: Final = retention
-        self._is_whole: Final = is_whole
+        self._is_restorable: Final = is_restorable
         self.is_paused = retention is not None and check_pause(directory, retention.found.names)
         # A save only avoids making a shortage worse. The member ends it, since only the member knows whether it lasts.
         self._needed = max(min(space.needed, int((1 - SMALL_SAVE_SHARE) * free_space(directory))), space.margin)
@@ -106,7 +110,7 @@ class BackupSpace:
         return self._needed if self._is_shared else MIN_FREE_BYTES
 
     def spare_size(self) -> int:
-        return self._retention.spare_size(self._is_whole) if self._retention and not self.is_paused else 0
+        return self._retention.spare_size(self._is_restorable) if self._retention and not self.is_paused else 0
 
     def make(self, size: int) -> int:
         """Make room for a file of this size. Returns the bytes that it still lacks."""
@@ -134,7 +138,7 @@ class BackupSpace:
         """Delete backups of at least this size, if there are that many. Returns the bytes that this has freed."""
         if self._retention is None or self.is_paused or size <= 0:
             return 0
-        delete = partial(self._retention.free_up, size, self._is_whole)
+        delete = partial(self._retention.free_up, size, self._is_restorable)
         freed = freed_by(delete, self._directory, _readings(self._directory))
         self.is_paused = freed is None
         return freed or 0

@@ -143,13 +143,13 @@ def claims(message: Message, sender: NodeId, by: Configuration, window: int) -> 
 
     `window`: the number of indexes after a stable checkpoint that can have prepared entries.
     """
-    founded = _CLAIMS.get(type(message))
-    if founded is None:
+    claims_of = _CLAIMS.get(type(message))
+    if claims_of is None:
         return []
     view = getattr(message, "view", by.first_view)
     if not by.has(view):
         raise Unfounded("from a view of another configuration")
-    return founded(message, sender, by, window)
+    return claims_of(message, sender, by, window)
 
 
 def _key(by: Configuration, node: NodeId) -> bytes:
@@ -233,11 +233,11 @@ def _pre_prepare(message: PrePrepare, sender: NodeId, by: Configuration, window:
 
 
 def _vote(kind: Kind) -> Callable[[Prepare | Commit, NodeId, Configuration, int], list[Claim]]:
-    def founded(message: Prepare | Commit, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
+    def claims_of(message: Prepare | Commit, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
         signed = statement(kind, message.view, message.index, message.digest)
         return [(_voters_key(by, sender), signed, message.signature)]
 
-    return founded
+    return claims_of
 
 
 def _checkpoint(message: Checkpoint, sender: NodeId, by: Configuration, window: int) -> list[Claim]:

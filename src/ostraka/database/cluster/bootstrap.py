@@ -21,10 +21,10 @@ from ostraka.model.machine import Table
 def bootstrap_if_empty(table: Table, administrators: Mapping[str, bytes] | None) -> None:
     """Write the first state into a table without one. `administrators`: None: there is no founding file."""
     if administrators is not None and table.get(STATE_KEY) is None:
-        found(table, administrators)
+        bootstrap(table, administrators)
 
 
-def found(table: Table, administrators: Mapping[str, bytes]) -> None:
+def bootstrap(table: Table, administrators: Mapping[str, bytes]) -> None:
     """Enable users, with these keys in the role `root`. The table is empty, or has a restored backup."""
     row = table.get(STATE_KEY)
     state = DatabaseState() if row is None else decode_state(row)

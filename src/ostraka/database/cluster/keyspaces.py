@@ -103,8 +103,8 @@ def create_placed(table: TrackedTable, command: CreatePlacedKeyspace) -> Keyspac
     on_demand = isinstance(command, CreateUnspreadKeyspace | CreateUnspreadMirror)
     settings = KeyspaceSettings(command.replicas, len(keyspace.groups), spreads_on_demand=on_demand)
     placement.store_settings(table, keyspace, settings)
-    for group, founders in zip(keyspace.groups, command.nodes, strict=True):
-        placement.place(table, group, founders, [PlacedReplica(node) for node in founders])
+    for group, voters in zip(keyspace.groups, command.nodes, strict=True):
+        placement.place(table, group, voters, [PlacedReplica(node) for node in voters])
     return KeyspaceCreated(keyspace)
 
 

@@ -75,9 +75,9 @@ def are_distinct(wanted: Sequence[NodeId]) -> bool:
     return 0 < len(wanted) == len(set(wanted))
 
 
-def place(table: TrackedTable, group: GroupId, founders: Sequence[NodeId], replicas: Sequence[PlacedReplica]) -> None:
+def place(table: TrackedTable, group: GroupId, voters: Sequence[NodeId], replicas: Sequence[PlacedReplica]) -> None:
     """Record the first placement of a group."""
-    _put(table, Placement(group, 0, tuple(sorted(founders)), tuple(replicas)))
+    _put(table, Placement(group, 0, tuple(sorted(voters)), tuple(replicas)))
 
 
 def store_settings(table: TrackedTable, keyspace: Keyspace, settings: KeyspaceSettings) -> None:

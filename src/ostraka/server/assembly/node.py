@@ -157,8 +157,8 @@ class ServerNode:
         if config.is_data_node:
             group = CatalogFollower(host, machine, settings).group
         else:
-            founders = Configuration(birth.voters, keys=self._initial_keys)
-            group = host.open_group(DEFAULT_GROUP, consensus, machine, founders, settings)
+            initial_members = Configuration(birth.voters, keys=self._initial_keys)
+            group = host.open_group(DEFAULT_GROUP, consensus, machine, initial_members, settings)
         self.group: Group = group
         self.keyspaces = Keyspaces(host, group, consensus, settings, config.request_timeout())
         self.keyspaces.placer.reports.repair_after = config.repair_after
@@ -249,7 +249,7 @@ class ServerNode:
         self.monitor = Monitor(
             self.member,
             config,
-            platform.vitals,
+            platform.process_stats,
             self._network,
             platform.event_file,
             platform.wall_clock,

@@ -70,17 +70,17 @@ class Restorer(Protocol):
 class AutoRestore:
     """The wait of one founder. It begins with the construction."""
 
-    def __init__(self, member: Member, founding: PendingRestore) -> None:
+    def __init__(self, member: Member, pending: PendingRestore) -> None:
         self._member: Final = member
-        self._found: Final[dict[NodeId, float]] = {member.id: founding.saved_at}
-        self._is_automatic: Final = founding.is_automatic
-        self._warning: Final = founding.warning
+        self._found: Final[dict[NodeId, float]] = {member.id: pending.saved_at}
+        self._is_automatic: Final = pending.is_automatic
+        self._warning: Final = pending.warning
         self._failure: Problem | None = None
         self._next_attempt: Instant | None = 0  # None during an attempt.
-        member.records.lost_backup = founding.saved_at
-        member.is_founding = True
-        if founding.warning:  # At once, since an operator's command looks for it before it gives its order.
-            member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", founding.warning))
+        member.records.lost_backup = pending.saved_at
+        member.is_bootstrapping = True
+        if pending.warning:  # At once, since an operator's command looks for it before it gives its order.
+            member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", pending.warning))
 
     def hear_initial_members(self) -> Waits[None]:
         """Wait until all founders have told what they have found."""
@@ -110,7 +110,7 @@ class AutoRestore:
         restorer.end_bootstrap()
         host.report(_KEY, None)
         host.report(_WARNING_KEY, None)
-        member.is_founding = False
+        member.is_bootstrapping = False
 
     def _reports(self) -> dict[NodeId, float | None]:
         group = self._member.group

@@ -28,7 +28,7 @@ _Result = TypeVar("_Result")
 
 
 class DirectoryPruner:
-    """Implements `BackupThinner`."""
+    """Implements `BackupPruner`."""
 
     def __init__(self, settings: BackupSettings, backups: ScheduledBackups, loop: asyncio.AbstractEventLoop) -> None:
         self._location: Final = Directory(Path(str(settings.directory)))
@@ -49,7 +49,7 @@ class DirectoryPruner:
             self._checked = checks.files
             retention = Retention(self._location, series, "", found, self._rule)
             before = retention.coverage(seen).seen()
-            BackupSpace(self._location.path, space, retention, checks.is_whole).yield_to_member()
+            BackupSpace(self._location.path, space, retention, checks.is_restorable).yield_to_member()
             return Pruned(retention.evicted, retention.coverage(before).shortfall(), before)
 
         self._in_thread(delete, done)

@@ -21,7 +21,7 @@ from ostraka.backup.restoring.restore import Restored, fill
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
 from ostraka.database.call_journal import ENVELOPE, EXACT, JOURNAL, OBJECT_ROWS, SAVE
-from ostraka.database.cluster.bootstrap import found as found_cluster
+from ostraka.database.cluster.bootstrap import bootstrap
 from ostraka.database.commands import ReadStatus
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError
@@ -49,12 +49,12 @@ def restore_backup(
     The id of the new cluster is a hash of the backup and the options. So a member with another initial state, or
     without one, is refused by all others. Raises ConfigurationError, StorageError, OSError.
     """
-    founding = bootstrap_file(config)
-    origin = blake2b(f"{'' if founding else config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
+    key_file = bootstrap_file(config)
+    origin = blake2b(f"{'' if key_file else config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
     # Existing founding files have the hash of the pages themselves, which takes a third of a restore's time.
-    for block in file.blocks() if founding else [file.digest()]:
+    for block in file.blocks() if key_file else [file.digest()]:
         origin.update(block)
-    if founding is not None and founding.restored != origin.hexdigest():
+    if key_file is not None and key_file.restored != origin.hexdigest():
         raise ConfigurationError(
             f"--cluster-keys: {config.cluster_keys} founds another cluster than one from this backup: write a founding "
             f"file with a new name in `cluster=`, and the line `restored={origin.hexdigest()}`; nothing was written"
@@ -68,8 +68,8 @@ def restore_backup(
             _adapt_to_pbft(table)
         else:
             _refuse_users_with_keys(table)
-        if founding is not None:
-            found_cluster(table, founding.administrators)
+        if key_file is not None:
+            bootstrap(table, key_file.administrators)
 
     write_directory(config.data_dir, *_new_member(config, origin.digest()), write, wal_dir=config.wal_dir)
     return restored
@@ -157,9 +157,9 @@ def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | No
 
     `cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags.
     """
-    founded, own_id, birth = as_initial_member(config, read_keys(config)[1])
+    bootstrap_cluster, own_id, birth = as_initial_member(config, read_keys(config)[1])
     if found is not None:
         own_id, peers = found.member, found.peer_urls
         birth = msgspec.structs.replace(birth, voters=tuple(sorted(peers)), peer_urls=peers)
-    cluster_id = int.from_bytes(cluster, "big") if birth.administrators is None else founded
+    cluster_id = int.from_bytes(cluster, "big") if birth.administrators is None else bootstrap_cluster
     return Identity(cluster_id, own_id, SystemRandom().getrandbits(63) + 1), birth

@@ -101,7 +101,7 @@ class Probes:
         if self.member.is_departing:
             return DEPARTURE_REASON
         if not group.log_damage:
-            return self.member.unready or (AWAITS_RESTORE if self.member.is_founding else "")
+            return self.member.unready or (AWAITS_RESTORE if self.member.is_bootstrapping else "")
         waits = "" if group.leader else ", and waits until the others have a leader"
         return f"RECOVERING LOG: {group.log_damage}: this member recovers its log from the others{waits}"
 

@@ -126,7 +126,7 @@ class Member:
         self._quota_headroom = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
-        self.is_founding = False  # True until `backup.auto_restore` has ended.
+        self.is_bootstrapping = False  # True until `backup.auto_restore` has ended.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
@@ -166,7 +166,7 @@ class Member:
             return "this member has no state yet, and waits until it knows a leader"
         if self.awaits_version:
             return "this member waits a few seconds for all others to start, and to agree on a command version"
-        if self.is_founding:
+        if self.is_bootstrapping:
             return "this member waits until all others have started, and have looked for backups"
         if self.is_learner:
             return "this member catches up with the others, and waits until the leader lets it vote"
@@ -200,7 +200,7 @@ class Member:
     @property
     def awaits_restore(self) -> bool:
         """True until an automatic restore begins. From then on, the state machine refuses clients."""
-        mirror = self.query(ReadMirror()) if self.is_founding else None
+        mirror = self.query(ReadMirror()) if self.is_bootstrapping else None
         return mirror is not None and not mirror.epoch
 
     @property
@@ -212,13 +212,13 @@ class Member:
             or self.is_learner
             or host.suspension
             or host.health.is_stalled
-            or self.is_founding
+            or self.is_bootstrapping
             or self.is_departing
         )
 
     def suspension_refusal(self, head: RequestHead) -> Refusal | None:
         """The refusal of a call whose data another lineage or a pending restore puts in doubt, or None."""
-        if self.is_founding and self.awaits_restore and not head.path.startswith(_SERVED_BEFORE_RESTORE):
+        if self.is_bootstrapping and self.awaits_restore and not head.path.startswith(_SERVED_BEFORE_RESTORE):
             return suspended(AWAITS_RESTORE)
         if not self.host.suspension or head.path.startswith(_DIAGNOSTIC_SERVICES):
             return None

@@ -67,7 +67,7 @@ class Mirror:
         yield from require_mirrors(rpc, Feature.MIRRORS)
         if not step.number and isinstance(first := decoded(step.action), Choose):
             yield from require_mirrors(rpc, Feature.FOUNDING_CHOICES)
-            if first.choice is Choice.NEWEST and not member.is_founding:  # No member would follow the order.
+            if first.choice is Choice.NEWEST and not member.is_bootstrapping:  # No member would follow the order.
                 return NOT_WAITING
         yield from wait_for_version(rpc, self._awaits_users)
         if self._awaits_users():  # A closed mirror could not enable them.

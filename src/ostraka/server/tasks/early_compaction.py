@@ -61,7 +61,7 @@ class EarlyCompaction:
         keeps_snapshot_headroom: Callable[[], bool] = lambda: False,
         on_dropped: OnDropped = lambda keyspace, revision: None,
     ) -> None:
-        self.prune_backups: Callable[[int], Waits[None]] | None = None  # See `BackupThinning.thin_now`.
+        self.prune_backups: Callable[[int], Waits[None]] | None = None  # See `BackupPruning.prune_now`.
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed

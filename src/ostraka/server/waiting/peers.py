@@ -24,7 +24,9 @@ class Peers:
         """This member joins only at `inquiry.urls`. Other URLs may be those of a cluster whose files it has copied."""
         self.answers: Final[dict[str, Notice | Peer]] = {}
         self.rosters: Final[dict[str, bootstrap.JoinInfo]] = {}  # From members of a running cluster.
-        self.founded: Final[dict[str, int]] = {}  # The cluster's id at members that have only just got an identity.
+        self.bootstrapped: Final[
+            dict[str, int]
+        ] = {}  # The cluster's id at members that have only just got an identity.
         self.without_notice: Final[set[str]] = set()  # Empty members that tell nothing: earlier releases, and PBFT.
         self._config: Final = config
         self._inquiry: Final = inquiry
@@ -52,7 +54,7 @@ class Peers:
 
     def _note(self, url: str, response: bootstrap.JoinInfo | wire.Hello | None) -> None:
         self.rosters.pop(url, None)
-        self.founded.pop(url, None)
+        self.bootstrapped.pop(url, None)
         self.without_notice.discard(url)
         if response is None:
             self.answers[url] = Peer.SILENT
@@ -70,7 +72,7 @@ class Peers:
         if may_lie or not (hello.cluster or hello.notice):
             self.without_notice.add(url)
         elif hello.cluster:  # It tells nothing any more, so its last notice still counts.
-            self.founded[url] = hello.cluster
+            self.bootstrapped[url] = hello.cluster
         else:
             try:
                 self._notices[url] = msgspec.msgpack.decode(hello.notice, type=Notice)

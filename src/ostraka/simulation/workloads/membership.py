@@ -35,7 +35,7 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.signed_lies import signed
-from ostraka.simulation.judges.frames import decode_message
+from ostraka.simulation.oracles.frames import decode_message
 from ostraka.simulation.workloads.verifying import Verifying
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.peers import wire
@@ -63,9 +63,9 @@ class SlowOrganisations(Verifying):
         self._steps: Final = world.rng("organisations")
         self._has_bootstrap_file: Final = world.seed % 2 == 1
         self._may_enable_users = self._has_bootstrap_file
-        self._traitor: Final = world.nodes[0]  # The first primary.
+        self._byzantine_node: Final = world.nodes[0]  # The first primary.
         if self._has_bootstrap_file:
-            world.judge.replay.begin_at(Feature.FOUNDING_FILES.version)
+            world.oracle.replay.begin_at(Feature.FOUNDING_FILES.version)
             for member in world.members.values():
                 assert member.birth is not None, "it is a founder"
                 member.birth = replace(member.birth, administrators={})
@@ -75,14 +75,14 @@ class SlowOrganisations(Verifying):
         return []
 
     def begin(self) -> None:
-        self.world.make_byzantine(self._traitor)
+        self.world.make_byzantine(self._byzantine_node)
         self.world.network.add_rewrite(self._ignore_requests)
         self.world.member_churn.starts_added = False
         super().begin()
 
     def _ignore_requests(self, link: Link, frame: bytes) -> Sequence[bytes]:
         """The traitor serves clients well, and proposes no change of the members."""
-        is_ignored = link[1] == self._traitor and isinstance(decode_message(frame, _decode), ChangeRequest)
+        is_ignored = link[1] == self._byzantine_node and isinstance(decode_message(frame, _decode), ChangeRequest)
         return () if is_ignored else (frame,)
 
     async def _administer(self) -> None:
@@ -94,15 +94,15 @@ class SlowOrganisations(Verifying):
         world.wait_until(self._can_have_users, "members have announced their version")
         if not self._has_bootstrap_file:
             self._try_for_a_second_identity()
-        world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
+        world.wait_until(lambda: self.oracle.is_enabled, "steps for users are done")
         self._join(self._replace_the_traitor())
 
     def _try_for_a_second_identity(self) -> None:
         world, (asked, victim, _) = self.world, self.world.nodes
         self._ask(asked, victim, SECOND_IDENTITY)  # Anybody may do that, since there are no users yet.
         self._may_enable_users = True
-        world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
-        self._ask(self._traitor, victim, SECOND_IDENTITY)
+        world.wait_until(lambda: self.oracle.is_enabled, "steps for users are done")
+        self._ask(self._byzantine_node, victim, SECOND_IDENTITY)
         world.run_for(ATTEMPT_TIME)
         assert victim in world.member_churn.members.voters, f"one organisation alone has replaced n{victim}"
 
@@ -115,8 +115,8 @@ class SlowOrganisations(Verifying):
                 world.run_for((CHANGE_TIMEOUTS + 1) * world.config.settings.election_timeout)
             elif number:
                 self._restart_all()
-            world.counts["a primary that withholds its replacement"] += number > 0 and world.leads(self._traitor)
-            new = self._ask(asked, self._traitor, SUCCESSOR)
+            world.counts["a primary that withholds its replacement"] += number > 0 and world.leads(self._byzantine_node)
+            new = self._ask(asked, self._byzantine_node, SUCCESSOR)
         if roll(self._steps, 2):
             self._restart_all()
         world.wait_until(lambda: new in world.member_churn.members.voters, "changes with f + 1 consents are made")
@@ -179,21 +179,23 @@ class SlowOrganisations(Verifying):
         world.wait_until(ask_all, "new members have got the list of members")
         assert believed[0].first == first.keys, f"n{new} has joined the cluster of a traitor: {believed[0]}"
         peers = {each.member: each.peer_urls for each in believed[0].members}
-        founder = world.members[self._traitor].birth
-        assert founder is not None, "it is a founder"
-        world.members[new].birth = replace(founder, peer_urls=peers, name=f"n{new}")
+        birth = world.members[self._byzantine_node].birth
+        assert birth is not None, "it is a founder"
+        world.members[new].birth = replace(birth, peer_urls=peers, name=f"n{new}")
         world.boot(new)
 
     def _false_rosters(self, new: NodeId) -> list[wire.Roster]:
         """Lists of a cluster of the traitor and the new member, with and without a certificate of the traitor."""
-        traitor = self._traitor
-        private = Members((traitor, new), keys=((traitor, key_of(traitor)), (new, key_of(SUCCESSOR))))
+        byzantine_node = self._byzantine_node
+        private = Members(
+            (byzantine_node, new), keys=((byzantine_node, key_of(byzantine_node)), (new, key_of(SUCCESSOR)))
+        )
         meta = SnapshotMeta(0, 1, 0, private)
-        vote = signed(traitor, statement(Kind.CHECKPOINT, 0, meta.index, digest_of(meta)))
-        changes = encode([Certified(meta, Stable(meta.index, digest_of(meta), ((traitor, vote),) * 3))])
+        vote = signed(byzantine_node, statement(Kind.CHECKPOINT, 0, meta.index, digest_of(meta)))
+        changes = encode([Certified(meta, Stable(meta.index, digest_of(meta), ((byzantine_node, vote),) * 3))])
         listed = tuple([wire.RosterMember(each, "", (peer_url(each),)) for each in private.voters])
         rosters = wire.Roster(listed, private.keys), wire.CertifiedRoster(listed, private.keys, changes=changes)
-        return [replace(each, signature=signed(traitor, wire.roster_statement(each))) for each in rosters]
+        return [replace(each, signature=signed(byzantine_node, wire.roster_statement(each))) for each in rosters]
 
 
 def _is_valid(key: bytes, data: bytes, signature: bytes) -> bool:

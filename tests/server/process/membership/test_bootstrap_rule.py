@@ -29,8 +29,8 @@ def outcome(*notices, **others):
 
 
 def test_a_first_start_asks_nobody():
-    founders = [*map(member, "abc")]
-    assert outcome(*founders) == Plan(founders, by_consent=False)
+    initial_members = [*map(member, "abc")]
+    assert outcome(*initial_members) == Plan(initial_members, by_consent=False)
 
 
 @pytest.mark.parametrize(
@@ -68,11 +68,11 @@ def test_a_member_is_left_out_only_if_the_operator_names_it_and_it_shows_no_data
 
 
 def test_the_last_known_members_found_without_the_removed_one():
-    founders = [member("a", members=urls("abd"), removed=urls("c")), member("b"), member("d", only_joins=True)]
-    assert outcome(*founders).founders == founders
-    assert urls("d")[0] in outcome(*founders[:2]).what
-    founders[1] = member("b", members=urls("abcd"))  # It may have been added again.
-    assert urls("c")[0] in outcome(*founders).what
+    initial_members = [member("a", members=urls("abd"), removed=urls("c")), member("b"), member("d", only_joins=True)]
+    assert outcome(*initial_members).initial_members == initial_members
+    assert urls("d")[0] in outcome(*initial_members[:2]).what
+    initial_members[1] = member("b", members=urls("abcd"))  # It may have been added again.
+    assert urls("c")[0] in outcome(*initial_members).what
 
 
 @pytest.mark.parametrize("search", [Search(), AUTOMATIC])
@@ -92,7 +92,7 @@ def test_backups_in_separate_directories_are_compared_by_their_descent_and_not_b
         return member(name, search=Search((Tip(f"/{name}/last.json", time, series),), is_automatic=True))
 
     parent, child = saver("a", 2e9, a=5), saver("b", 1e9, a=5, b=6)
-    assert newest_backup(outcome(parent, child, member("c")).founders).path == "/b/last.json"
+    assert newest_backup(outcome(parent, child, member("c")).initial_members).path == "/b/last.json"
     advice = outcome(parent, child, saver("c", 3e9, a=5, c=6)).advice
     assert [name for name in "abc" if f"`ostraka backup restore /{name}/last.json`" in advice] == ["b", "c"]
 

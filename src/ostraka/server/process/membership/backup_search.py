@@ -29,7 +29,7 @@ from ostraka.storage.disk import make_directories
 from ostraka.transport.urls import endpoint, is_valid
 
 PENDING_FILE: Final = "founding"
-"""In the data directory. It has `Founding.saved_at`, and perhaps `_ASKS` and a line with `Founding.warning`."""
+"""In the data directory. It has `PendingRestore.saved_at`, and perhaps `_ASKS` and a line with its `warning`."""
 UNKNOWN_TIME: Final = 1.0  # In place of a backup's time, it only keeps the cluster closed.
 SEARCH_TIMEOUT = 3.0  # Seconds after which a location counts as silent. The search goes on.
 SEARCH_INTERVAL: Final = 5.0  # Seconds between two searches. A location may be mounted or repaired late.
@@ -152,14 +152,14 @@ def begin(config: ServerConfig, found: Search, plan: Plan | None) -> None:
     """Record the result of the search. `plan`: None if the others have founded the cluster already. Raises OSError."""
     asks = plan.by_consent if plan else bool(found.failure or found.foreign)
     saved_at = max([each.saved_at for each in found.own], default=UNKNOWN_TIME if asks else 0)
-    if plan and saved_at and (newest := newest_backup(plan.founders)) and newest.saved_at < saved_at:
+    if plan and saved_at and (newest := newest_backup(plan.initial_members)) and newest.saved_at < saved_at:
         saved_at = (
             UNKNOWN_TIME  # A wrong clock or an incomplete backup must not make this member the one that restores.
         )
     make_directories(config.data_dir.absolute())
     with WholeFile(config.data_dir / PENDING_FILE) as new:
         new.file.write(str(saved_at).encode() + (_ASKS if asks else b""))
-        if plan and (warning := passed_over(plan.founders)):
+        if plan and (warning := passed_over(plan.initial_members)):
             new.file.write(f"\n{warning}".encode(errors="replace"))
         new.finish()
 

@@ -273,14 +273,14 @@ class EmptyMember:
             return
         for url in self._inquiry.urls:
             notice = self._peers.answers.get(url)
-            if url in self._peers.founded or not isinstance(notice, Notice):
+            if url in self._peers.bootstrapped or not isinstance(notice, Notice):
                 continue
             if not backup_search.is_among(self._config, (*notice.listed, *notice.members, *notice.removed)):
                 await self._send_application(url)
 
     def _found(self) -> JoinInfo | Finding | None:
         peers = self._peers
-        for cluster in peers.founded.values():
+        for cluster in peers.bootstrapped.values():
             if cluster in self._proposed:  # That member has relied on the proposal.
                 return self._begin(self._cluster_of(self._proposed[cluster]))
         own = self._notice(self._searches.last())
@@ -293,31 +293,33 @@ class EmptyMember:
         if empty > 1 and 2 * empty >= len(expected):  # This cluster can run again only if volumes come back.
             self._replaced_from = loop_clock.now() / SECOND + LATE_VOLUME_WAIT
 
-        plan = rule.decide(own, peers.answers, has_begun=bool(peers.founded))
+        plan = rule.decide(own, peers.answers, has_begun=bool(peers.bootstrapped))
         if isinstance(plan, Finding):
             return plan
-        founded = self._cluster_of(plan)
-        self._proposed[founded.cluster] = plan
-        self._publish(replace(own, proposal=founded.cluster))
+        bootstrapped = self._cluster_of(plan)
+        self._proposed[bootstrapped.cluster] = plan
+        self._publish(replace(own, proposal=bootstrapped.cluster))
         others = {url: each for url, each in expected.items() if isinstance(each, Notice) and each is not own}
-        if differing := [each.name for url, each in others.items() if self._proposal(url, each) != founded.cluster]:
-            names = ", ".join(each.name for each in plan.founders)
+        if differing := [
+            each.name for url, each in others.items() if self._proposal(url, each) != bootstrapped.cluster
+        ]:
+            names = ", ".join(each.name for each in plan.initial_members)
             advice = "if this lasts, read their logs, and compare --initial-cluster and --initial-cluster-token"
             return waits_for(f"{', '.join(differing)} to agree on a cluster of {names}", advice)
-        return self._begin(founded)
+        return self._begin(bootstrapped)
 
     def _proposal(self, url: str, notice: Notice) -> int:
         if url in self._peers.without_notice:  # It follows its flags.
             return self._config.cluster_id
-        return self._peers.founded.get(url, notice.proposal)
+        return self._peers.bootstrapped.get(url, notice.proposal)
 
     def _cluster_of(self, plan: Plan) -> JoinInfo:
         token = self._config.token
-        urls = {identity.member_id(each.peer_urls, token): each.peer_urls for each in plan.founders}
+        urls = {identity.member_id(each.peer_urls, token): each.peer_urls for each in plan.initial_members}
         members = tuple([wire.RosterMember(node, "", urls[node]) for node in sorted(urls)])
         return JoinInfo(identity.cluster_id(urls), members, is_founder=True)
 
-    def _begin(self, founded: JoinInfo) -> JoinInfo | Finding | None:
+    def _begin(self, bootstrapped: JoinInfo) -> JoinInfo | Finding | None:
         """Become a founder, which keeps the cluster closed if it has reason to."""
         config = self._config
         if config.engine.signs and config.existing:
@@ -326,5 +328,5 @@ class EmptyMember:
             search = self._searches.last()
             if search is None:
                 return waits_for("its search for backups", "check that --backup-dir answers")
-            backup_search.begin(config, search, self._proposed.get(founded.cluster))
-        return None if founded.cluster == config.cluster_id and not config.existing else founded
+            backup_search.begin(config, search, self._proposed.get(bootstrapped.cluster))
+        return None if bootstrapped.cluster == config.cluster_id and not config.existing else bootstrapped

@@ -51,8 +51,8 @@ class BucketEngine(BucketReplica):
     """A deterministic state machine without I/O, which is driven like `ostraka.model.engine.Engine`.
 
     Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `Withdraw`,
-    `requests.ClientRequest`, `requests.Configure`, `requests.DataLost` and `requests.Stopping`. Effects: `Save`, `Send`, `Discarded` and
-    `requests.ClientReply`. The driver commits the table after each step.
+    `requests.ClientRequest`, `requests.Configure`, `requests.DataLost` and `requests.Stopping`. Effects: `Save`,
+    `Send`, `Discarded` and `requests.ClientReply`. The driver commits the table after each step.
     """
 
     def __init__(

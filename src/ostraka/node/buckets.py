@@ -216,8 +216,8 @@ class BucketDriver(Driver):
         self._later_effects.clear()
         self._requesters.clear()
         callbacks, self._callbacks = self._callbacks, {}
-        for token in sorted(replies):
-            replies[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
+        for token in sorted(callbacks):
+            callbacks[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
 
     def hard_state(self) -> tuple[Record, ...]:
         return (OwnActor(self._actor),)

@@ -119,8 +119,8 @@ class OpenRequests:
         self._proposals.clear()  # Their answers are also in `_answers`.
         self.requesters.clear()
         callbacks, self._callbacks = self._callbacks, {}
-        for token in sorted(replies):
-            replies[token](None, unknown)
+        for token in sorted(callbacks):
+            callbacks[token](None, unknown)
         operations, self._operations = self._operations, {}
         for token in sorted(operations):
             operations[token](unknown)

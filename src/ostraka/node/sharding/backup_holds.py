@@ -72,8 +72,8 @@ class BackupHolds:
         self._pauses.discard(pause)
         if not self._pauses:
             waiting, self._waiting = self._waiting, []
-            for payload, result, requester in waiting:
-                self._group.propose(Request(payload), result, requester)
+            for payload, on_reply, requester in waiting:
+                self._group.propose(Request(payload), on_reply, requester)
 
 
 def _ignores_pauses(payload: bytes) -> bool:

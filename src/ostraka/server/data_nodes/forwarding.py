@@ -129,8 +129,8 @@ def _trailers_for_client(rpc: Rpc, outcome: Outcome) -> list[tuple[str, str]]:
     """The member's trailers. A reply to `MemberList` also gets the `DEGRADED` trailer if this data node is sick.
 
     The Python client probes its endpoints with `MemberList`. A healthy member answers the forwarded probe quickly, even
-    if this node's disk is slow. Without `DEGRADED`, the client would keep returning to this node, and would wait for this
-    node's replicas each time.
+    if this node's disk is slow. Without `DEGRADED`, the client would keep returning to this node, and would wait for
+    this node's replicas each time.
     """
     trailers, member = outcome.trailers, rpc.member
     if member.id in member.host.health.avoided and rpc.call.path == _MEMBER_LIST:

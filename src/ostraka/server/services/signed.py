@@ -163,8 +163,8 @@ class Signed:
         try:
             return self._recent.get(request) or (yield Wait(begin))
         finally:
-            for reply in waiting:
-                self._recent.stop_waiting(request, reply)
+            for on_reply in waiting:
+                self._recent.stop_waiting(request, on_reply)
 
     def _check(self, rpc: Rpc, payloads: tuple[bytes, ...], batch: list[Command | None]) -> None:
         """Apply the limits that depend on this member's flags, as for other clients. Raises CallRefused."""

@@ -379,8 +379,8 @@ class LockWaiter:
         """Call `then` with the reply or error of a command. `user` None: a clean-up, without a caller."""
         access = self.queue.access
         request = Request(encode(access.for_server(command) if user is None else access.for_user(user, command)))
-        reply = self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
-        self.queue.group.propose(request, reply, None if user is None else self)
+        on_reply = self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
+        self.queue.group.propose(request, on_reply, None if user is None else self)
 
 
 def _pair(done: TxnDone) -> KeyValue:

@@ -306,9 +306,9 @@ class WatchStream:
             case "cancel_request":
                 self._cancel(request.cancel_request.watch_id)
             case "progress_request":
-                response = partial(self.call.attempt, self._send_progress, ALL_WATCHES)
+                respond = partial(self.call.attempt, self._send_progress, ALL_WATCHES)
                 self._watchers.request_progress(
-                    self, self.watches.values(), self, response, self._service.newest_revision
+                    self, self.watches.values(), self, respond, self._service.newest_revision
                 )
                 self._service.schedule()
             case _:

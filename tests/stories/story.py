@@ -133,7 +133,7 @@ class Story(Stage):
 
     def set_random_wait(self, n: NodeId, share: float) -> None:
         """Set the node's random timeouts to 1 + `share` election timeouts."""
-        self.nodes[n].dice.luck = share
+        self.nodes[n].rng.luck = share
 
     def only(self, *nodes: NodeId) -> None:
         """Connect only these nodes with one another. All others are isolated."""

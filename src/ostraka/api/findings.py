@@ -114,14 +114,14 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     known = [((each.name or each.id,), each.health) for each in nodes if each.health]
     for where, health in known:
         yield from [Finding("alarm", *_ALARMS[each], outage=True) for each in health.alarms if each in _ALARMS]
-        sickness = _CONDITIONS.get(health.condition, ("", "", ""))
-        if sickness[0]:
-            yield Finding(*sickness, where=where)
-        if health.has_slow_disk and sickness[0] != "slow_disk":
+        degradation = _CONDITIONS.get(health.condition, ("", "", ""))
+        if degradation[0]:
+            yield Finding(*degradation, where=where)
+        if health.has_slow_disk and degradation[0] != "slow_disk":
             what = f"slow disk: its syncs take over {1000 * MAX_FSYNC_DURATION:.0f} ms"
             advice = "put --data-dir on an SSD that no other program uses; until then, increase --heartbeat-interval"
             yield Finding("slow_disk", what, advice, where=where)
-        if health.is_overloaded and sickness[0] != "overload":
+        if health.is_overloaded and degradation[0] != "overload":
             advice = "give it its own processor core, or reduce the load"
             yield Finding("overload", "overload: its event loop is late", advice, where=where)
         if health.sample and health.sample.lag > MAX_LAG:

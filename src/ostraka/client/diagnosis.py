@@ -28,7 +28,7 @@ from ostraka.api.services import DATA_NODE
 from ostraka.api.waiting import WAITING_PATH
 from ostraka.client.blocking import Client
 from ostraka.client.connections.endpoints import UNIX, parse_endpoint
-from ostraka.client.waiting import ask_waiting, lasting_wait
+from ostraka.client.waiting import ask_waiting, persistent_wait
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, TlsError, Unauthenticated
 from ostraka.transport.http2 import PREFACE, frames
 from ostraka.transport.unix import short_path
@@ -112,7 +112,7 @@ def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float
         with open_client(endpoint) as client:
             if problem and not ask_waiting(client):
                 return problem
-            if waiting := lasting_wait(client, deadline):
+            if waiting := persistent_wait(client, deadline):
                 return waiting
             status = client.call(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
         if not status.header.member_id:  # It lists all members with its own URL, so dead ones would seem to answer.

@@ -25,15 +25,15 @@ _value: Final = itemgetter(1)
 
 def majority(voters: Iterable[NodeId]) -> Quorum:
     """The quorum of more than half of the voters. Without voters there is no quorum."""
-    electorate = frozenset(voters)
-    enough = len(electorate) // 2 + 1
-    return lambda ids: len(electorate.intersection(ids)) >= enough
+    other_voters = frozenset(voters)
+    enough = len(other_voters) // 2 + 1
+    return lambda ids: len(other_voters.intersection(ids)) >= enough
 
 
 def at_least(count: int, voters: Iterable[NodeId]) -> Quorum:
     """The quorum of at least `count` voters. Without voters there is no quorum."""
-    electorate = frozenset(voters)
-    return lambda ids: bool(electorate) and len(electorate.intersection(ids)) >= count
+    other_voters = frozenset(voters)
+    return lambda ids: bool(other_voters) and len(other_voters.intersection(ids)) >= count
 
 
 def phases(voters: Iterable[NodeId], phase2: int = 0) -> tuple[Quorum, Quorum]:
@@ -42,13 +42,13 @@ def phases(voters: Iterable[NodeId], phase2: int = 0) -> tuple[Quorum, Quorum]:
     `phase2`: the number of acceptances that choose a value; 0: a majority. With n voters, phase 1 needs n - phase2 + 1
     promises, and at least a majority. Raises ValueError if `phase2` is more than a majority, which has no advantage.
     """
-    electorate = frozenset(voters)
-    most = len(electorate) // 2 + 1
-    if phase2 == 0 or not electorate:
-        return majority(electorate), majority(electorate)
+    other_voters = frozenset(voters)
+    most = len(other_voters) // 2 + 1
+    if phase2 == 0 or not other_voters:
+        return majority(other_voters), majority(other_voters)
     if not 0 < phase2 <= most:
-        raise ValueError(f"a phase 2 quorum of {phase2} among {len(electorate)} voters: from 1 to {most} makes sense")
-    return at_least(max(most, len(electorate) - phase2 + 1), electorate), at_least(phase2, electorate)
+        raise ValueError(f"a phase 2 quorum of {phase2} among {len(other_voters)} voters: from 1 to {most} makes sense")
+    return at_least(max(most, len(other_voters) - phase2 + 1), other_voters), at_least(phase2, other_voters)
 
 
 def both(first: Quorum, second: Quorum) -> Quorum:
@@ -82,12 +82,12 @@ def byzantine(voters: Iterable[NodeId]) -> Quorum:
 
     If n = 3f + 1, a quorum has 2f + 1 voters.
     """
-    electorate = frozenset(voters)
-    count = len(electorate)
-    return at_least((count + faulty(count) + 2) // 2, electorate)
+    other_voters = frozenset(voters)
+    count = len(other_voters)
+    return at_least((count + faulty(count) + 2) // 2, other_voters)
 
 
 def weak(voters: Iterable[NodeId]) -> Quorum:
     """The quorum of f + 1 voters, of which at least one is correct. (OSDI '99 §4.3, weak certificate)"""
-    electorate = frozenset(voters)
-    return at_least(faulty(len(electorate)) + 1, electorate)
+    other_voters = frozenset(voters)
+    return at_least(faulty(len(other_voters)) + 1, other_voters)

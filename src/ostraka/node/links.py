@@ -146,69 +146,69 @@ class Links:
         if self._host.stopped:
             return
         try:
-            said = wire.decode_frame(frame)
-            if self._host.peers_may_lie and not self._may_use(sender, said):
+            message = wire.decode_frame(frame)
+            if self._host.peers_may_lie and not self._may_use(sender, message):
                 self._host.metrics.messages_discarded += 1
                 return
-            if isinstance(said, (wire.Calls, wire.Replies)):
+            if isinstance(message, (wire.Calls, wire.Replies)):
                 if not self._host.suspension:
-                    self.calls.received(sender, said)
+                    self.calls.received(sender, message)
                 return
-            probation = None if isinstance(said, wire.Report) else self.directory.probation  # It affects no vote.
-            if probation is not None and not self._ends_probation(probation, sender, said):
+            probation = None if isinstance(message, wire.Report) else self.directory.probation  # It affects no vote.
+            if probation is not None and not self._ends_probation(probation, sender, message):
                 return
-            driver = self._host.drivers.get(said.group)
-            if driver is None or (self._host.suspension and said.group != DEFAULT_GROUP):
+            driver = self._host.drivers.get(message.group)
+            if driver is None or (self._host.suspension and message.group != DEFAULT_GROUP):
                 self._host.metrics.messages_discarded += 1
-            elif isinstance(said, wire.ConsensusMessage):
-                if self._rollbacks.detector.admits(sender, said) or self._rollbacks.tolerates(sender):
-                    self._deliver(driver, sender, said)
-            elif isinstance(said, wire.RollbackReport):
-                self._rollbacks.check(sender, said)
-            elif isinstance(said, wire.CheckDisk):
-                self.directory.check_disk(sender, said.disk, partial(self._disk_checked, sender, said.group))
-            elif type(said) in self.handlers:
-                self.handlers[type(said)](sender, said)
+            elif isinstance(message, wire.ConsensusMessage):
+                if self._rollbacks.detector.admits(sender, message) or self._rollbacks.tolerates(sender):
+                    self._deliver(driver, sender, message)
+            elif isinstance(message, wire.RollbackReport):
+                self._rollbacks.check(sender, message)
+            elif isinstance(message, wire.CheckDisk):
+                self.directory.check_disk(sender, message.disk, partial(self._disk_checked, sender, message.group))
+            elif type(message) in self.handlers:
+                self.handlers[type(message)](sender, message)
             elif (
-                isinstance(said, wire.ChunkRequest | wire.Chunk | wire.NoChunk)
-                and (group := self._groups.get(said.group)) is not None
+                isinstance(message, wire.ChunkRequest | wire.Chunk | wire.NoChunk)
+                and (group := self._groups.get(message.group)) is not None
             ):
-                group.snapshots.received(sender, said, group.meta)
+                group.snapshots.received(sender, message, group.meta)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self._host.metrics.frames_undecodable += 1
         except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
             self._host.fail(failure)
 
-    def _may_use(self, sender: NodeId, said: wire.AnyFrame) -> bool:
+    def _may_use(self, sender: NodeId, message: wire.AnyFrame) -> bool:
         """True if a sender that may lie may use this frame.
 
         Frames of keyspaces would let it act under another member's id.
         """
-        if type(said) is wire.ConsensusMessage or isinstance(said, (wire.Chunk, wire.NoChunk)):
+        if type(message) is wire.ConsensusMessage or isinstance(message, (wire.Chunk, wire.NoChunk)):
             return True  # Their receivers check certificates.
         if sender in dict(self._groups[DEFAULT_GROUP].status().members.keys):
-            return isinstance(said, _FROM_PROVEN_MEMBERS)
-        return isinstance(said, wire.DiskChecked) and not said.refusal  # An unknown id has proven no key.
+            return isinstance(message, _FROM_PROVEN_MEMBERS)
+        return isinstance(message, wire.DiskChecked) and not message.refusal  # An unknown id has proven no key.
 
-    def _deliver(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> None:
+    def _deliver(self, driver: Driver, sender: NodeId, message: wire.ConsensusMessage) -> None:
         """Pass on a message, unless it is for an earlier or a later replica of its group on this node."""
-        if not self._has_same_lineage(driver, sender, said):
+        if not self._has_same_lineage(driver, sender, message):
             return
         ids, node = driver.ids, sender
-        if type(said) is wire.ReplicaMessage:
-            sender, is_addressed = ids.learn(sender, said.since), ids.own in said.to
+        if type(message) is wire.ReplicaMessage:
+            sender, is_addressed = ids.learn(sender, message.since), ids.own in message.to
         else:
             is_addressed = not ids.since
         if is_addressed:
-            driver.received(sender, said.message)
+            driver.received(sender, message.message)
             if (group := self._groups.get(driver.id)) is not None:
-                group.retention.heard(node, said.applied, said.retains)
+                group.retention.heard(node, message.applied, message.retains)
         else:
             self._host.metrics.messages_discarded += 1
 
-    def _has_same_lineage(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> bool:
+    def _has_same_lineage(self, driver: Driver, sender: NodeId, message: wire.ConsensusMessage) -> bool:
         was_admitted = sender not in driver.eras.forked
-        is_admitted = driver.eras.admits(sender, said, driver.applied)
+        is_admitted = driver.eras.admits(sender, message, driver.applied)
         if is_admitted != was_admitted:
             self._report_forks()
             self._groups[driver.id].note_fork()
@@ -227,8 +227,8 @@ class Links:
 
     # Probation.
 
-    def _ends_probation(self, probation: Probation, sender: NodeId, said: wire.AnyFrame) -> bool:
-        if probation.ends(sender, said):
+    def _ends_probation(self, probation: Probation, sender: NodeId, message: wire.AnyFrame) -> bool:
+        if probation.ends(sender, message):
             self.directory.probation = None
         elif probation.refusal:
             self.disowned(probation.refusal)

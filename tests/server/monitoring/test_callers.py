@@ -70,8 +70,8 @@ def test_calls_count_for_their_user(world):
 def test_the_list_is_bounded_and_keeps_an_address_that_only_leaks(world):
     for number in range(500):
         world.host.accounts.of("user", f"{number}\n" + "x" * 30_000).time += SECOND + number
-    world.platform.vitals.connections = lambda: {("address", "10.0.0.9"): 90}
-    world.platform.vitals.max_connections = 100
+    world.platform.process_stats.connections = lambda: {("address", "10.0.0.9"): 90}
+    world.platform.process_stats.max_connections = 100
     names = [each.name for each in view(world).callers]
     assert len(names) == MAX_CALLERS and names[0].startswith("499\\nx") and "10.0.0.9" in names
     assert findings(world) == ["its 100 connections are nearly used up, and the address 10.0.0.9 has the most"]

@@ -21,8 +21,8 @@ from ostraka.model.requests import Members
 from ostraka.node.host_core import Problem
 from ostraka.node.metrics import NodeMetrics
 from ostraka.server.monitoring.checks import Checks
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.status import node_statuses
-from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.transport.certificates.renewals import Renewals
@@ -38,7 +38,7 @@ OF_MACHINE = {"slow_disk", "overload", "space", "clock", "leader", "down", "part
 class Checked:
     """The facts that `Checks` reads. All is well at first."""
 
-    def __init__(self, backups=None, **vitals):
+    def __init__(self, backups=None, **process_stats):
         self.time, self.size, self.quota, self.disk_headroom = time.time(), GIB, 0, 9 * GIB
         self.mirror, self.problems, self.buckets = (
             MirrorState(),
@@ -51,7 +51,7 @@ class Checked:
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = self.live_size = lambda: self.size
-        self.checks = Checks(self, BackupSettings(backups), ProcessStats(**vitals))
+        self.checks = Checks(self, BackupSettings(backups), ProcessStats(**process_stats))
 
     def found(self, after=0, **facts):
         vars(self).update(facts, time=self.time + after)

@@ -114,14 +114,14 @@ def next_ballot(replica: Replica) -> Ballot:
 def canvass(replica: Replica) -> None:
     """Ask the other voters whether phase 1 could succeed, before a new ballot disturbs them."""
     role = replica.role
-    if isinstance(role, Candidate) and role.prepared > replica.now_saved and not membership.electorate(replica):
+    if isinstance(role, Candidate) and role.prepared > replica.now_saved and not membership.other_voters(replica):
         return  # The only voter waits for its disk. A new ballot would need another save.
     ballot = next_ballot(replica)
     replica.become(Canvasser(ballot, {replica.id}), 0)
     if membership.promised_by_enough(replica, {replica.id}):
         prepare(replica)
     else:
-        replica.send_now(membership.electorate(replica), Canvass(ballot, replica.chosen))
+        replica.send_now(membership.other_voters(replica), Canvass(ballot, replica.chosen))
 
 
 def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
@@ -171,7 +171,7 @@ def prepare(replica: Replica, handed_over: bool = False) -> None:
     replica.become(role, 0)
     role.prepared = replica.pending_save()
     replica.reset_election_timer()
-    if others := membership.electorate(replica):
+    if others := membership.other_voters(replica):
         replica.effects.append(Send(others, Prepare(ballot, replica.chosen + 1, handed_over), role.prepared))
 
 
@@ -306,21 +306,21 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     Other members may be doing the same long work, and may take longer. So members that send nothing get extra time, but
     only once: otherwise a replica that stands still repeatedly would wait for ever.
     """
-    role, lasting = replica.role, event.lasting
+    role, duration = replica.role, event.lasting
     for save in replica.saves:
-        save.deadline += lasting
-    replica.pending.extend_deadlines(lasting)
+        save.deadline += duration
+    replica.pending.extend_deadlines(duration)
     if isinstance(role, Leader | Follower):
         contact = quorum_contact(replica, role) if isinstance(role, Leader) else role.last_contact
         if contact > role.grace_used_at:
-            lasting = with_slower_members(lasting, replica.settings.election_timeout)
+            duration = with_slower_members(duration, replica.settings.election_timeout)
     if isinstance(role, Leader):
-        role.quorum_deadline += lasting
+        role.quorum_deadline += duration
         role.grace_used_at = contact
     elif isinstance(role, Follower):
-        role.last_contact += lasting
+        role.last_contact += duration
         role.grace_used_at = role.last_contact
-    replica.postpone_election(lasting)
+    replica.postpone_election(duration)
 
 
 def is_of_leader(replica: Replica, sender: NodeId, message: PaxosMessage) -> bool:

@@ -67,7 +67,7 @@ def proceed(replica: Replica, recovery: LogRecovery) -> None:
         recovery.on_leader_contact(role.last_contact, replica.settings.election_timeout)
     if log_recovery.proceed(replica, recovery, replica.delivered):
         replica.send_now(tuple(sorted(replica.peers)), AnnounceLogRecovery(replica.promised))
-        voters = {*membership.electorate(replica), replica.id}
+        voters = {*membership.other_voters(replica), replica.id}
         log_recovery.report_if_stranded(
             replica, recovery, voters, lambda promised: membership.promised_by_enough(replica, promised)
         )

@@ -93,7 +93,7 @@ def promised_by_enough(replica: Replica, promised: AbstractSet[NodeId]) -> bool:
     return all(_phases(replica, members)[0](promised) for members in deciding(replica))
 
 
-def electorate(replica: Replica) -> tuple[NodeId, ...]:
+def other_voters(replica: Replica) -> tuple[NodeId, ...]:
     """Return the other members whose promises count."""
     return tuple(sorted({voter for members in deciding(replica) for voter in members.voters} - {replica.id}))
 

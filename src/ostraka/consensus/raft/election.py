@@ -91,7 +91,7 @@ def deadlines(replica: Replica, role: Leader) -> list[Instant]:
     return due
 
 
-def electorate(replica: Replica) -> tuple[NodeId, ...]:
+def other_voters(replica: Replica) -> tuple[NodeId, ...]:
     """Return the other voters. In a joint configuration, these are the old and the new voters."""
     return tuple(sorted({*replica.members.voters, *replica.members.outgoing} - {replica.id}))
 
@@ -105,7 +105,7 @@ def start_pre_vote(replica: Replica) -> None:
     if replica.quorum({replica.id}):
         campaign(replica)
     else:
-        replica.send_now(electorate(replica), PreVoteRequest(replica.term + 1, replica.log.last))
+        replica.send_now(other_voters(replica), PreVoteRequest(replica.term + 1, replica.log.last))
 
 
 def on_pre_vote_request(replica: Replica, sender: NodeId, request: PreVoteRequest) -> None:
@@ -140,7 +140,7 @@ def campaign(replica: Replica, handed_over: bool = False) -> None:
     replica.save_hard_state()
     role.vote_saved = replica.pending_save()
     replica.reset_election_timer()
-    if others := electorate(replica):
+    if others := other_voters(replica):
         replica.effects.append(Send(others, RequestVote(replica.term, replica.log.last, handed_over), role.vote_saved))
 
 
@@ -213,18 +213,18 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     Other members may be doing the same long work, and may take longer. So members that send nothing get extra time, but
     only once: otherwise a replica that stands still repeatedly would wait for ever.
     """
-    role, lasting = replica.role, event.lasting
+    role, duration = replica.role, event.lasting
     for save in replica.saves:
-        save.deadline += lasting
-    replica.pending.extend_deadlines(lasting)
+        save.deadline += duration
+    replica.pending.extend_deadlines(duration)
     if isinstance(role, Leader | Follower):
         contact = quorum_contact(replica, role) if isinstance(role, Leader) else role.last_contact
         if contact > role.grace_used_at:
-            lasting = with_slower_members(lasting, replica.settings.election_timeout)
+            duration = with_slower_members(duration, replica.settings.election_timeout)
     if isinstance(role, Leader):
-        role.quorum_deadline += lasting
+        role.quorum_deadline += duration
         role.grace_used_at = contact
     elif isinstance(role, Follower):
-        role.last_contact += lasting
+        role.last_contact += duration
         role.grace_used_at = role.last_contact
-    replica.postpone_election(lasting)
+    replica.postpone_election(duration)

@@ -153,7 +153,7 @@ class CodeChange:
         offers, runners = transfer.offers(), self._runners(active)
         if any(transfer.is_confirmed(each) for each in offers if each.member in self._context.reachable()):
             return False
-        return len(runners) <= self._context.liars or runners <= {each.member for each in offers}
+        return len(runners) <= self._context.max_faulty or runners <= {each.member for each in offers}
 
     def _saved_state(self, active: ActiveCode) -> Offer | None:
         """A state from the active code that the change can use. All members prefer the same one."""
@@ -194,7 +194,7 @@ class CodeChange:
             return True
         # A faulty member's offer must not decide while a correct one is still busy with its own.
         offering = {each.member for each in self._context.transfer().offers()}
-        return self._context.liars > 0 and bool(offering) and self._runners(active) <= offering
+        return self._context.max_faulty > 0 and bool(offering) and self._runners(active) <= offering
 
     def _reason_for_replay(self, active: ActiveCode) -> Replay:
         if self._has_permission(active):
@@ -280,11 +280,11 @@ class CodeChange:
         """Explain the wait to callers. Usually another member is about to offer the state."""
         name = active.code.name
         way_out = "start it once on any member, and stop it cleanly"
-        if self._context.liars:
-            way_out = f"run it on {self._context.liars + 1} members until calls work again"
+        if self._context.max_faulty:
+            way_out = f"run it on {self._context.max_faulty + 1} members until calls work again"
         transfer = self._context.transfer()
         newest = [each for each in transfer.offers() if each.position == active.position]
-        if len(newest) > self._context.liars and not any(map(transfer.is_confirmed, newest)):
+        if len(newest) > self._context.max_faulty and not any(map(transfer.is_confirmed, newest)):
             way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
         changes = self._step.named_changes()
         cause = f" (they reach {changes}, which this program has changed)" if changes else ""

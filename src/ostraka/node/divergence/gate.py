@@ -22,7 +22,7 @@ from ostraka.model.lineage import Lineage
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.divergence.clones import Clones
-from ostraka.node.divergence.strangers import ForeignNodes
+from ostraka.node.divergence.foreign_nodes import ForeignNodes
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
@@ -38,7 +38,7 @@ class PeerGate:
         self._host: Final = host
         self._catalog: Final = catalog
         self._name: Final = name[:MAX_NAME_LENGTH]
-        self._strangers: Final = ForeignNodes(host, catalog)
+        self._foreign_nodes: Final = ForeignNodes(host, catalog)
         self._clones: Final = Clones(host, incarnation)
         self._lineage = lineage.current(catalog.table)
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
@@ -70,13 +70,13 @@ class PeerGate:
         elif rejection is Rejection.CLONE:
             self._clones.give_way(greeting.name)
         elif rejection in (Rejection.FORKED, Rejection.FOREIGN, Rejection.OTHER_CLUSTER):
-            self._strangers.add(peer, greeting, rejection)
+            self._foreign_nodes.add(peer, greeting, rejection)
 
     def distrusted(self, peer: NodeId, address: str) -> None:
-        self._strangers.add_distrusted(peer, address)
+        self._foreign_nodes.add_distrusted(peer, address)
 
     def linked(self, peer: NodeId, greeting: Greeting) -> None:
-        self._strangers.forget(peer)
+        self._foreign_nodes.forget(peer)
         self._clones.linked(peer, greeting)
 
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
@@ -90,7 +90,7 @@ class PeerGate:
                 self._ahead[peer] = greeting
                 spawn(self._host, self._catch_up(), key=self)
             return Rejection.NONE
-        self._strangers.add(peer, greeting, rejection)
+        self._foreign_nodes.add(peer, greeting, rejection)
         return rejection
 
     def _is_registered_elsewhere(self, peer: NodeId, greeting: Greeting, disk: int, registered: int) -> bool:

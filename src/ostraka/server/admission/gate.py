@@ -34,7 +34,7 @@ def averaged(average: Duration, sample: Duration) -> Duration:
     return average + (sample - average) // 4
 
 
-class Applicant:
+class AdmissionRequest:
     """A call that may have to wait. If it does, it gets either `begin`, or `refuse` with the reason."""
 
     def __init__(
@@ -53,7 +53,7 @@ class Applicant:
         self.shortage = ""  # The reason of that refusal.
 
 
-class RpcApplicant(Applicant):
+class RpcAdmissionRequest(AdmissionRequest):
     """A call that has entered the pipeline."""
 
     def __init__(self, rpc: Rpc, begin: Callable[[], None], size: int = 1) -> None:
@@ -67,68 +67,70 @@ class WaitingCalls:
 
     def __init__(self, host: HostCore) -> None:
         self.host: Final = host
-        self.calls: Final[dict[Applicant, Gate | None]] = {}
+        self.calls: Final[dict[AdmissionRequest, Gate | None]] = {}
         self.waited: Duration = 0  # The sum of all finished waits.
         self.refused = 0
         self._held_bytes = 0
 
-    def add(self, applicant: Applicant, gate: Gate | None, shortage: str) -> None:
+    def add(self, admission_request: AdmissionRequest, gate: Gate | None, shortage: str) -> None:
         """`gate`: None if it waits in the scheduler. `shortage`: the reason of a refusal."""
-        call, clock = applicant.call, self.host.clock
-        self.calls[applicant] = gate
-        applicant.since = clock.now()
-        applicant.flow.account.waiting += 1
-        applicant.shortage = CAPPED if applicant.flow.account.cap else shortage
-        refuse = partial(self._refuse, applicant, applicant.shortage)
-        call.open_inbox().on_answered[applicant] = partial(clock.call_soon, refuse)
+        call, clock = admission_request.call, self.host.clock
+        self.calls[admission_request] = gate
+        admission_request.since = clock.now()
+        admission_request.flow.account.waiting += 1
+        admission_request.shortage = CAPPED if admission_request.flow.account.cap else shortage
+        refuse = partial(self._refuse, admission_request, admission_request.shortage)
+        call.open_inbox().on_answered[admission_request] = partial(clock.call_soon, refuse)
         if call.deadline is not None:
-            applicant.refused_at = call.deadline - (call.deadline - call.started) // RESERVE_DIVISOR
-            applicant.timer = clock.call_at(applicant.refused_at, refuse)
-        self._held_bytes += applicant.held_bytes
+            admission_request.refused_at = call.deadline - (call.deadline - call.started) // RESERVE_DIVISOR
+            admission_request.timer = clock.call_at(admission_request.refused_at, refuse)
+        self._held_bytes += admission_request.held_bytes
         # A caller's first waiter stays, so that one caller can't shut out the others.
-        if self._held_bytes > MAX_HELD_BYTES and applicant.flow.account.waiting > 1:
-            clock.call_soon(partial(self._refuse, applicant, "waiting calls fill their memory"))
+        if self._held_bytes > MAX_HELD_BYTES and admission_request.flow.account.waiting > 1:
+            clock.call_soon(partial(self._refuse, admission_request, "waiting calls fill their memory"))
 
-    def begin(self, applicant: Applicant) -> None:
+    def begin(self, admission_request: AdmissionRequest) -> None:
         """Let a call go on, unless its wait has ended."""
-        call, scheduler = applicant.call, self.host.scheduler
+        call, scheduler = admission_request.call, self.host.scheduler
         if call.over:
-            self._refuse(applicant, "its caller has gone")
-        elif self.host.clock.now() >= applicant.refused_at:  # After a long turn, a seat can come before the timer.
-            self._refuse(applicant, applicant.shortage)
-        elif applicant in self.calls:
-            self._remove(applicant)
-            call.connection.now = applicant.since  # Its request timeout begins now.
+            self._refuse(admission_request, "its caller has gone")
+        elif (
+            self.host.clock.now() >= admission_request.refused_at
+        ):  # After a long turn, a seat can come before the timer.
+            self._refuse(admission_request, admission_request.shortage)
+        elif admission_request in self.calls:
+            self._remove(admission_request)
+            call.connection.now = admission_request.since  # Its request timeout begins now.
             began = scheduler.begin()
-            call.attempt(applicant.begin)
-            scheduler.finish(applicant.flow, began)
+            call.attempt(admission_request.begin)
+            scheduler.finish(admission_request.flow, began)
 
     def refuse_all(self, reason: str) -> None:
-        for applicant in list(self.calls):
-            self._refuse(applicant, reason)
+        for admission_request in list(self.calls):
+            self._refuse(admission_request, reason)
 
-    def _refuse(self, applicant: Applicant, reason: str) -> None:
-        if applicant not in self.calls:
+    def _refuse(self, admission_request: AdmissionRequest, reason: str) -> None:
+        if admission_request not in self.calls:
             return
-        self._remove(applicant)
-        if not applicant.call.over:
+        self._remove(admission_request)
+        if not admission_request.call.over:
             self.refused += 1
-            applicant.flow.account.refused += 1
-        applicant.call.attempt(applicant.refuse, reason)
+            admission_request.flow.account.refused += 1
+        admission_request.call.attempt(admission_request.refuse, reason)
 
-    def _remove(self, applicant: Applicant) -> None:
+    def _remove(self, admission_request: AdmissionRequest) -> None:
         now = self.host.clock.now()
-        self.waited += now - applicant.since
-        applicant.since = now
-        applicant.flow.account.waiting -= 1
-        self._held_bytes -= applicant.held_bytes
-        applicant.call.open_inbox().on_answered.pop(applicant, None)
-        if applicant.timer is not None:
-            applicant.timer.cancel()
-            applicant.timer = None
-        gate = self.calls.pop(applicant)
+        self.waited += now - admission_request.since
+        admission_request.since = now
+        admission_request.flow.account.waiting -= 1
+        self._held_bytes -= admission_request.held_bytes
+        admission_request.call.open_inbox().on_answered.pop(admission_request, None)
+        if admission_request.timer is not None:
+            admission_request.timer.cancel()
+            admission_request.timer = None
+        gate = self.calls.pop(admission_request)
         if gate is not None:
-            gate.end_wait(applicant)
+            gate.end_wait(admission_request)
 
 
 class Gate:
@@ -137,12 +139,12 @@ class Gate:
     def __init__(self, waiting: WaitingCalls, shortage: str) -> None:
         """`shortage`: the reason of a refusal."""
         self.host: Final = waiting.host
-        self.slots: Final[dict[ServerCall, Applicant]] = {}  # The oldest first.
+        self.slots: Final[dict[ServerCall, AdmissionRequest]] = {}  # The oldest first.
         self.used = 0  # The sizes of all seats.
         self._waiting: Final = waiting
         self._shortage: Final = shortage
-        self._queue: Final[FairQueue[Applicant]] = FairQueue()
-        self._late: Final[FairQueue[Applicant]] = FairQueue()  # They get the seats that no other call wants.
+        self._queue: Final[FairQueue[AdmissionRequest]] = FairQueue()
+        self._late: Final[FairQueue[AdmissionRequest]] = FairQueue()  # They get the seats that no other call wants.
         self._usual_stay: Duration = 0  # The recent time for which calls have kept their seats.
         self._abandoned_by: Account | None = None  # The caller who has just given up a seated call.
         self._check_is_due = False
@@ -150,22 +152,22 @@ class Gate:
 
     # Subclasses define these.
 
-    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
         """False if this call must wait, and so must all behind it."""
         raise NotImplementedError
 
-    def is_ready(self, applicant: Applicant) -> bool:
+    def is_ready(self, admission_request: AdmissionRequest) -> bool:
         """False if this call must wait, while those of other lanes may pass it."""
         return True
 
-    def admitted(self, applicant: Applicant, now: Instant) -> None:
+    def admitted(self, admission_request: AdmissionRequest, now: Instant) -> None:
         """Called when an applicant gets its seat."""
 
     def ended(self, call: ServerCall) -> None:
         """Called when a seated call has its answer, or its caller has gone."""
         self.leave(call)
 
-    def released(self, applicant: Applicant, stay: Duration) -> None:
+    def released(self, admission_request: AdmissionRequest, stay: Duration) -> None:
         """Called when an applicant has left its seat."""
 
     # The way of a call.
@@ -174,51 +176,51 @@ class Gate:
     def waiters(self) -> int:
         return self._queue.size + self._late.size
 
-    def enter(self, applicant: Applicant) -> bool:
+    def enter(self, admission_request: AdmissionRequest) -> bool:
         """True if the call has its seat at once, without `begin`. Otherwise it waits."""
-        if applicant.call in self.slots:
+        if admission_request.call in self.slots:
             return True
         now = self.host.clock.now()
-        if not self.waiters and self.is_ready(applicant) and self.has_capacity(applicant, now):
-            applicant.since = now
-            self._grant_slot(applicant, now)
+        if not self.waiters and self.is_ready(admission_request) and self.has_capacity(admission_request, now):
+            admission_request.since = now
+            self._grant_slot(admission_request, now)
             return True
-        self.wait(applicant)
+        self.wait(admission_request)
         return False
 
-    def wait(self, applicant: Applicant) -> None:
-        self._queue.add(applicant.flow, applicant.lane, applicant)
-        self._waiting.add(applicant, self, self._shortage)
+    def wait(self, admission_request: AdmissionRequest) -> None:
+        self._queue.add(admission_request.flow, admission_request.lane, admission_request)
+        self._waiting.add(admission_request, self, self._shortage)
         self._admit_soon()
 
-    def end_wait(self, applicant: Applicant) -> None:
+    def end_wait(self, admission_request: AdmissionRequest) -> None:
         """Called when a waiter begins, or is refused."""
-        self._queue.discard(applicant)
-        self._late.discard(applicant)
+        self._queue.discard(admission_request)
+        self._late.discard(admission_request)
 
     def leave(self, call: ServerCall) -> None:
         """Free a call's seat, if it has one. The end of the call does this, too."""
-        applicant = self.slots.pop(call, None)
-        if applicant is None:
+        admission_request = self.slots.pop(call, None)
+        if admission_request is None:
             return
         call.open_inbox().on_answered.pop(self, None)
-        stay = self.host.clock.now() - applicant.since
-        self.used -= applicant.size
+        stay = self.host.clock.now() - admission_request.since
+        self.used -= admission_request.size
         self._usual_stay = averaged(self._usual_stay, stay)
         if call.cancelled and call.deadline is None and self.waiters:
-            self._abandoned_by = applicant.flow.account
-        self.released(applicant, stay)
+            self._abandoned_by = admission_request.flow.account
+        self.released(admission_request, stay)
         if self.waiters:
             self._admit_soon()
 
-    def _grant_slot(self, applicant: Applicant, now: Instant) -> None:
-        call = applicant.call
+    def _grant_slot(self, admission_request: AdmissionRequest, now: Instant) -> None:
+        call = admission_request.call
         if call.over:
             return
-        self.admitted(applicant, now)
-        if applicant.size:
-            self.slots[call] = applicant
-            self.used += applicant.size
+        self.admitted(admission_request, now)
+        if admission_request.size:
+            self.slots[call] = admission_request
+            self.used += admission_request.size
             call.open_inbox().on_answered[self] = partial(self.ended, call)
 
     def _admit_soon(self) -> None:
@@ -246,27 +248,29 @@ class Gate:
     def _advance(self, now: Instant) -> bool:
         """Admit the next waiter, or put it among the late ones. Returns False if none can move."""
         queue = self._queue
-        applicant = queue.first(self.is_ready)
-        if applicant is None:
+        admission_request = queue.first(self.is_ready)
+        if admission_request is None:
             queue = self._late
-            applicant = queue.first(self.is_ready)
-        if applicant is None or not self.has_capacity(applicant, now):
+            admission_request = queue.first(self.is_ready)
+        if admission_request is None or not self.has_capacity(admission_request, now):
             return False
-        if applicant.flow.account is self._abandoned_by:
+        if admission_request.flow.account is self._abandoned_by:
             # HTTP clients don't tell their timeouts. If only the oldest calls began, each might be given up halfway.
             self._abandoned_by = None
-            applicant = self._newest_like(applicant, queue, now)
-        if queue is self._queue and self._is_late(applicant.call, now):
-            queue.discard(applicant)
-            self._late.add(applicant.flow, applicant.lane, applicant)
+            admission_request = self._newest_like(admission_request, queue, now)
+        if queue is self._queue and self._is_late(admission_request.call, now):
+            queue.discard(admission_request)
+            self._late.add(admission_request.flow, admission_request.lane, admission_request)
             return True
-        queue.take(applicant)
-        queue.charge(applicant.size)
-        self._grant_slot(applicant, now)
-        self._waiting.begin(applicant)
+        queue.take(admission_request)
+        queue.charge(admission_request.size)
+        self._grant_slot(admission_request, now)
+        self._waiting.begin(admission_request)
         return True
 
-    def _newest_like(self, first: Applicant, queue: FairQueue[Applicant], now: Instant) -> Applicant:
+    def _newest_like(
+        self, first: AdmissionRequest, queue: FairQueue[AdmissionRequest], now: Instant
+    ) -> AdmissionRequest:
         for each in queue.newest_first():
             if each.flow.account is first.flow.account and self.is_ready(each) and self.has_capacity(each, now):
                 return each

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.errors import Overloaded
-from ostraka.server.admission.gate import CAPPED, RpcApplicant, WaitingCalls
+from ostraka.server.admission.gate import CAPPED, RpcAdmissionRequest, WaitingCalls
 from ostraka.server.admission.large_requests import LargeRequests
 from ostraka.server.admission.reads import LongReads
 from ostraka.server.admission.slow_groups import slow_group_of
@@ -48,14 +48,14 @@ class Gates:
 
     def pass_cap(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the caller's cap allows it."""
-        applicant = RpcApplicant(rpc, passed)
-        pending = [applicant]
+        admission_request = RpcAdmissionRequest(rpc, passed)
+        pending = [admission_request]
         # The piece of a refused call stays in the scheduler until its turn. It must not keep the request in memory.
         rpc.call.open_inbox().on_answered[self] = pending.clear
-        self.waiting.add(applicant, None, CAPPED)
+        self.waiting.add(admission_request, None, CAPPED)
         self._host.scheduler.run(rpc.flow, partial(self._pass, pending))
 
-    def _pass(self, pending: list[RpcApplicant]) -> None:
+    def _pass(self, pending: list[RpcAdmissionRequest]) -> None:
         if pending:
             self.waiting.begin(pending.pop())
 
@@ -66,5 +66,5 @@ class Gates:
             gaps = self._host.backlogs.write_gaps
             self._slowed = {name: gate for name, gate in self._slowed.items() if name in gaps or gate.waiters}
             self._slowed[keyspace] = SlowedWrites(self.waiting, keyspace)
-        if self._slowed[keyspace].enter(RpcApplicant(rpc, passed, 0)):
+        if self._slowed[keyspace].enter(RpcAdmissionRequest(rpc, passed, 0)):
             passed()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Instant
 from ostraka.node.scheduling.accounts import Account, Flow
-from ostraka.server.admission.gate import CAPPED, Applicant, Gate, WaitingCalls
+from ostraka.server.admission.gate import CAPPED, AdmissionRequest, Gate, WaitingCalls
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.flows import flows_of
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
@@ -52,8 +52,10 @@ class LargeRequests(Gate):
                 flow.account.refused += 1
                 self._deny(call, f"{CAPPED}, and waiting requests fill their memory")
                 return
-            applicant = Applicant(call, flow, partial(call.handle, message), partial(self._deny, call), len(message))
-            if not self.enter(applicant):
+            admission_request = AdmissionRequest(
+                call, flow, partial(call.handle, message), partial(self._deny, call), len(message)
+            )
+            if not self.enter(admission_request):
                 return
         call.handle(message)
 
@@ -83,31 +85,31 @@ class LargeRequests(Gate):
         """Forget a connection that has ended."""
         self._readers.pop(reader, None)
 
-    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
         return True  # The limit depends on the caller.
 
-    def is_ready(self, applicant: Applicant) -> bool:
+    def is_ready(self, admission_request: AdmissionRequest) -> bool:
         """Without any leader, none waits, since each is refused."""
         limit = MAX_LARGE_REQUEST_BYTES * self.scale
         if self.used < limit:
             return True
         # The requests with seats may wait for their caller's cap, which must not stop other callers.
-        account = applicant.flow.account
+        account = admission_request.flow.account
         if self.used < 1.5 * limit and all(each.flow.account is not account for each in self.slots.values()):
             return True
         return not (self._member.has_leader or any(each.has_leader() for each in self._member.served.all()))
 
-    def wait(self, applicant: Applicant) -> None:
-        super().wait(applicant)
-        account = applicant.flow.account
-        self._waiting_bytes[account] = self._waiting_bytes.get(account, 0) + applicant.size
-        self._all_waiting_bytes += applicant.size
+    def wait(self, admission_request: AdmissionRequest) -> None:
+        super().wait(admission_request)
+        account = admission_request.flow.account
+        self._waiting_bytes[account] = self._waiting_bytes.get(account, 0) + admission_request.size
+        self._all_waiting_bytes += admission_request.size
 
-    def end_wait(self, applicant: Applicant) -> None:
-        super().end_wait(applicant)
-        account = applicant.flow.account
-        self._all_waiting_bytes -= applicant.size
-        self._waiting_bytes[account] -= applicant.size
+    def end_wait(self, admission_request: AdmissionRequest) -> None:
+        super().end_wait(admission_request)
+        account = admission_request.flow.account
+        self._all_waiting_bytes -= admission_request.size
+        self._waiting_bytes[account] -= admission_request.size
         if not self._waiting_bytes[account]:
             del self._waiting_bytes[account]
         for reader in [each for each, flow in self._readers.items() if not self._is_crowded(flow)]:

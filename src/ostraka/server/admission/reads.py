@@ -16,7 +16,7 @@ from typing import Final
 from ostraka.database.commands import Range
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.scheduling.scheduler import lane_of
-from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, RpcApplicant, WaitingCalls
+from ostraka.server.admission.gate import CHECK_INTERVAL, AdmissionRequest, Gate, RpcAdmissionRequest, WaitingCalls
 from ostraka.server.admission.slow_groups import slow_group_of
 from ostraka.server.rpc.backpressure import is_stream, must_read_first
 from ostraka.server.rpc.calls import Rpc
@@ -29,7 +29,7 @@ SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this p
 _STREAMS: Final = 1000  # A lane of their own, since they may wait for their client while other reads don't.
 
 
-class _Read(RpcApplicant):
+class _Read(RpcAdmissionRequest):
     def __init__(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> None:
         super().__init__(rpc, begin)
         # Waiting reads have all used about the same time. Only a limit tells in advance that one is shorter.
@@ -54,26 +54,26 @@ class _Slots(Gate):
         """The most time that a seated read has used, or the last one that has left."""
         return max([self._last_cost, *[each.rpc.cost for each in self.slots.values() if isinstance(each, _Read)]])
 
-    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
         taken = self.used + self.borrowed
         if taken < self._count:
             return True
         is_idle = self.host.scheduler.is_idle and now - self._last_admitted >= CHECK_INTERVAL
-        return is_idle and taken < IDLE_SLOT_FACTOR * self._count and not applicant.flow.account.cap
+        return is_idle and taken < IDLE_SLOT_FACTOR * self._count and not admission_request.flow.account.cap
 
-    def is_ready(self, applicant: Applicant) -> bool:
-        return not must_read_first(applicant.call)
+    def is_ready(self, admission_request: AdmissionRequest) -> bool:
+        return not must_read_first(admission_request.call)
 
-    def admitted(self, applicant: Applicant, now: Instant) -> None:
+    def admitted(self, admission_request: AdmissionRequest, now: Instant) -> None:
         self._last_admitted = now
 
-    def released(self, applicant: Applicant, stay: Duration) -> None:
-        assert isinstance(applicant, _Read)
-        self._last_cost = applicant.rpc.cost
+    def released(self, admission_request: AdmissionRequest, stay: Duration) -> None:
+        assert isinstance(admission_request, _Read)
+        self._last_cost = admission_request.rpc.cost
         self._report_if_empty()
 
-    def end_wait(self, applicant: Applicant) -> None:
-        super().end_wait(applicant)
+    def end_wait(self, admission_request: AdmissionRequest) -> None:
+        super().end_wait(admission_request)
         self._report_if_empty()
 
     def _report_if_empty(self) -> None:
@@ -88,12 +88,12 @@ class _Memory(Gate):
         super().__init__(waiting, shortage)
         self._is_full: Final = is_full
 
-    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
         return True
 
-    def is_ready(self, applicant: Applicant) -> bool:
-        return not self._is_full(applicant.call) and all(
-            each.flow is not applicant.flow for each in self.slots.values()
+    def is_ready(self, admission_request: AdmissionRequest) -> bool:
+        return not self._is_full(admission_request.call) and all(
+            each.flow is not admission_request.flow for each in self.slots.values()
         )
 
 

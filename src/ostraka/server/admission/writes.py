@@ -15,9 +15,9 @@ from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
 from ostraka.server.admission.gate import (
     CHECK_INTERVAL,
     LATE_STAYS,
-    Applicant,
+    AdmissionRequest,
     Gate,
-    RpcApplicant,
+    RpcAdmissionRequest,
     WaitingCalls,
     averaged,
 )
@@ -35,7 +35,7 @@ MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests before their w
 SIZE_LANES: Final = 64  # One for each bit length of a size. Each slow group has as many further lanes.
 
 
-class _Write(RpcApplicant):
+class _Write(RpcAdmissionRequest):
     def __init__(self, rpc: Rpc, begin: Callable[[], None]) -> None:
         super().__init__(rpc, begin)
         self._needed: set[GroupId] | None = None
@@ -85,7 +85,7 @@ class WriteWindow(Gate):
         self._round_trip: Duration = MAX_STAY  # The time of a write that no other delays.
         self._limit: Duration = WINDOW
         self.transit: Final = Transit(is_for_slow_groups)
-        self._lone: Applicant | None = None  # A write that has had the window to itself so far.
+        self._lone: AdmissionRequest | None = None  # A write that has had the window to itself so far.
 
     def admit(self, rpc: Rpc, begin: Callable[[], None]) -> bool:
         """True if the write may go on. Otherwise it waits for `begin`, or is refused."""
@@ -118,29 +118,29 @@ class WriteWindow(Gate):
         similar = rpc.flow.writes.get(rpc.size.bit_length())
         return similar is not None and similar.in_window > 0
 
-    def is_ready(self, applicant: Applicant) -> bool:
-        assert isinstance(applicant, _Write)
+    def is_ready(self, admission_request: AdmissionRequest) -> bool:
+        assert isinstance(admission_request, _Write)
         # A group is known to be slow only after a while. The writes that have queued for it until then must leave, or
         # each of them would still hold up this window. So they pass without a seat, and the pipeline chooses again.
-        applicant.is_misplaced = bool(applicant.slow_group()) != self._is_for_slow_groups
-        if applicant.is_misplaced:
+        admission_request.is_misplaced = bool(admission_request.slow_group()) != self._is_for_slow_groups
+        if admission_request.is_misplaced:
             return True
-        if not self.transit.has_capacity(applicant.rpc.size, self.host.clock.now()):
-            return applicant.lacks_leader
+        if not self.transit.has_capacity(admission_request.rpc.size, self.host.clock.now()):
+            return admission_request.lacks_leader
         # A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here.
-        account = applicant.flow.account
+        account = admission_request.flow.account
         return not account.cap or account.capped_until < self.host.clock.now() + MAX_DEBT // 2
 
-    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
-        assert isinstance(applicant, _Write)
-        if applicant.is_misplaced:
-            applicant.size = 0
+    def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
+        assert isinstance(admission_request, _Write)
+        if admission_request.is_misplaced:
+            admission_request.size = 0
             return True
-        applicant.size = min(applicant.estimate(now), self._limit)
+        admission_request.size = min(admission_request.estimate(now), self._limit)
         self._release_blocked(now)
         # A lock would wait for a whole window before the log, and for another in it. So it has extra room.
-        is_small = applicant.similar.in_window + applicant.size <= UNKNOWN_ESTIMATE
-        return self.used < self._limit * (2 if is_small else 1) or applicant.lacks_leader
+        is_small = admission_request.similar.in_window + admission_request.size <= UNKNOWN_ESTIMATE
+        return self.used < self._limit * (2 if is_small else 1) or admission_request.lacks_leader
 
     def _release_blocked(self, now: Instant) -> None:
         while self.used >= self._limit and not self.host.apply_costs.backlogs:
@@ -151,27 +151,27 @@ class WriteWindow(Gate):
                 return
             self.leave(oldest.call)
 
-    def admitted(self, applicant: Applicant, now: Instant) -> None:
-        assert isinstance(applicant, _Write)
-        if applicant.is_misplaced:
-            applicant.rpc.window = None
+    def admitted(self, admission_request: AdmissionRequest, now: Instant) -> None:
+        assert isinstance(admission_request, _Write)
+        if admission_request.is_misplaced:
+            admission_request.rpc.window = None
             return
-        applicant.similar.in_window += applicant.size
-        if applicant.rpc.size > MAX_UNCOUNTED_BYTES:
-            applicant.rpc.sent = self.transit.begin(applicant.rpc.size, now)
-        self._lone = None if self.slots or self.waiters else applicant
+        admission_request.similar.in_window += admission_request.size
+        if admission_request.rpc.size > MAX_UNCOUNTED_BYTES:
+            admission_request.rpc.sent = self.transit.begin(admission_request.rpc.size, now)
+        self._lone = None if self.slots or self.waiters else admission_request
 
     def ended(self, call: ServerCall) -> None:
         """An abandoned write is still in the log. Its `Rpc` leaves the window when it has its result."""
         if not call.cancelled:
             self.leave(call)
 
-    def released(self, applicant: Applicant, stay: Duration) -> None:
-        assert isinstance(applicant, _Write)
-        applicant.similar.in_window -= applicant.size
-        if applicant.rpc.is_applied:
-            applicant.measure(applicant.since + stay)
-            self._note_round_trip(max(stay - applicant.rpc.cost, 0), applicant is self._lone)
+    def released(self, admission_request: AdmissionRequest, stay: Duration) -> None:
+        assert isinstance(admission_request, _Write)
+        admission_request.similar.in_window -= admission_request.size
+        if admission_request.rpc.is_applied:
+            admission_request.measure(admission_request.since + stay)
+            self._note_round_trip(max(stay - admission_request.rpc.cost, 0), admission_request is self._lone)
         self._lone = None
 
     def _note_round_trip(self, took: Duration, was_alone: bool) -> None:
@@ -191,9 +191,9 @@ class SlowedWrites(Gate):
         self._keyspace: Final = keyspace
         self._free_at: Instant = 0
 
-    def has_capacity(self, applicant: Applicant, now: Instant) -> bool:
+    def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
         return self._free_at <= now
 
-    def admitted(self, applicant: Applicant, now: Instant) -> None:
+    def admitted(self, admission_request: AdmissionRequest, now: Instant) -> None:
         gap = self.host.backlogs.write_gaps.get(self._keyspace, 0)
         self._free_at = max(self._free_at, now - CHECK_INTERVAL) + gap

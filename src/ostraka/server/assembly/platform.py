@@ -24,7 +24,7 @@ from ostraka.server.backup.auto_restore import PendingRestore, Restorer
 from ostraka.server.backup.pruning import BackupPruner
 from ostraka.server.backup.series_writer import BackupSaver
 from ostraka.server.monitoring.event_file import EventFile
-from ostraka.server.monitoring.vitals import ProcessStats
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.services.cluster.snapshot import StartBackup
 from ostraka.server.tasks.disk_space import Reserves
 
@@ -51,7 +51,7 @@ class Platform:
         self.flush_policy = FlushPolicy()
         self.watch_limits = WatchLimits()
         self.reserves = Reserves()
-        self.vitals = ProcessStats()
+        self.process_stats = ProcessStats()
         self.event_file: EventFile | None = None
         self.audit_file: AuditFile | None = None
         self.start_backup: StartBackup | None = None

@@ -16,8 +16,8 @@ from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Account
 from ostraka.server.monitoring.call_texts import shown, shown_address
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.records import MAX_CALLERS, heaviest
-from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.rpc.member import Member
 
 MIN_HEAVY_SHARE: Final = 0.1  # The failures of a caller with less of a node's time have another cause.
@@ -32,10 +32,10 @@ _NO_USE: Final = (0, 0, 0, 0, 0, 0)
 class CallerSampler:
     """Turns the totals of the accounts into rates, and gives the accounts their caps."""
 
-    def __init__(self, member: Member, vitals: ProcessStats) -> None:
+    def __init__(self, member: Member, process_stats: ProcessStats) -> None:
         self._member: Final = member
         self._host: Final = member.host
-        self._process_stats: Final = vitals
+        self._process_stats: Final = process_stats
         self._caps: Caps = []
         self._totals: dict[Account, tuple[int, ...]] = {}
         self._sampled_at = member.host.clock.now()

@@ -16,7 +16,7 @@ from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.needed_space import SLACK, largest_snapshot, snapshot_headroom, warning_threshold
-from ostraka.server.monitoring.vitals import ProcessStats
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
 
@@ -42,10 +42,10 @@ def closed_mirrors(member: Member) -> dict[str, MirrorState]:
 class Checks:
     """Reports the problems that it finds, and withdraws those that have ended."""
 
-    def __init__(self, member: Member, backups: BackupSettings, vitals: ProcessStats) -> None:
+    def __init__(self, member: Member, backups: BackupSettings, process_stats: ProcessStats) -> None:
         self._member: Final = member
         self._backups: Final = backups
-        self._process_stats: Final = vitals
+        self._process_stats: Final = process_stats
         self._prefixes: Final = LargestPrefixes(member)
         self._found: dict[str, Problem] = {}
         self._started_at = member.host.clock.now()

@@ -26,13 +26,13 @@ from ostraka.server.monitoring.denials import DenialLog
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.health_check import HealthCheck
 from ostraka.server.monitoring.peers import Peers
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.ranges import Ranges
 from ostraka.server.monitoring.records import SAMPLE_SECONDS, Details, Report
 from ostraka.server.monitoring.sampling import Sampler
 from ostraka.server.monitoring.shared_settings import shared_settings
 from ostraka.server.monitoring.slow_calls import SlowCallLog
 from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
-from ostraka.server.monitoring.vitals import ProcessStats
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers.peer_network import PeerNetwork
@@ -49,7 +49,7 @@ class Monitor:
         self,
         member: Member,
         config: ServerConfig,
-        vitals: ProcessStats,
+        process_stats: ProcessStats,
         network: PeerNetwork,
         file: EventFile | None,
         wall_clock: Callable[[], int],
@@ -65,12 +65,12 @@ class Monitor:
         self._ranges: Final = Ranges(member)
         self._peers: Final = Peers(member, network, wall_clock)
         self.health: Final = HealthCheck(
-            member, self._peers, config.settings.election_timeout, vitals.cpu_seconds, lateness
+            member, self._peers, config.settings.election_timeout, process_stats.cpu_seconds, lateness
         )
-        self._sampler: Final = Sampler(member, lateness, vitals)
-        self._checks: Final = Checks(member, config.backups, vitals)
+        self._sampler: Final = Sampler(member, lateness, process_stats)
+        self._checks: Final = Checks(member, config.backups, process_stats)
         self._backlogs: Final = BacklogSampler(member)
-        self._callers: Final = CallerSampler(member, vitals)
+        self._callers: Final = CallerSampler(member, process_stats)
         self._slow: Final = SlowCallLog(member, config.slow_call_time, wall_clock)
         self._denials: Final = DenialLog(member, wall_clock)
         self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention

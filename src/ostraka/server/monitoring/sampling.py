@@ -10,7 +10,7 @@ from typing import Final
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Sample
 from ostraka.model.ids import SECOND
 from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
-from ostraka.server.monitoring.vitals import ProcessStats
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.rpc.member import Member
 
 UNCOUNTED: Final = (
@@ -79,15 +79,15 @@ class Threshold:
 class Sampler:
     """Measures one node."""
 
-    def __init__(self, member: Member, lateness: Histogram, vitals: ProcessStats) -> None:
+    def __init__(self, member: Member, lateness: Histogram, process_stats: ProcessStats) -> None:
         """`lateness`: the delays of the event loop."""
         self.slow_disk: Final = Threshold(MAX_FSYNC_DURATION)
         self.overload: Final = Threshold(MAX_LOOP_DELAY)
         self._member: Final = member
         self._lateness: Final = lateness
-        self._process_stats: Final = vitals
+        self._process_stats: Final = process_stats
         self._p99: Final = P99()
-        self._calls, self._cpu = 0, vitals.cpu_seconds()
+        self._calls, self._cpu = 0, process_stats.cpu_seconds()
         self._latency, self._sync, self._delay = Mean(), Mean(), Mean()
 
     def take(self, time: float, seconds: float) -> Sample:

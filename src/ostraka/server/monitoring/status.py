@@ -49,7 +49,7 @@ def own_health(member: Member) -> Health:
         max_txn_ops=member.max_txn_ops,
         fenced_by=tuple([f"{each:x}" for each in member.fence.confirmed]),
         version=f"ostraka {__version__}",
-        tolerated_faults=group.max_liars(len(group.meta.members.voters)),
+        tolerated_faults=group.max_faulty(len(group.meta.members.voters)),
         last_backup=member.host.metrics.last_backup,
         condition=member.host.health.condition.value,
     )

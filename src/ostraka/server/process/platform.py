@@ -32,7 +32,7 @@ from ostraka.server.audit.lines import gap_line
 from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.backup.process import start_export
 from ostraka.server.monitoring.event_file import EventFile
-from ostraka.server.monitoring.vitals import ProcessStats
+from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.membership import backup_search, bootstrap
@@ -103,7 +103,7 @@ class ServerPlatform(Platform):
         policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.rng.random())
         self.flush_policy = replace(policy, segment_size=int(policy.segment_size * self.log_scale))
         self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
-        self.vitals = ProcessStats(time.process_time, resident_bytes, volume)
+        self.process_stats = ProcessStats(time.process_time, resident_bytes, volume)
         self.is_newcomer = (config.data_dir / NEWCOMER_FILE).exists()
         self.event_file = EventFile(config.data_dir, self.data_disk.run_later)
         if config.audit_log is not None:

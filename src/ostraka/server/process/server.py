@@ -130,7 +130,7 @@ class Server:
             (self._client_credentials, config.advertise_client_urls),
             (credentials, config.initial_advertise_peer_urls),
         )
-        platform.vitals.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
+        platform.process_stats.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
         is_embedded = make_application is not None
         if bootstrap.is_new(config):
             _log_creation(config)
@@ -173,9 +173,9 @@ class Server:
             config.max_connections, connections_allowed(platform.open_files, platform.memory, config.is_data_node)
         )
         self.listener = Listener(self.loop, node.member, node.router, make_http1, node.traffic, most)
-        platform.vitals.connections = self.listener.connections_by_caller
-        platform.vitals.max_connections = most
-        platform.vitals.clients = self.listener.client_certificates
+        platform.process_stats.connections = self.listener.connections_by_caller
+        platform.process_stats.max_connections = most
+        platform.process_stats.clients = self.listener.client_certificates
         node.on_first_calls.append(self.listener.serve_early_connections)
         network.serve_client = self.listener.serve_forwarded
         if config.auto_join and not config.is_data_node:

@@ -22,8 +22,8 @@ from ostraka.simulation.cluster.member import SimulatedMember, birth_of
 from ostraka.simulation.cluster.member_churn import MemberChurn
 from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.settings import ClusterConfig
-from ostraka.simulation.judges.data_nodes import DataNodes
-from ostraka.simulation.judges.judge import Judge
+from ostraka.simulation.oracles.data_nodes import DataNodes
+from ostraka.simulation.oracles.oracle import Oracle
 from ostraka.simulation.tools.scenario import Scenario
 from ostraka.simulation.tools.trace import Paused, Sink
 
@@ -43,12 +43,12 @@ class Simulation(BaseCluster):
         if (scenario.data_nodes or scenario.zones) and not Feature.DATA_NODES.works_with(config.consensus.signs):
             raise ConfigurationError("PBFT has neither data nodes nor zones; use raft or multipaxos")
         super().__init__(scenario, config, sink)
-        self._world_dice: Final = self.dice("world")
-        self.member_churn: Final = MemberChurn(self, self.dice("census"))
-        self.judge: Final = Judge(self, self.member_churn)
-        self.data_nodes: Final = DataNodes(self, self.judge)
+        self._world_rng: Final = self.rng("world")
+        self.member_churn: Final = MemberChurn(self, self.rng("census"))
+        self.oracle: Final = Oracle(self, self.member_churn)
+        self.data_nodes: Final = DataNodes(self, self.oracle)
         self.on_new_node: Final[list[Callable[[NodeId], None]]] = []  # Called for each node that joins later.
-        self.network.on_send = self.judge.sent
+        self.network.on_send = self.oracle.sent
         for node in self.nodes:
             self.members[node] = SimulatedMember(self, node, scenario.zones, birth_of(node, self.nodes, config))
         for _ in range(scenario.data_nodes):
@@ -57,13 +57,13 @@ class Simulation(BaseCluster):
     # Methods that members call.
 
     def make_database(self, member: SimulatedMember, table: Table) -> Machine:
-        judge = self.judge
+        oracle = self.oracle
         return ObservedDatabase(
             table,
             self.consensus.signs,
-            partial(judge.read, member.node) if member.is_member else lambda query, answer: None,
-            lambda: judge.length,
-            judge.replay.own_machine,
+            partial(oracle.read, member.node) if member.is_member else lambda query, answer: None,
+            lambda: oracle.length,
+            oracle.replay.own_machine,
             member.version,
             self.make_application,
         )
@@ -71,13 +71,13 @@ class Simulation(BaseCluster):
     def start_node(self, member: SimulatedMember, server: ServerNode) -> None:
         """Start a node that has opened its disk, observe it, and open it for the workload."""
         node, group = member.node, member.group
-        if node < 0 and node in self.traitors:
+        if node < 0 and node in self.byzantine_nodes:
             server.host.log.own.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
         if node < 0 and self.consensus.signs:
             member.endpoint.gate = None  # It also hides that it is a clone.
         if group is not None and member.is_member:
             group.observers.insert(0, partial(self._applied, node, group))  # Other observers query the new state.
-            self.judge.began(node, group)
+            self.oracle.began(node, group)
         elif group is not None:
             self.damage_limits.began(node)
             self.data_nodes.check_copy(node, group)
@@ -87,19 +87,19 @@ class Simulation(BaseCluster):
             self.workload.serve(node, server.host, group)
 
     def _applied(self, node: NodeId, group: Group, entry: Entry, outcome: Outcome) -> None:
-        self.judge.applied(node, entry, outcome)
+        self.oracle.applied(node, entry, outcome)
         self.data_nodes.applied(group)
 
     def turned(self, member: SimulatedMember) -> None:
         """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
-        if member.host is not None and self.judge.has_one_lineage:
-            alarms = ALARMS[1:] if self.traitors else ALARMS  # A traitor can call itself a stranger.
+        if member.host is not None and self.oracle.has_one_lineage:
+            alarms = ALARMS[1:] if self.byzantine_nodes else ALARMS  # A traitor can call itself a stranger.
             alarm = member.host.suspension or [
                 each for key, each in member.host.problems.items() if key.startswith(alarms)
             ]
             assert not alarm, f"n{member.node} raises a false alarm: {alarm}"
         if member.group is not None:
-            self.judge.after_turn(member.node, member.group)
+            self.oracle.after_turn(member.node, member.group)
         elif member.empty_disk_group is not None:
             epoch = member.empty_disk_group.status().epoch
             assert not epoch, f"n{member.node} runs with an empty disk, but takes part in epoch {epoch}"
@@ -109,7 +109,7 @@ class Simulation(BaseCluster):
         self.counts["a death"] += 1
         self.trace.died(node)
         self.network.died(node)
-        self.judge.died(node)
+        self.oracle.died(node)
         if node not in DATA_NODE_IDS or node in self.serving_nodes:
             self.workload.died(node)
         if self.members[node].removed and node in DATA_NODE_IDS:
@@ -117,13 +117,13 @@ class Simulation(BaseCluster):
         elif self.members[node].removed:
             self.member_churn.ended(node)
         else:
-            self.at(self.now + MILLISECOND + roll(self._world_dice, self.max_restart_delay), partial(self.boot, node))
+            self.at(self.now + MILLISECOND + roll(self._world_rng, self.max_restart_delay), partial(self.boot, node))
 
     # Methods that workloads call.
 
     def paced(self, pause: Duration) -> Duration:
         """A pause between calls. Runs with data nodes are long and have many nodes, so most have a lighter load."""
-        return 5 * pause if self.scenario.data_nodes and roll(self.dice("load"), 8) else pause
+        return 5 * pause if self.scenario.data_nodes and roll(self.rng("load"), 8) else pause
 
     def allows_call(self, earlier: int) -> bool:
         """True if a client may make another call, after `earlier` calls of all clients. See `Scenario.calls`."""
@@ -197,29 +197,31 @@ class Simulation(BaseCluster):
         for observe in self.on_new_node:
             observe(node)
 
-    def make_traitor(self, node: NodeId) -> None:
+    def make_byzantine(self, node: NodeId) -> None:
         """Make this node a traitor: it breaks the protocol from its first start until the faults end."""
         self.nodes.remove(node)
-        self._become_traitor(node)
+        self._become_byzantine(node)
 
-    def add_twin(self, traitor: NodeId) -> None:
+    def add_twin(self, byzantine_node: NodeId) -> None:
         """Start a second process with the traitor's identity, on another computer."""
-        self._become_traitor(self.add_clone(traitor).node)
+        self._become_byzantine(self.add_clone(byzantine_node).node)
 
     def add_clone(self, node: NodeId) -> SimulatedMember:
         """Add another computer with this node's identity, and an empty disk. It has the negative id."""
         self.members[-node] = SimulatedMember(self, -node, self.scenario.zones, self.members[node].birth)
         return self.members[-node]
 
-    def _become_traitor(self, node: NodeId) -> None:
-        self.traitors.add(node)
+    def _become_byzantine(self, node: NodeId) -> None:
+        self.byzantine_nodes.add(node)
         # A traitor's own lies may cause assertion errors in its process.
         self.members[node].computer.fatal_errors = (Crashed, AssertionError)
         self.at(self.now, partial(self.boot, node))
 
     def boot(self, node: NodeId) -> None:
-        if node in self.destroyed or (node not in self.all_nodes and (self.faults_ended or node not in self.traitors)):
+        if node in self.destroyed or (
+            node not in self.all_nodes and (self.faults_ended or node not in self.byzantine_nodes)
+        ):
             return
         self.members[node].boot()
-        if self.crash_again_permille and roll(self._world_dice, 1000) < self.crash_again_permille:
-            self.crash_after_effects(node, 1 + roll(self._world_dice, 1 + roll(self._world_dice, 60)))
+        if self.crash_again_permille and roll(self._world_rng, 1000) < self.crash_again_permille:
+            self.crash_after_effects(node, 1 + roll(self._world_rng, 1 + roll(self._world_rng, 60)))

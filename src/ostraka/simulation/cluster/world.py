@@ -37,7 +37,7 @@ from ostraka.simulation.faults.fault_plan import (
 from ostraka.simulation.faults.faults import Drift, Fault, MemberChanges
 from ostraka.simulation.faults.interventions import begin_interventions
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
-from ostraka.simulation.judges.rules import rule_of, violated_rule
+from ostraka.simulation.oracles.rules import rule_of, violated_rule
 from ostraka.simulation.tools.scenario import MINUTE, Scenario
 from ostraka.simulation.tools.trace import FaultsEnded, Run, Sink, Violated
 from ostraka.simulation.workloads.buckets import BucketClients
@@ -172,7 +172,7 @@ class World(Simulation):
         except Undecided:
             raise
         except Exception as error:
-            self.trace.add(Violated, str(error), self.judge.violated_invariant(error), *violated_rule(error))
+            self.trace.add(Violated, str(error), self.oracle.violated_invariant(error), *violated_rule(error))
             scenario = msgspec.structs.replace(self.scenario, minutes=fault_duration / MINUTE)
             raise SeedFailed(scenario, self.now, str(error)) from error
         finally:
@@ -183,7 +183,7 @@ class World(Simulation):
         """Start the nodes, the clients, and all faults except the late ones."""
         names = tuple(f"{fault.name}, strength {fault.strength}" for fault in self.faults)
         run = (self.seed, self.consensus.name, self.scenario.workload, tuple(self.all_nodes), names)
-        checks = self.judge.checks()
+        checks = self.oracle.checks()
         self.trace.add(Run, *run, tuple(checks), tuple(map(rule_of, checks.values())), self.scenario.interventions)
         for fault in self.faults:
             if fault not in late:
@@ -211,14 +211,14 @@ class World(Simulation):
         while self.now < fault_duration:
             self._process_until(min(fault_duration, self.now + SECOND))
         self._end_faults()
-        self.judge.backlogs.wait_under_load()
+        self.oracle.backlogs.wait_under_load()
         self._settle()
         self.note("the last power cut")
         for node in self.all_nodes:
             self.crash(node)
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
         self.wait_until(self._all_up_to_date, "nodes have replayed their logs")
-        self.judge.compare_tables()
+        self.oracle.compare_tables()
         self.workload.verdict()
 
     def _end_faults(self) -> None:
@@ -227,8 +227,8 @@ class World(Simulation):
         self.faults_ended = True
         for fault in sorted(self.faults, key=lambda each: not isinstance(each, LostDisks)):
             fault.end(self)  # A lost disk returns first, or it would keep the faults that it had.
-        for traitor in sorted(self.traitors):
-            self.crash(traitor)
+        for byzantine_node in sorted(self.byzantine_nodes):
+            self.crash(byzantine_node)
         for node in self.all_nodes:
             self.at(self.now, partial(self.boot, node))
             # A notice of a link may have been lost or overtaken. A real node would not take an open link for broken.
@@ -272,14 +272,14 @@ class World(Simulation):
         self.workload.end()
         self.wait_until(lambda: not self.workload.under_way(), "requests were answered")
         self.wait_until(self.workload.at_rest, "leases and watches have ended")
-        self.judge.placement.wait_until_settled()
-        self.judge.backlogs.wait_until_empty()
+        self.oracle.placement.wait_until_settled()
+        self.oracle.backlogs.wait_until_empty()
         self.wait_until(self._all_up_to_date, "nodes have executed all entries")
-        self.judge.compare_tables()
+        self.oracle.compare_tables()
 
     def _all_up_to_date(self) -> bool:
         groups = [self.members[node].group for node in self.nodes]
-        is_applied = all(group is not None and group.applied == self.judge.length for group in groups)
+        is_applied = all(group is not None and group.applied == self.oracle.length for group in groups)
         return is_applied and self.data_nodes.are_current()
 
     def _excuse(self) -> str:
@@ -291,9 +291,9 @@ class World(Simulation):
         if not self.workload.served.keys() >= {*self.serving_nodes} - {*self.nodes}:
             return ""
         before = {node: group.applied for node in self.nodes if (group := self.members[node].group) is not None}
-        decided = self.judge.length
+        decided = self.oracle.length
         self._process_until(self.now + SECOND)
-        decided = self.judge.length - decided
+        decided = self.oracle.length - decided
         for node in self.nodes:
             group = self.members[node].group
             executed = 0 if group is None else group.applied - before.get(node, group.applied)

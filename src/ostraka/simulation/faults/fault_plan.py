@@ -17,9 +17,9 @@ from ostraka.simulation.faults.byzantine_nodes import PROTOCOL_ATTACKS
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, seed_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.faulty_nodes import NODE_ATTACKS
-from ostraka.simulation.faults.mishaps import SCRIPTED_FAULTS
 from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
+from ostraka.simulation.faults.scripted import SCRIPTED_FAULTS
 from ostraka.simulation.faults.signed_lies import SignedLies
 from ostraka.simulation.faults.sustained import SUSTAINED_FAULTS
 from ostraka.simulation.faults.upgrades import Upgrades

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 from ostraka.database.commands import Command, Compare, Failure, Put, Range, RangeDone, Txn, decode_reply, encode
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
-from ostraka.model.ids import SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.node.sharding.routes import Done
 from ostraka.simulation.cluster.simulation import Simulation
-from ostraka.simulation.judges.mishaps import Answers, Values
+from ostraka.simulation.oracles.mishaps import Answers, Values
 
 DEFAULT: Final = "default"
 SHARDED: Final = "sharded"
@@ -22,17 +22,17 @@ _ALL_KEYS: Final = Range(b"a", b"z")
 
 
 class MarkingClient:
-    """Appends marks to keys of the default keyspace and of a sharded one: see `judges.mishaps`."""
+    """Appends marks to keys of the default keyspace and of a sharded one: see `oracles.mishaps`."""
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        self.judges: dict[str, Answers] = {}  # By keyspace. Empty while answers may be wrong.
+    def __init__(self, world: Simulation, rng: Rng) -> None:
+        self.oracles: dict[str, Answers] = {}  # By keyspace. Empty while answers may be wrong.
         self._world: Final = world
-        self._dice: Final = dice
+        self._rng: Final = rng
         self._marks = 0
 
-    def begin_judging(self) -> None:
+    def begin_checking(self) -> None:
         """Check all answers from now on."""
-        self.judges = self.judges or {DEFAULT: Answers(), SHARDED: Answers()}
+        self.oracles = self.oracles or {DEFAULT: Answers(), SHARDED: Answers()}
 
     def find_serving(self) -> list[tuple[NodeId, str]]:
         """The nodes and keyspaces that answer a read. All are asked at once, so their timeouts don't add up."""
@@ -56,9 +56,9 @@ class MarkingClient:
     def read(self, node: NodeId, keyspace: str) -> RangeDone | None:
         """Read all keys. None: the node does not serve them."""
         found: RangeDone | None = self.call(node, keyspace, _ALL_KEYS)
-        if found is not None and self.judges:
+        if found is not None and self.oracles:
             self._world.counts["a judged read"] += 1
-            self.judges[keyspace].read(node, values_of(found))
+            self.oracles[keyspace].read(node, values_of(found))
         return found
 
     def append(self, node: NodeId, keyspace: str) -> bool:
@@ -68,15 +68,15 @@ class MarkingClient:
             return False
         self._marks += 1
         mark, values, others = b"<%d>" % self._marks, values_of(found), list(KEYS)
-        keys = [others.pop(roll(self._dice, len(others))) for _ in range(2)]
+        keys = [others.pop(roll(self._rng, len(others))) for _ in range(2)]
         unchanged = tuple(
             [Compare(key, b"", CompareTarget.MOD, CompareResult.LESS, found.revision + 1) for key in keys]
         )
         done = self.call(node, keyspace, Txn(unchanged, tuple([Put(key, values.get(key, b"") + mark) for key in keys])))
         if done is None or not done.succeeded:
             return False
-        if self.judges:
-            self.judges[keyspace].acknowledged(mark)
+        if self.oracles:
+            self.oracles[keyspace].acknowledged(mark)
         return True
 
     def call(self, node: NodeId, keyspace: str, command: Command) -> Any:

@@ -28,7 +28,7 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults import faults
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults, name_of
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.faults.mishaps import SCRIPTED_FAULTS, OlderCopies, ScriptedFault
+from ostraka.simulation.faults.scripted import SCRIPTED_FAULTS, OlderCopies, ScriptedFault
 from ostraka.simulation.faults.volumes import Volume, new_volume, snapshot_of
 from ostraka.simulation.oracles.mishaps import LastCopies, Values
 from ostraka.simulation.tools.trace import FaultInjected, FaultsEnded

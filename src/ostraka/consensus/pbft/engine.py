@@ -282,7 +282,7 @@ ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
     messages.NewView: view_change.on_new_view,
     messages.Report: retransmission.on_report,
     messages.EntriesRequest: retransmission.on_entries_request,
-    messages.Entries: retransmission.on_entries_response,
+    messages.EntriesResponse: retransmission.on_entries_response,
     messages.Decided: retransmission.on_decided,
     messages.ChangeRequest: reconfiguration.on_change_request,
 }

@@ -16,7 +16,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
-NOT_NEEDED = ("checkers", "client", "embed", "judges", "workloads")
+NOT_NEEDED = ("checkers", "client", "embed", "oracles", "workloads")
 """Packages that no compiled module uses. Without them, mypyc reads the types in two thirds of the time."""
 
 FLAGS = ("-w", "-Wno-misleading-indentation", "-fno-stack-protector", "-fvisibility=hidden", "-fno-plt")

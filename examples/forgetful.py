@@ -13,10 +13,10 @@ import msgspec
 from ostraka.consensus.raft import RAFT
 from ostraka.consensus.raft.messages import HardState
 from ostraka.model.effects import Record
-from ostraka.model.engine import Dice, Engine, Settings, Sign
+from ostraka.model.engine import Engine, Rng, Settings, Sign
 
 
-def restore(own_id: int, settings: Settings, dice: Dice, sign: Sign, records: Sequence[Record], *rest: Any) -> Engine:
+def restore(own_id: int, settings: Settings, dice: Rng, sign: Sign, records: Sequence[Record], *rest: Any) -> Engine:
     without_votes = [
         msgspec.structs.replace(record, voted_for=None) if isinstance(record, HardState) else record
         for record in records

@@ -12,7 +12,7 @@ from typing import Any
 from ostraka.consensus.pending_requests import PendingRequests, SeenNumbers
 from ostraka.model import effects as do
 from ostraka.model import events as ev
-from ostraka.model.engine import Consensus, Dice, Settings, Sign, Status
+from ostraka.model.engine import Consensus, Rng, Settings, Sign, Status
 from ostraka.model.requests import Batch, Entry, Kind, SnapshotMeta
 
 
@@ -45,7 +45,7 @@ class Replica:
     """Implements `ostraka.model.engine.Engine`."""
 
     def __init__(
-        self, own_id: int, settings: Settings, dice: Dice, _: Sign, saved: Any, applied: SnapshotMeta, *now: int
+        self, own_id: int, settings: Settings, dice: Rng, _: Sign, saved: Any, applied: SnapshotMeta, *now: int
     ):
         self.id, self.settings, self.members = own_id, settings, applied.members
         self.sequencer = min(applied.members.voters, default=0)  # A new node knows no voters, and never joins.

@@ -5,7 +5,7 @@ ostraka simulate --workload tickets:Tickets --seeds 100
 
 from typing import Any
 
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 from ostraka.simulation.workloads.own_machine import OwnMachine
 
 SEATS = 20
@@ -23,8 +23,8 @@ class Tickets(OwnMachine):
         free = [str(seat) for seat in range(SEATS) if str(seat) not in state]
         return (state | {free[0]: who}, free[0]) if free else (state, "sold out")
 
-    def ask(self, dice: Dice) -> list[str]:
-        return [("buy", "buy", "buy", "return")[roll(dice, 4)], f"guest {roll(dice, 10)}"]
+    def ask(self, rng: Rng) -> list[str]:
+        return [("buy", "buy", "buy", "return")[roll(rng, 4)], f"guest {roll(rng, 10)}"]
 
     def look(self, state: dict[str, str]) -> None:
         assert len(state) <= SEATS, f"{len(state)} tickets for {SEATS} seats"

@@ -38,7 +38,7 @@ class Leaders:
 
     current: Mapping[int, int] = field(default_factory=dict)  # 0: none is known.
     preferred: Mapping[int, int] = field(default_factory=dict)
-    sick: Set[int] = frozenset()  # The nodes that have given up their leaderships at some time.
+    degraded: Set[int] = frozenset()  # The nodes that have given up their leaderships at some time.
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ def _count_transfers(before: Leaders, after: Leaders) -> int:
     for group, former in before.current.items():
         leader = after.current.get(group)
         has_moved = former and leader and leader != former
-        if has_moved and (leader == after.preferred.get(group) or former in after.sick):
+        if has_moved and (leader == after.preferred.get(group) or former in after.degraded):
             transfers += 1
     return transfers
 

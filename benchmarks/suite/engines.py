@@ -242,12 +242,12 @@ def load_table(names: Sequence[str], size: int, callers: int, rounds: int, secon
 
 async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> Puts:
     """Measure verifying clients, with the keys and values of the other rows."""
-    dice, loop = Random(1), asyncio.get_running_loop()
+    rng, loop = Random(1), asyncio.get_running_loop()
 
     async def put(client: AsyncClient, until: float) -> int:
         answered = 0
         while not answered or loop.time() < until:
-            await client.put(f"bench/{dice.randrange(KEYS)}", dice.randbytes(VALUE_BYTES))
+            await client.put(f"bench/{rng.randrange(KEYS)}", rng.randbytes(VALUE_BYTES))
             answered += 1
         return answered
 

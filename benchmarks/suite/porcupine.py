@@ -61,22 +61,22 @@ Step = Callable[[random.Random, Any, int], tuple[str, Any, Any]]
 def on_register(values: int, cas: bool = False) -> Step:
     """Half of the operations are reads. With `values` 0, each value is written once."""
 
-    def step(dice: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
-        if dice.getrandbits(1):
+    def step(rng: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
+        if rng.getrandbits(1):
             return "read", None, state.get("it")
-        old, new = state.get("it"), dice.randrange(values) if values else number
+        old, new = state.get("it"), rng.randrange(values) if values else number
         state["it"] = new
-        return ("cas", [old, new], [old, new]) if cas and dice.getrandbits(1) else ("write", new, new)
+        return ("cas", [old, new], [old, new]) if cas and rng.getrandbits(1) else ("write", new, new)
 
     return step
 
 
 def on_keys(keys: int, values: int) -> Step:
-    def step(dice: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
-        key = dice.randrange(keys)
-        if dice.getrandbits(1):
+    def step(rng: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
+        key = rng.randrange(keys)
+        if rng.getrandbits(1):
             return "get", [key, None], [key, state.get(key)]
-        state[key] = dice.randrange(values)
+        state[key] = rng.randrange(values)
         return "put", [key, state[key]], [key, state[key]]
 
     return step
@@ -85,10 +85,10 @@ def on_keys(keys: int, values: int) -> Step:
 def on_queue(values: int) -> Step:
     """With `values` 0, each element is enqueued once."""
 
-    def step(dice: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
+    def step(rng: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
         queue = state.setdefault("it", [])
-        if dice.random() < 0.4:
-            queue.append(dice.randrange(values) if values else number)
+        if rng.random() < 0.4:
+            queue.append(rng.randrange(values) if values else number)
             return "enqueue", queue[-1], queue[-1]
         return "dequeue", None, queue.pop(0) if queue else None
 
@@ -98,10 +98,10 @@ def on_queue(values: int) -> Step:
 def on_set(values: int) -> Step:
     """With `values` 0, each element is added once."""
 
-    def step(dice: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
+    def step(rng: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
         elements = state.setdefault("it", [])
-        if dice.getrandbits(1):
-            new = dice.randrange(values) if values else number
+        if rng.getrandbits(1):
+            new = rng.randrange(values) if values else number
             if new not in elements:
                 elements.append(new)
             return "add", new, new
@@ -110,20 +110,20 @@ def on_set(values: int) -> Step:
     return step
 
 
-def on_counter(dice: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
-    if dice.getrandbits(1):
-        amount = dice.randrange(1, 4)
+def on_counter(rng: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
+    if rng.getrandbits(1):
+        amount = rng.randrange(1, 4)
         state["it"] = state.get("it", 0) + amount
         return "add", amount, amount
     return "read", None, state.get("it", 0)
 
 
-def on_registers(dice: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
+def on_registers(rng: random.Random, state: Any, number: int) -> tuple[str, Any, Any]:
     """Transactions of two operations on five keys."""
     asked, told = [], []
-    for key in dice.sample(range(5), 2):
-        if dice.getrandbits(1):
-            state[key] = dice.randrange(5)
+    for key in rng.sample(range(5), 2):
+        if rng.getrandbits(1):
+            state[key] = rng.randrange(5)
             asked.append(["w", key, state[key]])
         else:
             asked.append(["r", key, None])
@@ -162,24 +162,24 @@ CASES: Final[dict[str, tuple[str, Step | None, int, int, float]]] = {
 
 def history(step: Step | None, count: int, clients: int, unanswered: float, wrong: bool) -> Iterator[str]:
     """The lines of a history. With `wrong`, one client reads from a replica near the end that lacks 100 operations."""
-    dice = random.Random(f"{count} {clients}")
+    rng = random.Random(f"{count} {clients}")
     state: dict[Any, Any] = {}
     states = []
     events = []
     process = list(range(clients))
-    for number, (client, call, answer) in enumerate(moments(dice, count, clients)):
+    for number, (client, call, answer) in enumerate(moments(rng, count, clients)):
         states.append(copy.deepcopy(state))
         late = wrong and number > count * 9 // 10 and client == 0
         now = states[number - 100] if late else state
         if step is not None:
-            f, asked, told = step(dice, now, number)
+            f, asked, told = step(rng, now, number)
         elif now.get("it") in (None, client):  # The state of a mutex.
             f, asked, told = "release" if "it" in now else "acquire", None, None
             now.pop("it") if "it" in now else now.update(it=client)
         else:
             continue
         events.append((call, 0, process[client], f, "invoke", asked))
-        if unanswered and dice.random() < unanswered:
+        if unanswered and rng.random() < unanswered:
             process[client] += clients
         else:
             events.append((answer, 1, process[client], f, "ok", told))

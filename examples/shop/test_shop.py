@@ -82,12 +82,12 @@ def customers_order(replicas):
     answers, is_over = {}, threading.Event()
 
     def order(customer):
-        dice = Random(customer)
+        rng = Random(customer)
         while not is_over.is_set():
-            key = UUID(int=dice.getrandbits(128))
-            body = {"customer": str(customer), "product": dice.choice(["tea", *STOCK]), "quantity": dice.randint(1, 4)}
-            for _ in range(dice.randint(1, 2)):  # Some requests are repeated. Workers must finish the others.
-                answers[key] = dice.choice(replicas).post("/orders", id=str(key), note=key.hex, **body)
+            key = UUID(int=rng.getrandbits(128))
+            body = {"customer": str(customer), "product": rng.choice(["tea", *STOCK]), "quantity": rng.randint(1, 4)}
+            for _ in range(rng.randint(1, 2)):  # Some requests are repeated. Workers must finish the others.
+                answers[key] = rng.choice(replicas).post("/orders", id=str(key), note=key.hex, **body)
 
     with ThreadPoolExecutor(CUSTOMERS) as threads:
         customers = threads.map(order, range(CUSTOMERS))

@@ -168,6 +168,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Fault.strikes": "occurrences", "Forgetting": "ForgottenLeaders", "Handovers": "LeadershipTransfers",
         "MOST_DRIFT": "MAX_DRIFT", "Misfortune": "Fault", "Recurring": "RecurringFault",
         "RecurringFault.every": "mean_interval", "RecurringFault.strike": "inject", "dice_name": "seed_name",
+        "Fault._dice": "_rng",
     },
     "ostraka.simulation.tools.small_world": {
         "Left": "Remaining", "Letter": "Envelope", "SmallWorld.letters": "envelopes",

@@ -28,24 +28,24 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 APPLIED = SnapshotMeta(3, 700, 0, Members((1,)))
 
 
-def random_database(dice: Random) -> LocalDatabase:
+def random_database(rng: Random) -> LocalDatabase:
     """A database after some hundred random commands. Its last compaction may not be finished."""
     database = LocalDatabase(DictTable())
-    for _ in range(dice.randrange(400)):
-        key, other = (b"k%02d" % dice.randrange(20) for _ in range(2))
-        put = Put(key, dice.randbytes(dice.randrange(20)), lease=dice.choice((0, 0, 1, 2)))
+    for _ in range(rng.randrange(400)):
+        key, other = (b"k%02d" % rng.randrange(20) for _ in range(2))
+        put = Put(key, rng.randbytes(rng.randrange(20)), lease=rng.choice((0, 0, 1, 2)))
         revision = database.read(**EVERYTHING).revision
         database.do(
-            dice.choice(
+            rng.choice(
                 (
                     put,
                     put,
                     put,
                     DeleteRange(min(key, other), max(key, other)),
                     Txn(success=(Put(b"a", b""), put, DeleteRange(b"b"), Put(b"z", b""))),
-                    LeaseGrant(dice.choice((1, 2)), 60),
-                    LeaseRevoke(dice.choice((1, 2))) if dice.random() < 0.2 else put,
-                    Compact(revision - dice.randrange(50)) if dice.random() < 0.2 else put,
+                    LeaseGrant(rng.choice((1, 2)), 60),
+                    LeaseRevoke(rng.choice((1, 2))) if rng.random() < 0.2 else put,
+                    Compact(revision - rng.randrange(50)) if rng.random() < 0.2 else put,
                 )
             )
         )

@@ -15,14 +15,14 @@ from tests.seeds import share
 SIZES = (0, 1, 30, 300, 4000, 5000, 70_000)
 
 
-def random_buckets(dice: random.Random) -> list[tuple[bytes, list[bbolt.Row]]]:
+def random_buckets(rng: random.Random) -> list[tuple[bytes, list[bbolt.Row]]]:
     """Buckets with up to 3,000 small rows, or with a few rows of all sizes."""
     buckets = {}
-    for _ in range(dice.randrange(1, 5)):
-        few = dice.random() < 0.5
-        keys = {dice.randbytes(dice.randrange(1, 30)) for _ in range(dice.choice((0, 1, 30) if few else (0, 3000)))}
-        rows = [(key, dice.randbytes(dice.choice(SIZES) if few else 17)) for key in sorted(keys)]
-        buckets[dice.randbytes(5)] = rows
+    for _ in range(rng.randrange(1, 5)):
+        few = rng.random() < 0.5
+        keys = {rng.randbytes(rng.randrange(1, 30)) for _ in range(rng.choice((0, 1, 30) if few else (0, 3000)))}
+        rows = [(key, rng.randbytes(rng.choice(SIZES) if few else 17)) for key in sorted(keys)]
+        buckets[rng.randbytes(5)] = rows
     return sorted(buckets.items())
 
 
@@ -101,12 +101,12 @@ def test_a_file_has_little_padding(size, tmp_path):
 def test_a_damaged_file_is_refused_or_read_to_its_end(seed, tmp_path, monkeypatch):
     """Damage of values is detected only by the SHA-256. All other damage raises Corruption, and nothing hangs."""
     monkeypatch.setattr(bbolt, "LEAF_BYTES", bbolt.PAGE_BYTES * (1 + seed % 2))
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     path = tmp_path / "db"
     data = bytearray(written(path, [(b"key", [(b"%05d" % number, b"value") for number in range(1000)])]))
-    for _ in range(dice.randrange(1, 5)):
-        page = dice.randrange(len(data) // bbolt.PAGE_BYTES)
-        data[page * bbolt.PAGE_BYTES + dice.randrange(dice.choice((16, 100, 4096)))] = dice.randrange(256)
+    for _ in range(rng.randrange(1, 5)):
+        page = rng.randrange(len(data) // bbolt.PAGE_BYTES)
+        data[page * bbolt.PAGE_BYTES + rng.randrange(rng.choice((16, 100, 4096)))] = rng.randrange(256)
     path.write_bytes(data)
     try:
         contents(path)

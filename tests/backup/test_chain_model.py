@@ -41,9 +41,9 @@ def state_of(database):
 
 class World:
     def __init__(self, directory, monkeypatch, seed, seen):
-        self.dice, self.monkeypatch, self.seen = Random(seed), monkeypatch, seen
+        self.rng, self.monkeypatch, self.seen = Random(seed), monkeypatch, seen
         self.saver = ChainSaver(directory, monkeypatch)
-        self.saver.keep = self.dice.choice((2, 4, 7))
+        self.saver.keep = self.rng.choice((2, 4, 7))
         self.saver.meanwhile = self.after_moment
         self.points = {}  # The state of both keyspaces, by the time of a save.
         self.may_break = set()  # The times of the backups that existed when a link was harmed.
@@ -53,13 +53,13 @@ class World:
 
     def ballast(self):
         """A key that makes a full link more costly than several others."""
-        return c.Put(b"z", self.dice.randbytes(self.dice.choice((500, 3000))))
+        return c.Put(b"z", self.rng.randbytes(self.rng.choice((500, 3000))))
 
     def command(self, leases=(0,)):
-        one, other = sorted(self.dice.sample(KEYS, 2))
-        put = c.Put(one, self.dice.randbytes(self.dice.randrange(30)), lease=self.dice.choice(leases))
+        one, other = sorted(self.rng.sample(KEYS, 2))
+        put = c.Put(one, self.rng.randbytes(self.rng.randrange(30)), lease=self.rng.choice(leases))
         both = c.Txn((), (put, c.Put(other)))
-        return self.dice.choice((put, both, both, both, c.DeleteRange(one), c.DeleteRange(one, other)))
+        return self.rng.choice((put, both, both, both, c.DeleteRange(one), c.DeleteRange(one, other)))
 
     def step(self):
         weights = {
@@ -73,31 +73,31 @@ class World:
             self.crash: 2,
             self.harm_link: 0.5,
         }
-        self.dice.choices(list(weights), list(weights.values()))[0]()
+        self.rng.choices(list(weights), list(weights.values()))[0]()
 
     def write(self):
-        lease = self.dice.choice((1, 2))
+        lease = self.rng.choice((1, 2))
         commands = self.command((0, 0, 1, 2)), c.LeaseGrant(lease, 60), c.LeaseRevoke(lease), c.Sweep()
-        self.saver.database.do(*self.dice.choices(commands, (8, 2, 1, 1)))
+        self.saver.database.do(*self.rng.choices(commands, (8, 2, 1, 1)))
 
     def write_sharded(self):
         """Leave a transaction at any of its steps."""
         keyspace = self.saver.keyspace
         keyspace.start(self.coordinator.execute(self.command()))
         keyspace.clock.run()
-        for _ in range(self.dice.randrange(4)):
+        for _ in range(self.rng.randrange(4)):
             keyspace.turn(1)
 
     def change_object(self):
-        table, key = self.saver.database.table, OBJECT + self.dice.choice(KEYS[:2])
-        table.put(key, self.dice.randbytes(5))
-        if self.dice.random() < 0.4:
+        table, key = self.saver.database.table, OBJECT + self.rng.choice(KEYS[:2])
+        table.put(key, self.rng.randbytes(5))
+        if self.rng.random() < 0.4:
             table.delete(key)
 
     def change_ranges(self):
         with suppress(Refused):
-            self.run(self.coordinator.change_ranges(Split(self.dice.choice(KEYS))))
-        owned = self.dice.choice(self.run(fresh_snapshot(LEDGER)).ranges)
+            self.run(self.coordinator.change_ranges(Split(self.rng.choice(KEYS))))
+        owned = self.rng.choice(self.run(fresh_snapshot(LEDGER)).ranges)
         move = BeginMove(owned.start, owned.epoch, LEFT + RIGHT - owned.owners[-1][1])
         with suppress(Refused):
             self.run(self.coordinator.change_ranges(move))
@@ -105,11 +105,11 @@ class World:
         self.run(self.coordinator.tidy())
 
     def compact(self):
-        back = self.dice.randrange(4)
+        back = self.rng.randrange(4)
         self.saver.database.do(c.Compact(self.saver.database.read(**EVERYTHING).revision - back))
         self.run(self.coordinator.compact(max(self.run(fresh_snapshot(LEDGER)).timestamp - back, 1)))
         cleanup = Cleanup(LEDGER, lambda feature: True)
-        for _ in range(self.dice.choice((0, 7))):
+        for _ in range(self.rng.choice((0, 7))):
             self.run(cleanup.run())
 
     def create_keyspace(self):
@@ -123,13 +123,13 @@ class World:
         read = c.Txn((), (c.Range(**EVERYTHING, revision=saver.revision),))
         keys = self.run(self.coordinator.execute(read)).responses[0].kvs
         self.points[saver.time] = state_of(saver.database), (saver.revision, list(keys), [], [])
-        self.dice.choice((self.write_sharded, self.change_ranges, list, list))()
+        self.rng.choice((self.write_sharded, self.change_ranges, list, list))()
 
     def save(self):
-        self.saver.has_replicas = self.dice.random() < 0.6
+        self.saver.has_replicas = self.rng.random() < 0.6
         self.seen["prepared transaction"] += any(self.saver.keyspace.locks().values())
         self.seen["hidden keys"] += any(self.saver.database.table.scan(b"y", b"z"))
-        backup = self.saver.save(self.dice.choice("aaab"))
+        backup = self.saver.save(self.rng.choice("aaab"))
         self.seen["long chain"] += all(position_of(part.file) > 1 for part in backup._manifest.parts)
         catalog = Catalog(self.saver.place)
         assert catalog.choose().path == backup.path
@@ -159,7 +159,7 @@ class World:
 
     def crash(self):
         """Let a save die at one of its changes of the location."""
-        remaining = iter(range(self.dice.randrange(9)))
+        remaining = iter(range(self.rng.randrange(9)))
 
         def mortal(method):
             def call(*arguments):
@@ -181,10 +181,10 @@ class World:
     def harm_link(self):
         if links := sorted(self.saver.place.glob("*.zst")):
             self.may_break.update(self.points)
-            path = self.dice.choice(links)
+            path = self.rng.choice(links)
             content = path.read_bytes()
-            path.write_bytes(self.dice.choice((content[:-1], content + b"\0", self.dice.choice(links).read_bytes())))
-            if self.dice.random() < 0.5:
+            path.write_bytes(self.rng.choice((content[:-1], content + b"\0", self.rng.choice(links).read_bytes())))
+            if self.rng.random() < 0.5:
                 path.unlink()
 
 

@@ -16,9 +16,9 @@ from tests.virtual.system.world import OWN_ADDRESS
 @pytest.mark.slow
 @pytest.mark.parametrize(("days", "step"), [(4, HOUR), pytest.param(9, 1200, marks=long_search)])
 def test_a_mistake_of_the_last_four_days_costs_at_most_an_hour(tmp_path, days, step):
-    dice, place, steps = Random(days), tmp_path / "backups", days * DAY // step
+    rng, place, steps = Random(days), tmp_path / "backups", days * DAY // step
     # One shop loses its orders on each of the last four days.
-    mistakes = {steps - dice.randrange(day * DAY, (day + 1) * DAY) // step: f"/shop{day}/" for day in range(4)}
+    mistakes = {steps - rng.randrange(day * DAY, (day + 1) * DAY) // step: f"/shop{day}/" for day in range(4)}
     midnight = time.time() // DAY * DAY
     with virtual_cluster(tmp_path) as cluster:
         node, config = cluster.add(), tmp_path / "init/admin/client.yaml"

@@ -41,16 +41,16 @@ ROOT = ("--user", "root:secret")
 ACCESS = "User: alice Role reader KV Read: [key/, key0) (prefix key/) KV Write: last"
 
 
-def change_randomly(client: Client, dice: random.Random) -> None:
+def change_randomly(client: Client, rng: random.Random) -> None:
     """Some hundred changes: puts, deletions, transactions with several changes, keys of a lease, and a compaction."""
     client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=LEASE, TTL=5000))
     for number in range(150):
-        keys = [b"key/%d" % dice.randrange(12) for _ in range(3)]
+        keys = [b"key/%d" % rng.randrange(12) for _ in range(3)]
         puts = [
-            etcd.PutRequest(key=key, value=dice.randbytes(dice.choice((0, 5, 9000))), lease=dice.choice((0, LEASE)))
+            etcd.PutRequest(key=key, value=rng.randbytes(rng.choice((0, 5, 9000))), lease=rng.choice((0, LEASE)))
             for key in sorted(set(keys))
         ]
-        match dice.randrange(4):
+        match rng.randrange(4):
             case 0 | 1:
                 client.call("/etcdserverpb.KV/Put", puts[0])
             case 2:

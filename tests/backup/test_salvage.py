@@ -62,16 +62,16 @@ def flip(path, offset):
     path.write_bytes(content)
 
 
-def damage(table, dice):
+def damage(table, rng):
     """Damage a random file. Large ones are more likely."""
     files = sorted([*table.glob("*.sst"), *table.glob("MANIFEST-*"), *table.glob("CURRENT")])
     files = [each for each in files if each.stat().st_size]
     if not files:
         return "nothing is left"
-    (path,) = dice.choices(files, [each.stat().st_size + 30_000 for each in files])
+    (path,) = rng.choices(files, [each.stat().st_size + 30_000 for each in files])
     content = path.read_bytes()
-    offset = dice.randrange(len(content))
-    kind = dice.choice(["flip", "flip", "zeros", "zeros", "cut", "remove"])
+    offset = rng.randrange(len(content))
+    kind = rng.choice(["flip", "flip", "zeros", "zeros", "cut", "remove"])
     if kind == "flip":
         flip(path, offset)
     elif kind == "zeros":
@@ -91,10 +91,10 @@ def contents_of(directory):
 def test_each_key_is_right_or_in_a_named_range(members, seed, tmp_path, capsys):
     kind = ("plain", "indexed", "upgraded")[seed % 3]
     root, expected, _ = members(kind)
-    dice = Random(seed)
-    source = dice.choice(["crashed"] * 6 + ["copied", "merged"])
+    rng = Random(seed)
+    source = rng.choice(["crashed"] * 6 + ["copied", "merged"])
     old = shutil.copytree(root / source, tmp_path / "old")
-    faults = [source, *[damage(old / "table", dice) for _ in range(dice.choice([1, 1, 2, 3, 6]))]]
+    faults = [source, *[damage(old / "table", rng) for _ in range(rng.choice([1, 1, 2, 3, 6]))]]
     before = contents_of(old)
     result = recovered(old, tmp_path, capsys)
     for part in PARTS:
@@ -120,23 +120,23 @@ def check_after_printed_steps(new, report):
                 check_indexes(client)
 
 
-def cut(path, dice):
-    path.write_bytes(path.read_bytes()[: dice.randrange(path.stat().st_size)])
+def cut(path, rng):
+    path.write_bytes(path.read_bytes()[: rng.randrange(path.stat().st_size)])
 
 
-def use_older_table(old, root, dice):
+def use_older_table(old, root, rng):
     """As in a slow copy in the order of names."""
-    earlier = root / f"after flush {dice.randrange(5)}"
+    earlier = root / f"after flush {rng.randrange(5)}"
     shutil.rmtree(old / "table")
     shutil.copytree(earlier / "table", old / "table")
     shutil.copy(earlier / "log-end", old)
 
 
-def shorten_manifest(old, root, dice):
-    cut(*old.glob("table/MANIFEST-*"), dice)
+def shorten_manifest(old, root, rng):
+    cut(*old.glob("table/MANIFEST-*"), rng)
 
 
-def lose_last_write(old, root, dice):
+def lose_last_write(old, root, rng):
     """The newest segment may have no write yet. If its file is reused, old writes follow its end."""
     for path in sorted(old.glob("wal-*"), reverse=True):
         content = path.read_bytes()
@@ -147,15 +147,15 @@ def lose_last_write(old, root, dice):
         path.unlink()
 
 
-def lose_last_flush_and_log_end(old, root, dice):
+def lose_last_flush_and_log_end(old, root, rng):
     files_of(old, "default")[-1].unlink()
     files_of(old, "history")[-1].unlink()
-    cut(max(old.glob("wal-*")), dice)
+    cut(max(old.glob("wal-*")), rng)
     (old / "log-end").unlink()
 
 
-def shorten_manifest_and_lose_log(old, root, dice):
-    shorten_manifest(old, root, dice)
+def shorten_manifest_and_lose_log(old, root, rng):
+    shorten_manifest(old, root, rng)
     for path in old.glob("wal-*"):
         path.unlink()
 
@@ -172,9 +172,9 @@ FAULTS_OF_BOTH = (
 @pytest.mark.parametrize("seed", range(200) if IS_SOAK else [*range(10), 15, 20])
 def test_a_table_and_a_log_that_do_not_join_are_never_taken_for_whole(member, seed, tmp_path, capsys):
     root, expected, _ = member
-    dice, fault = Random(seed), FAULTS_OF_BOTH[seed % len(FAULTS_OF_BOTH)]
+    rng, fault = Random(seed), FAULTS_OF_BOTH[seed % len(FAULTS_OF_BOTH)]
     old = shutil.copytree(root / "crashed", tmp_path / "old")
-    fault(old, root, dice)
+    fault(old, root, rng)
     if seed % 2:
         listed = {each.name for version in read_versions(old / "table")[-1:] for each in version}  # They may be merged.
         files = {path for path in old.glob("table/*.sst") if path.name not in listed}

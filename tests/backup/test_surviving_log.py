@@ -87,14 +87,14 @@ def test_survivors_keep_all_commits_that_one_of_them_has(engine, seed):
     cluster = EngineCluster(
         ENGINES[engine], seed, nodes=(3, 5)[seed % 2], draw_settings=tight_settings, spare=seed // 2 % 2
     )
-    dice, complete = cluster.random, 0
+    rng, complete = cluster.random, 0
     for turn in range(80):
         change_faults(cluster)
-        if cluster.members.keys() - set(cluster.were[0].voters) and dice.random() < 0.2:
+        if cluster.members.keys() - set(cluster.were[0].voters) and rng.random() < 0.2:
             change_members(cluster)
         for n in cluster.members:
-            cluster.propose(n, dice.randint(0, 2))
-        cluster.run(dice.choice((5, 20, 50)))
+            cluster.propose(n, rng.randint(0, 2))
+        cluster.run(rng.choice((5, 20, 50)))
         if turn % 10 == 9:
             for count in range(1, len(cluster.members) + 1):
                 for survivors in combinations(cluster.members.values(), count):

@@ -30,7 +30,7 @@ def test_a_run_without_syncs_has_no_longest_one():
     ("former", "after", "counts"),
     [
         (1, Leaders({7: 2}, preferred={7: 2}), "0 | 1"),
-        (1, Leaders({7: 2}, sick={1}), "0 | 1"),
+        (1, Leaders({7: 2}, degraded={1}), "0 | 1"),
         (1, Leaders({7: 2}, preferred={7: 1}), "1 | 0"),
         (1, Leaders({7: 1}, preferred={7: 1}), "1 | 0"),  # The same member has won again.
         (0, Leaders({7: 2}, preferred={7: 2}), "1 | 0"),  # A new group.

@@ -39,10 +39,10 @@ class World:
 
     def __init__(self, kind: ValueType, seed: int, ttl: int = TTL, max_skew: int = 0) -> None:
         print("seed", seed)
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         self.bucket = Bucket("bucket", 1, kind, 3, 1, 1, 1, ttl=ttl * NUMBER_INTERVAL)
         self.now = 1000
-        self.skews = [self.dice.randint(0, max_skew) for _ in ACTORS]
+        self.skews = [self.rng.randint(0, max_skew) for _ in ACTORS]
         self.rows = [Row(Cell({})) for _ in ACTORS]
         self.sent: list[tuple] = []
         self.events: list[Event] = []
@@ -54,7 +54,7 @@ class World:
 
     def wait(self) -> None:
         ttl = self.bucket.ttl // NUMBER_INTERVAL
-        for _ in range(self.dice.choice((1, 1, 2, 4, 9, 19))):
+        for _ in range(self.rng.choice((1, 1, 2, 4, 9, 19))):
             self.now += 1
             for event in self.timers.keys() - self.rang.keys():
                 self.timers[event] = self.timers[event] + 1 if ttl else 0
@@ -78,15 +78,15 @@ class World:
 
     def step(self, todo) -> None:
         """Write, pass on a row or a delta, or free space."""
-        at, what = self.dice.randrange(3), self.dice.random()
+        at, what = self.rng.randrange(3), self.rng.random()
         if what < 0.55:
             visible = frozenset(self.known(at))
             self.events.append(Event(todo, self.execute(at, todo), visible, None, self.now))
             self.timers[self.events[-1]] = 0
         elif what < 0.75:
-            self.rows[at] = merged(self.rows[at], self.dice.choice(self.rows))
+            self.rows[at] = merged(self.rows[at], self.rng.choice(self.rows))
         elif what < 0.92 and self.sent:
-            self.rows[at] = changed_by(self.rows[at], *self.dice.choice(self.sent[-5:])) or self.rows[at]
+            self.rows[at] = changed_by(self.rows[at], *self.rng.choice(self.sent[-5:])) or self.rows[at]
         else:
             self.free_space(at)
 
@@ -130,11 +130,11 @@ def test_a_value_is_its_last_chain_of_renewals(kind):
     for seed in range(SEEDS):
         world = World(kind, seed, ttl=0 if seed % 4 == 1 else TTL)
         for number in range(30):
-            if seed % 2 and world.dice.random() < 0.2:
-                ttl = world.dice.choice((0, 5, TTL, 60))
+            if seed % 2 and world.rng.random() < 0.2:
+                ttl = world.rng.choice((0, 5, TTL, 60))
                 world.bucket = world.bucket.with_ttl(ttl * NUMBER_INTERVAL, world.wall_clock(0))
             world.wait()
-            world.step(operation(kind, world.dice.randrange(16), number))
+            world.step(operation(kind, world.rng.randrange(16), number))
             for at in range(3):
                 assert world.value(at) == specification.value(kind, world.chain(at))
         world.check_merges()

@@ -45,7 +45,7 @@ def add(cluster: Cluster, key: bytes, history: list[Addition], bit: int) -> None
     running = [each for each in cluster.members.values() if each.replica is not None]
     if running:
         history.append(addition)
-        cluster.dice.choice(running).ask(Change(NUMBER, key, Add(bit)), note)
+        cluster.rng.choice(running).ask(Change(NUMBER, key, Add(bit)), note)
 
 
 def chain(writes: list[tuple[int, int, int]], now: int) -> int:
@@ -70,7 +70,7 @@ def test_nothing_expired_returns_and_nothing_renewed_is_lost(seed, available):
         cluster.run(1.01)
         world.disturb()
         for key, history in histories.items():
-            if cluster.dice.random() < 0.25:
+            if cluster.rng.random() < 0.25:
                 add(cluster, key, history, 1 << second)
     cluster.faults = Faults()
     cluster.heal()

@@ -24,7 +24,7 @@ from ostraka.errors import Corruption, OutcomeUnknown, Refused, TooFewReplicas
 from ostraka.model.buckets import Ring, ValueType
 from ostraka.model.events import Receive, SaveFailed
 from ostraka.model.ids import SECOND
-from ostraka.simulation.judges.buckets import differences
+from ostraka.simulation.oracles.buckets import differences
 
 from .cluster import Cluster, decode
 from .replicas import SET, add, are_equal, bucket, owners, ready, rows

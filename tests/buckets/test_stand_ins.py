@@ -16,7 +16,7 @@ from ostraka.errors import OutcomeUnknown, PartlyWritten, TooFewReplicas
 from ostraka.model.buckets import ValueType
 from ostraka.model.events import Receive
 from ostraka.model.ids import MILLISECOND
-from ostraka.simulation.judges.buckets import differences
+from ostraka.simulation.oracles.buckets import differences
 
 from .replicas import BOUNDED, COUNTER, SET, bucket, change, owners, ready, rows
 

@@ -32,10 +32,10 @@ class Client:
         self.cluster, self.until = cluster, until
         self.session: Session | None = Session()
         self.sent = 0
-        cluster.at(cluster.now + cluster.dice.randint(0, 1000) * MILLISECOND, self.act)
+        cluster.at(cluster.now + cluster.rng.randint(0, 1000) * MILLISECOND, self.act)
 
     def pause(self) -> None:
-        self.cluster.at(self.cluster.now + self.cluster.dice.randint(0, 300) * MILLISECOND, self.act)
+        self.cluster.at(self.cluster.now + self.cluster.rng.randint(0, 300) * MILLISECOND, self.act)
 
     def act(self) -> None:
         """Send the next request, and call `pause` after its end."""
@@ -55,7 +55,7 @@ class Client:
                 then(result)
 
         cluster.at(cluster.now + CLIENT_TIMEOUT, end, None)
-        cluster.members[cluster.dice.choice(sorted(cluster.members))].ask(request, end)
+        cluster.members[cluster.rng.choice(sorted(cluster.members))].ask(request, end)
 
 
 class Sets:
@@ -97,8 +97,8 @@ class SetClient(Client):
     def act(self) -> None:
         if self.cluster.now >= self.until:
             return
-        dice, key, number = self.cluster.dice, self.cluster.dice.choice(KEYS), self.sets.bucket.number
-        if dice.random() < 0.4:
+        rng, key, number = self.cluster.rng, self.cluster.rng.choice(KEYS), self.sets.bucket.number
+        if rng.random() < 0.4:
             self.sets.count += 1
             element = key, b"%d" % self.sets.count
             self.sets.needs[element] = frozenset(self.present)
@@ -116,7 +116,7 @@ class SetClient(Client):
             if not request.age:
                 sets.refused.add(element)
             self.count_failure()
-        elif self.cluster.dice.random() < 0.7:
+        elif self.cluster.rng.random() < 0.7:
             retry = msgspec.structs.replace(request, age=request.age + CLIENT_TIMEOUT)
             self.send(retry, lambda again: self.on_added(element, retry, again))
             return
@@ -129,8 +129,8 @@ class SetClient(Client):
             return
         found = set(result.value or ())
         self.check(key, found, result.session)
-        if found and self.cluster.dice.random() < 0.4:
-            chosen = sorted(found) if self.cluster.dice.random() < 0.3 else [self.cluster.dice.choice(sorted(found))]
+        if found and self.cluster.rng.random() < 0.4:
+            chosen = sorted(found) if self.cluster.rng.random() < 0.3 else [self.cluster.rng.choice(sorted(found))]
             operation = Delete() if len(chosen) == len(found) else ChangeSet((), tuple(chosen))
             elements = {(key, element) for element in chosen}
             self.sets.removing |= elements
@@ -198,12 +198,12 @@ class CounterClient(Client):
     def act(self) -> None:
         if self.cluster.now >= self.until:
             return
-        dice, key, number = self.cluster.dice, self.cluster.dice.choice(KEYS[:2]), self.counters.bucket.number
-        if dice.random() < 0.3:
+        rng, key, number = self.cluster.rng, self.cluster.rng.choice(KEYS[:2]), self.counters.bucket.number
+        if rng.random() < 0.3:
             self.send(Get(number, key), self.on_read)
             return
-        name = dice.getrandbits(64).to_bytes(8, "big")
-        request = Change(number, key, Add(dice.choice((1, 2, 3, -1, -2, -4))), request=name)
+        name = rng.getrandbits(64).to_bytes(8, "big")
+        request = Change(number, key, Add(rng.choice((1, 2, 3, -1, -2, -4))), request=name)
         if name[0] < 64:  # This client gives its retries no age, so it needs a majority.
             request = msgspec.structs.replace(request, may_be_retry=True, min_owners=2)
         self.send(request, lambda result: self.on_added(request, result))
@@ -218,7 +218,7 @@ class CounterClient(Client):
         if isinstance(result, Changed):
             self.counters.done[request.key] += amount
         elif not isinstance(result, NotExecuted) or request.age:
-            if self.cluster.dice.random() < 0.8 and self.cluster.now < self.until:
+            if self.cluster.rng.random() < 0.8 and self.cluster.now < self.until:
                 retry = msgspec.structs.replace(request, age=request.age + CLIENT_TIMEOUT)
                 sent = msgspec.structs.replace(retry, age=0) if retry.may_be_retry else retry
                 self.send(sent, lambda again: self.on_added(retry, again))

@@ -10,7 +10,7 @@ from ostraka.buckets.requests import Change, Changed, Found, Get
 from ostraka.buckets.values import value
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.ids import SECOND
-from ostraka.simulation.judges.buckets import differences
+from ostraka.simulation.oracles.buckets import differences
 
 from .cluster import Cluster, Faults
 from .workloads import KEYS, CounterClient, Counters, SetClient, Sets
@@ -40,20 +40,18 @@ class World:
 
     def __init__(self, seed: int, plan: Plan = ALL_FAULTS, seconds: float = 20, available: bool = False) -> None:
         first = Cluster(seed, 0)
-        dice = first.dice
-        size = dice.randint(5, 7) if available else dice.randint(3, 5)
-        self.quorum = dice.choice((1, 2, 2, 3))
+        rng = first.rng
+        size = rng.randint(5, 7) if available else rng.randint(3, 5)
+        self.quorum = rng.choice((1, 2, 2, 3))
         # A sloppy quorum may be a single disk, so none is lost.
         self.plan = plan._replace(partition=0.4, lost_disk=0, older_disk=0, update=0.1) if available else plan
-        read = dice.choice((1, 2))
-        common = 3, read, self.quorum, min(self.quorum, dice.choice((1, 2, 3))), dice.random() < 0.8
+        read = rng.choice((1, 2))
+        common = 3, read, self.quorum, min(self.quorum, rng.choice((1, 2, 3))), rng.random() < 0.8
         self.sets = Bucket("sets", 1, ValueType.ADD_WINS_SET, *common, available, even=available)
         self.counts = Bucket("counts", 2, ValueType.COUNTER, *common, available, even=available)
         self.tickets = Bucket("tickets", 3, ValueType.BOUNDED_COUNTER, *common)
-        faults = Faults(*(dice.choice((0.0, 0.02, 0.1)) for _ in range(3))) if plan != NO_FAULTS else Faults()
-        self.cluster = cluster = Cluster(
-            dice.getrandbits(62), size, self.sets, self.counts, self.tickets, faults=faults
-        )
+        faults = Faults(*(rng.choice((0.0, 0.02, 0.1)) for _ in range(3))) if plan != NO_FAULTS else Faults()
+        self.cluster = cluster = Cluster(rng.getrandbits(62), size, self.sets, self.counts, self.tickets, faults=faults)
         cluster.run(2)
         self.copy = cluster.members[1].copy_disk()  # None: a disk has gone back, or was lost.
         self.until = cluster.now + int(seconds * SECOND)
@@ -82,47 +80,47 @@ class World:
 
     def disturb(self) -> None:
         """Begin and end faults at random."""
-        cluster, plan, dice = self.cluster, self.plan, self.cluster.dice
+        cluster, plan, rng = self.cluster, self.plan, self.cluster.rng
         for member in list(cluster.members.values()):
             if member.replica is None:
-                if dice.random() < 0.3:
+                if rng.random() < 0.3:
                     member.start()
-            elif dice.random() < plan.crash:
+            elif rng.random() < plan.crash:
                 cluster.counts["crash"] += 1
                 member.crash()
-            elif dice.random() < 0.1:
+            elif rng.random() < 0.1:
                 member.flush()
-            if dice.random() < plan.skew:
-                member.skew = dice.randint(-3600, 3600) * SECOND
-        if dice.random() < plan.partition:
+            if rng.random() < plan.skew:
+                member.skew = rng.randint(-3600, 3600) * SECOND
+        if rng.random() < plan.partition:
             cluster.counts["partition"] += 1
-            numbers = dice.sample(sorted(cluster.members), len(cluster.members))
-            cut = dice.randint(1, len(numbers) - 1)
-            cluster.divide(numbers[:cut], numbers[cut:], noticed=dice.random() < 0.5)
-        elif cluster.cut and dice.random() < 0.3:
+            numbers = rng.sample(sorted(cluster.members), len(cluster.members))
+            cut = rng.randint(1, len(numbers) - 1)
+            cluster.divide(numbers[:cut], numbers[cut:], noticed=rng.random() < 0.5)
+        elif cluster.cut and rng.random() < 0.3:
             cluster.heal()
         if cluster.finish_ring_change():
             ring = {each.member for each in cluster.ring.members}
             may_lose = self.sets.durable_write > 1 and self.copy is not None
-            if dice.random() < plan.older_disk and may_lose:
+            if rng.random() < plan.older_disk and may_lose:
                 cluster.counts["older disk"] += 1
                 cluster.members[1].restart(self.copy)
                 self.copy = None
-            elif dice.random() < plan.lost_disk and self.sets.durable_write > 1 and not cluster.counts["older disk"]:
+            elif rng.random() < plan.lost_disk and self.sets.durable_write > 1 and not cluster.counts["older disk"]:
                 cluster.counts["lost disk"] += 1
                 self.copy = None
-                cluster.replace(dice.choice(sorted(ring)))
-            elif plan.update and dice.random() < plan.update:
+                cluster.replace(rng.choice(sorted(ring)))
+            elif plan.update and rng.random() < plan.update:
                 cluster.counts["update"] += 1
-                quorums = dict.fromkeys(("read", "write", "durable_write"), dice.randint(1, 2))
-                cluster.update(2, replicas=dice.randint(quorums["read"], 3), available=dice.random() < 0.7, **quorums)
-            elif dice.random() < plan.ring_change:
+                quorums = dict.fromkeys(("read", "write", "durable_write"), rng.randint(1, 2))
+                cluster.update(2, replicas=rng.randint(quorums["read"], 3), available=rng.random() < 0.7, **quorums)
+            elif rng.random() < plan.ring_change:
                 cluster.counts["ring change"] += 1
                 others = set(cluster.members) - ring
-                if others and dice.random() < 0.7:
-                    cluster.change_ring(ring | {dice.choice(sorted(others))})
+                if others and rng.random() < 0.7:
+                    cluster.change_ring(ring | {rng.choice(sorted(others))})
                 elif len(ring) > 3:
-                    cluster.change_ring(ring - {dice.choice(sorted(ring))})
+                    cluster.change_ring(ring - {rng.choice(sorted(ring))})
 
     # ---- Checks ------------------------------------------------------------------------------------------------------
 
@@ -165,7 +163,7 @@ class World:
 
     def check_rights(self, key: bytes) -> None:
         """Check that the whole value of a bounded counter can be subtracted."""
-        member = self.cluster.dice.choice(sorted(self.cluster.members))
+        member = self.cluster.rng.choice(sorted(self.cluster.members))
         stock = self.cluster.ask(member, Get(self.tickets.number, key)).value or 0
         result = self.cluster.ask(member, Change(self.tickets.number, key, Add(-stock)))
         assert isinstance(result, Changed) and not result.value, f"the stock {stock} of {key!r} is stranded: {result}"

@@ -21,12 +21,12 @@ History = list[Operation]
 KEYS, SESSIONS = "xyz", 4
 
 
-def plan_transaction(dice: random.Random, number: int, write: str, max_steps: int = 4) -> list[Step]:
+def plan_transaction(rng: random.Random, number: int, write: str, max_steps: int = 4) -> list[Step]:
     """The random steps of a transaction, without results. No value is written twice."""
     steps: list[Step] = []
-    for place in range(1 + dice.randrange(max_steps)):
-        written = dice.random() < 0.5
-        steps.append((write if written else "r", dice.choice(KEYS), 10 * number + place if written else None))
+    for place in range(1 + rng.randrange(max_steps)):
+        written = rng.random() < 0.5
+        steps.append((write if written else "r", rng.choice(KEYS), 10 * number + place if written else None))
     return steps
 
 
@@ -53,7 +53,7 @@ class RunningTransaction:
     written: dict[str, list[object]] = field(default_factory=dict)
 
 
-def committed_history(dice: random.Random, count: int, write: str, level: str, max_steps: int = 4) -> History:
+def committed_history(rng: random.Random, count: int, write: str, level: str, max_steps: int = 4) -> History:
     """A history of a database with a single order of commits. Sessions execute their steps in random turns.
 
     `level`: "read committed": each read shows the last committed value. "snapshot": reads show the snapshot at the
@@ -67,13 +67,13 @@ def committed_history(dice: random.Random, count: int, write: str, level: str, m
     now = 0
     while running or started < count:
         now += 1
-        session = dice.randrange(SESSIONS)
+        session = rng.randrange(SESSIONS)
         current = running.get(session)
         if current is None:
             if started < count:
                 started += 1
                 running[session] = RunningTransaction(
-                    session, now, plan_transaction(dice, started, write, max_steps), len(commits)
+                    session, now, plan_transaction(rng, started, write, max_steps), len(commits)
                 )
             continue
         if level != "serial" and len(current.results) < len(current.steps):
@@ -104,9 +104,9 @@ def _next_step(current: RunningTransaction, commits: Sequence[dict[str, list[obj
     current.results.append((f, key, value))
 
 
-def with_clock_errors(dice: random.Random, history: History) -> History:
+def with_clock_errors(rng: random.Random, history: History) -> History:
     """The history with a wrong clock for each session. Session order remains, real-time order does not."""
-    clock_errors = [dice.randrange(60) for _ in range(SESSIONS)]
+    clock_errors = [rng.randrange(60) for _ in range(SESSIONS)]
     moved = [
         msgspec.structs.replace(
             each,
@@ -118,10 +118,10 @@ def with_clock_errors(dice: random.Random, history: History) -> History:
     return sorted(moved, key=lambda each: each.called)
 
 
-def with_shuffled_slots(dice: random.Random, history: History) -> History:
+def with_shuffled_slots(rng: random.Random, history: History) -> History:
     """The history with shuffled slots. Neither session order nor real-time order remains."""
     slots = [(each.process, each.called, each.answered) for each in history]
-    dice.shuffle(slots)
+    rng.shuffle(slots)
     moved = [
         msgspec.structs.replace(each, process=process, called=call, answered=answer)
         for each, (process, call, answer) in zip(history, slots, strict=True)
@@ -132,7 +132,7 @@ def with_shuffled_slots(dice: random.Random, history: History) -> History:
 # Transactions whose reads may be stale.
 
 
-def weakly_consistent_history(dice: random.Random, count: int, transitive: bool) -> History:
+def weakly_consistent_history(rng: random.Random, count: int, transitive: bool) -> History:
     """A history of transactions that run one after another. For each key, a read shows any version that is new enough.
 
     A transaction must not read a version older than those that it has seen. It has seen earlier transactions of its
@@ -143,10 +143,10 @@ def weakly_consistent_history(dice: random.Random, count: int, transitive: bool)
     saw: list[set[int]] = []
     last: dict[int, set[int]] = {}
     for number in range(count):
-        session = dice.randrange(SESSIONS)
-        steps = plan_transaction(dice, number + 1, "w")
+        session = rng.randrange(SESSIONS)
+        steps = plan_transaction(rng, number + 1, "w")
         seen = set(last.get(session, ()))
-        source = {key: dice.randrange(-1, number) for _, key, _ in steps}
+        source = {key: rng.randrange(-1, number) for _, key, _ in steps}
         while True:
             known = seen.union(*(saw[each] for each in seen)) if transitive else seen
             for key in source:
@@ -196,7 +196,7 @@ def as_transactions(history: History) -> History:
     return found
 
 
-def guarantee_history(dice: random.Random, count: int, guarantee: Guarantee) -> History:
+def guarantee_history(rng: random.Random, count: int, guarantee: Guarantee) -> History:
     """A history that fulfils one guarantee. Reads show the newest of the writes that it requires and of some others."""
     history: History = []
     sessions: dict[int, list[int]] = {process: [] for process in range(SESSIONS)}
@@ -204,12 +204,12 @@ def guarantee_history(dice: random.Random, count: int, guarantee: Guarantee) -> 
     before: dict[int, list[int]] = {}  # By operation: the earlier operations of its session.
     causes: dict[int, set[int]] = {}  # By operation: its causal past.
     for number in range(count):
-        process, key = dice.randrange(SESSIONS), dice.choice(KEYS)
+        process, key = rng.randrange(SESSIONS), rng.choice(KEYS)
         earlier = before[number] = list(sessions[process])
         sessions[process].append(number)
         causes[number] = set(earlier).union(*(causes[each] for each in earlier))
         slot = (2 * number, 2 * number + 1)
-        if dice.random() < 0.5:
+        if rng.random() < 0.5:
             source[number] = number
             history.append(Operation(process, "write", (key, number), None, *slot))
             continue
@@ -224,7 +224,7 @@ def guarantee_history(dice: random.Random, count: int, guarantee: Guarantee) -> 
             Guarantee.CAUSAL_CONVERGENCE: causes[number],
         }[guarantee]
         writes = [each for each in range(number) if history[each].f == "write"]
-        shown = [each for each in writes if each in required or dice.random() < 0.2]
+        shown = [each for each in writes if each in required or rng.random() < 0.2]
         shown = [each for each in shown if history[each].argument[0] == key]  # type: ignore[index]
         if shown:
             source[number] = shown[-1]

@@ -28,10 +28,10 @@ def all_cycles(graph: Graph, kinds: Kind) -> Iterator[list[Edge]]:
         yield from grow([], start, start)
 
 
-def random_graph(dice: random.Random, size: int, edges: int) -> Graph:
+def random_graph(rng: random.Random, size: int, edges: int) -> Graph:
     graph = Graph(size)
     for _ in range(edges):
-        graph.add(dice.randrange(size), dice.randrange(size), dice.choice([Kind.WW, Kind.WR, Kind.RW]))
+        graph.add(rng.randrange(size), rng.randrange(size), rng.choice([Kind.WW, Kind.WR, Kind.RW]))
     return graph
 
 
@@ -46,10 +46,10 @@ CASES = [(Kind.WW, Kind.WW), (Kind.WR, Kind.WW | Kind.WR), (Kind.RW, Kind.WW | K
 
 @pytest.mark.parametrize(("first", "rest"), CASES, ids=["G0", "G1c", "G-single", "G2"])
 def test_a_shortest_cycle_is_found(first: Kind, rest: Kind) -> None:
-    dice = random.Random(f"{first}{rest}")
+    rng = random.Random(f"{first}{rest}")
     found = 0
     for _ in range(400):
-        graph = random_graph(dice, 5, 3 + dice.randrange(12))
+        graph = random_graph(rng, 5, 3 + rng.randrange(12))
         wanted = [
             cycle
             for cycle in all_cycles(graph, first | rest)
@@ -86,11 +86,11 @@ def forbidden_by_snapshot_isolation(graph: Graph, rest: Kind) -> bool:
 
 
 def test_snapshot_isolation_forbids_exactly_the_cycles_with_nonadjacent_rw_edges() -> None:
-    dice = random.Random("nonadjacent")
+    rng = random.Random("nonadjacent")
     rest = Kind.WW | Kind.WR
     seen = {True: 0, False: 0}
     for _ in range(400):
-        graph = random_graph(dice, 5, 3 + dice.randrange(7))
+        graph = random_graph(rng, 5, 3 + rng.randrange(7))
         cycles = [graph.nonadjacent_cycle(rest, part) for part in graph.components(DEPENDENCIES)]
         cycle = next((each for each in cycles if each is not None), None)
         other_cycles = any(graph.components(rest))
@@ -105,9 +105,9 @@ def test_snapshot_isolation_forbids_exactly_the_cycles_with_nonadjacent_rw_edges
 
 
 def test_nodes_of_a_component_can_reach_one_another() -> None:
-    dice = random.Random("components")
+    rng = random.Random("components")
     for _ in range(200):
-        graph = random_graph(dice, 7, dice.randrange(14))
+        graph = random_graph(rng, 7, rng.randrange(14))
         reach = {(a, b) for a, b in graph.edges(DEPENDENCIES, range(7))}
         while (more := reach | {(a, d) for a, b in reach for c, d in reach if b == c}) != reach:
             reach = more
@@ -118,12 +118,12 @@ def test_nodes_of_a_component_can_reach_one_another() -> None:
 
 
 def test_the_edges_of_real_time_order_imply_the_whole_order() -> None:
-    dice = random.Random("real time")
+    rng = random.Random("real time")
     for _ in range(100):
         history = []
         for number in range(8):
-            call = dice.randrange(20)
-            answer = None if dice.getrandbits(2) == 0 else call + dice.randrange(8)
+            call = rng.randrange(20)
+            answer = None if rng.getrandbits(2) == 0 else call + rng.randrange(8)
             history.append(Operation(number, "txn", (), None, call, answer))
         graph = Graph(8)
         add_real_time_order(graph, history, lambda _: True)

@@ -39,10 +39,10 @@ MakeHistory = Callable[[random.Random, str], History]
 def committing_database(level: str, *changes: Callable[[random.Random, History], History]) -> MakeHistory:
     """A database with a single order of commits, whose histories are changed afterwards."""
 
-    def make_history(dice: random.Random, write: str) -> History:
-        history = committed_history(dice, TRANSACTIONS, write, level)
+    def make_history(rng: random.Random, write: str) -> History:
+        history = committed_history(rng, TRANSACTIONS, write, level)
         for change in changes:
-            history = change(dice, history)
+            history = change(rng, history)
         return history
 
     return make_history
@@ -50,8 +50,8 @@ def committing_database(level: str, *changes: Callable[[random.Random, History],
 
 DATABASES: dict[Level, MakeHistory] = {
     Level.READ_COMMITTED: committing_database("read committed"),
-    Level.READ_ATOMIC: lambda dice, write: weakly_consistent_history(dice, TRANSACTIONS, transitive=False),
-    Level.CAUSAL: lambda dice, write: weakly_consistent_history(dice, TRANSACTIONS, transitive=True),
+    Level.READ_ATOMIC: lambda rng, write: weakly_consistent_history(rng, TRANSACTIONS, transitive=False),
+    Level.CAUSAL: lambda rng, write: weakly_consistent_history(rng, TRANSACTIONS, transitive=True),
     Level.SNAPSHOT_ISOLATION: committing_database("snapshot", with_shuffled_slots),
     Level.STRONG_SESSION_SNAPSHOT_ISOLATION: committing_database("snapshot", with_clock_errors),
     Level.STRONG_SNAPSHOT_ISOLATION: committing_database("snapshot"),
@@ -67,10 +67,10 @@ CHECKS = {"append": check_list_append, "w": check_registers}
 def test_histories_of_transactions_pass(level: Level, write: str, record_property: pytest.RecordProperty) -> None:
     if write == "append" and level in (Level.READ_ATOMIC, Level.CAUSAL):
         pytest.skip("histories of lists say nothing about these levels")
-    dice = random.Random(f"{level} {write}")
+    rng = random.Random(f"{level} {write}")
     broken: Counter[Level] = Counter()
     for _ in range(HISTORIES[write]):
-        history = DATABASES[level](dice, write)
+        history = DATABASES[level](rng, write)
         verdict = CHECKS[write](history)
         for each in {level, *implied(level)}:
             assert verdict.holds(each) is not False, "\n".join([*map(str, history), str(verdict)])
@@ -83,17 +83,17 @@ def test_histories_of_transactions_pass(level: Level, write: str, record_propert
 # Databases for single reads and writes.
 
 
-def serial_reads_and_writes(dice: random.Random) -> History:
-    return as_reads_and_writes(committed_history(dice, 3 * TRANSACTIONS, "w", "serial", max_steps=1))
+def serial_reads_and_writes(rng: random.Random) -> History:
+    return as_reads_and_writes(committed_history(rng, 3 * TRANSACTIONS, "w", "serial", max_steps=1))
 
 
 READ_WRITE_DATABASES: dict[str, tuple[Callable[[random.Random], History], set[str]]] = {
     # The database, and the levels and guarantees that it may violate.
     "linearizable": (serial_reads_and_writes, set()),
-    "sequential": (lambda dice: with_clock_errors(dice, serial_reads_and_writes(dice)), {"linearizable"}),
+    "sequential": (lambda rng: with_clock_errors(rng, serial_reads_and_writes(rng)), {"linearizable"}),
     **{
         guarantee: (
-            lambda dice, guarantee=guarantee: guarantee_history(dice, 3 * TRANSACTIONS, guarantee),  # type: ignore[misc]
+            lambda rng, guarantee=guarantee: guarantee_history(rng, 3 * TRANSACTIONS, guarantee),  # type: ignore[misc]
             {"linearizable", "sequential", *Guarantee} - {guarantee, *also},
         )
         for guarantee, also in [
@@ -107,11 +107,11 @@ READ_WRITE_DATABASES: dict[str, tuple[Callable[[random.Random], History], set[st
 @pytest.mark.parametrize("name", READ_WRITE_DATABASES)
 def test_histories_of_reads_and_writes_pass(name: str, record_property: pytest.RecordProperty) -> None:
     make_history, may_violate = READ_WRITE_DATABASES[name]
-    dice = random.Random(name)
+    rng = random.Random(name)
     count = 2000 if IS_SOAK else 50
     broken: Counter[str] = Counter()
     for _ in range(count):
-        history = make_history(dice)
+        history = make_history(rng)
         sessions = check_sessions(history, keyed=True)
         holds: dict[str, bool | None] = {guarantee: sessions.holds(guarantee) for guarantee in Guarantee}
         holds["linearizable"] = linearizability.check(history, Independent(Register())).holds

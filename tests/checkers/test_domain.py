@@ -105,16 +105,16 @@ def test_a_negative_amount_is_refused() -> None:
 
 def test_random_linearizable_histories_pass() -> None:
     """Each operation takes effect at one instant between its call and its answer. Some are never answered."""
-    dice = random.Random("domain")
+    rng = random.Random("domain")
     for _ in range(50):
         elements: list[int] = []
         total = 0
-        moments = sorted((dice.randrange(1000), number) for number in range(60))
+        moments = sorted((rng.randrange(1000), number) for number in range(60))
         set_history, counter_history = [], []
         for effect, number in moments:
-            call = effect - dice.randrange(50)
-            answer = None if dice.randrange(8) == 0 else effect + dice.randrange(50)
-            if dice.getrandbits(1):
+            call = effect - rng.randrange(50)
+            answer = None if rng.randrange(8) == 0 else effect + rng.randrange(50)
+            if rng.getrandbits(1):
                 elements.append(number)
                 total += number
                 set_history.append(op("add", number, call, answer))

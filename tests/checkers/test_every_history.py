@@ -91,9 +91,9 @@ def test_linearizability(count: int, record_property: pytest.RecordProperty, mon
         operations = [to_timed_operation(n, history[n], times[n]) for n in range(count)]
         written = [value for f, _, value in history if f == "w"]
         with monkeypatch.context() as patch:
-            patch.setattr(linearizability, "judge_written_once", lambda *_: None)
+            patch.setattr(linearizability, "check_written_once", lambda *_: None)
             assert linearizability.check(operations, CasRegister()).holds == expected, "\n".join(map(str, operations))
-        if len(set(written)) == len(written):  # Without repeated values, `judge_written_once` judges the history.
+        if len(set(written)) == len(written):  # Without repeated values, `check_written_once` judges the history.
             assert linearizability.check(operations, Register()).holds == expected, "\n".join(map(str, operations))
         held["linearizable", expected] += 1
     record_property("table", f"{count} operations: {summary(held, held.total())}")

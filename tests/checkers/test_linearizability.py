@@ -112,47 +112,45 @@ def exhaustive(history: list[Operation], model: Model) -> bool:
 Draw = Callable[[random.Random], tuple[str, object, object]]
 
 
-def some_register(dice: random.Random) -> tuple[str, object, object]:
-    value = dice.choice("ab")
-    return ("write", value, None) if dice.getrandbits(1) else ("read", None, dice.choice(("a", "b", None)))
+def some_register(rng: random.Random) -> tuple[str, object, object]:
+    value = rng.choice("ab")
+    return ("write", value, None) if rng.getrandbits(1) else ("read", None, rng.choice(("a", "b", None)))
 
 
-def some_cas(dice: random.Random) -> tuple[str, object, object]:
-    if dice.getrandbits(1):
-        return some_register(dice)
-    pair = (dice.choice(("a", None)), dice.choice("ab"))
+def some_cas(rng: random.Random) -> tuple[str, object, object]:
+    if rng.getrandbits(1):
+        return some_register(rng)
+    pair = (rng.choice(("a", None)), rng.choice("ab"))
     return "cas", pair, pair
 
 
-def some_cell(dice: random.Random) -> tuple[str, object, object]:
-    f = dice.choice(("put", "get", "append", "delete", "get"))
-    return f, dice.choice("ab"), dice.choice(("a", "b", "ab", "aa", None)) if f == "get" else None
+def some_cell(rng: random.Random) -> tuple[str, object, object]:
+    f = rng.choice(("put", "get", "append", "delete", "get"))
+    return f, rng.choice("ab"), rng.choice(("a", "b", "ab", "aa", None)) if f == "get" else None
 
 
-def some_set(dice: random.Random) -> tuple[str, object, object]:
-    told = tuple(x for x in (1, 2) if dice.getrandbits(1))
-    return ("add", dice.choice((1, 2)), None) if dice.getrandbits(1) else ("read", None, told)
+def some_set(rng: random.Random) -> tuple[str, object, object]:
+    told = tuple(x for x in (1, 2) if rng.getrandbits(1))
+    return ("add", rng.choice((1, 2)), None) if rng.getrandbits(1) else ("read", None, told)
 
 
-def some_queue(dice: random.Random) -> tuple[str, object, object]:
-    return (
-        ("enqueue", dice.choice((1, 2)), None) if dice.getrandbits(1) else ("dequeue", None, dice.choice((1, 2, None)))
-    )
+def some_queue(rng: random.Random) -> tuple[str, object, object]:
+    return ("enqueue", rng.choice((1, 2)), None) if rng.getrandbits(1) else ("dequeue", None, rng.choice((1, 2, None)))
 
 
-def some_counter(dice: random.Random) -> tuple[str, object, object]:
-    if dice.getrandbits(1):
-        return "add", 1, dice.choice((None, 2, 3))
-    return "read", None, dice.choice((0, 1, 2))
+def some_counter(rng: random.Random) -> tuple[str, object, object]:
+    if rng.getrandbits(1):
+        return "add", 1, rng.choice((None, 2, 3))
+    return "read", None, rng.choice((0, 1, 2))
 
 
-def some_mutex(dice: random.Random) -> tuple[str, object, object]:
-    return dice.choice(("acquire", "release")), None, None
+def some_mutex(rng: random.Random) -> tuple[str, object, object]:
+    return rng.choice(("acquire", "release")), None, None
 
 
-def some_transaction(dice: random.Random) -> tuple[str, object, object]:
-    asked = tuple((dice.choice("rw"), dice.choice("xy"), dice.choice((1, 2))) for _ in range(2))
-    told = tuple((f, key, dice.choice((1, 2, None)) if f == "r" else value) for f, key, value in asked)
+def some_transaction(rng: random.Random) -> tuple[str, object, object]:
+    asked = tuple((rng.choice("rw"), rng.choice("xy"), rng.choice((1, 2))) for _ in range(2))
+    told = tuple((f, key, rng.choice((1, 2, None)) if f == "r" else value) for f, key, value in asked)
     return "txn", asked, told
 
 
@@ -172,7 +170,7 @@ KINDS: dict[str, tuple[Model, Draw]] = {
 def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Some histories need no search, and some objects have a search of their own: `search` tests the general one."""
     if request.param == "search":
-        monkeypatch.setattr("ostraka.checkers.linearizability.judge_written_once", lambda *_: None)
+        monkeypatch.setattr("ostraka.checkers.linearizability.check_written_once", lambda *_: None)
         monkeypatch.setattr("ostraka.checkers.linearizability.model_search", lambda *_: None)
     return str(request.param)
 
@@ -180,15 +178,15 @@ def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
 @pytest.mark.parametrize("kind", KINDS)
 def test_agrees_with_exhaustive_search_on_small_random_histories(kind: str, way: str) -> None:
     model, draw = KINDS[kind]
-    dice = random.Random(f"linearizability of a {kind}")
+    rng = random.Random(f"linearizability of a {kind}")
     verdicts = {True: 0, False: 0}
     for _ in range(600):
         history = []
-        for process in range(1 + dice.getrandbits(2) + dice.getrandbits(1)):
-            call = dice.getrandbits(3)
-            answer = None if dice.getrandbits(2) == 0 else call + dice.getrandbits(2)
+        for process in range(1 + rng.getrandbits(2) + rng.getrandbits(1)):
+            call = rng.getrandbits(3)
+            answer = None if rng.getrandbits(2) == 0 else call + rng.getrandbits(2)
             owner = process % 2 if model.tells_processes else process
-            history.append(op(*draw(dice), call, answer, owner))
+            history.append(op(*draw(rng), call, answer, owner))
         verdict = check(history, model)
         assert verdict.holds == exhaustive(history, model), "\n".join(map(str, history))
         if not verdict.holds:
@@ -198,16 +196,16 @@ def test_agrees_with_exhaustive_search_on_small_random_histories(kind: str, way:
 
 
 def test_agrees_with_exhaustive_search_where_registers_are_written_once(way: str) -> None:
-    dice = random.Random("zones")
+    rng = random.Random("zones")
     verdicts = {True: 0, False: 0}
     for _ in range(1000):
         free = ["a", "b", "c", "d"]
         history = []
         for client in range(5):
-            call = dice.getrandbits(3)
-            answer = None if dice.getrandbits(2) == 0 else call + dice.getrandbits(2)
-            value = dice.choice(["a", "b", "c", "d", None])
-            if value in free and dice.getrandbits(1):
+            call = rng.getrandbits(3)
+            answer = None if rng.getrandbits(2) == 0 else call + rng.getrandbits(2)
+            value = rng.choice(["a", "b", "c", "d", None])
+            if value in free and rng.getrandbits(1):
                 free.remove(value)
                 history.append(write(value, call, answer, client))
             else:
@@ -222,23 +220,23 @@ def test_agrees_with_exhaustive_search_where_registers_are_written_once(way: str
 def test_agrees_with_exhaustive_search_where_elements_are_written_once(kind: str, way: str) -> None:
     """The operations take effect in an order, and some results are wrong."""
     model = KINDS[kind][0]
-    dice = random.Random(f"once: {kind}")
+    rng = random.Random(f"once: {kind}")
     verdicts = {True: 0, False: 0}
     for _ in range(600):
         elements: list[int] = []
         history = []
         for number in range(6 - (kind == "set")):
-            call = 2 * number - dice.randrange(8)
-            answer: int | None = 2 * number + dice.randrange(6)
-            if dice.random() < 0.5:
+            call = 2 * number - rng.randrange(8)
+            answer: int | None = 2 * number + rng.randrange(6)
+            if rng.random() < 0.5:
                 elements.append(number)
-                answer = None if dice.randrange(8) == 0 else answer
+                answer = None if rng.randrange(8) == 0 else answer
                 history.append(op("enqueue" if kind == "queue" else "add", number, None, call, answer, number))
             elif kind == "queue":
-                shown = elements.pop(-dice.getrandbits(1)) if elements and dice.randrange(5) else None
+                shown = elements.pop(-rng.getrandbits(1)) if elements and rng.randrange(5) else None
                 history.append(op("dequeue", None, shown, call, answer, number))
             else:
-                seen = tuple([each for each in elements if dice.randrange(8)])
+                seen = tuple([each for each in elements if rng.randrange(8)])
                 history.append(op("read", None, seen, call, answer, number))
         verdict = check(history, model)
         assert verdict.holds == exhaustive(history, model), "\n".join([*map(str, history), str(verdict)])
@@ -255,57 +253,57 @@ Act = Callable[[random.Random, dict[object, object]], tuple[str, object, object]
 """A function that does an operation on the state of an object, and returns `f`, the argument and the result."""
 
 
-def on_register(dice: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
-    if dice.getrandbits(1):
+def on_register(rng: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
+    if rng.getrandbits(1):
         return "read", None, state.get(0)
-    old, state[0] = state.get(0), dice.randrange(3)
-    return ("cas", (old, state[0]), None) if dice.getrandbits(1) else ("write", state[0], None)
+    old, state[0] = state.get(0), rng.randrange(3)
+    return ("cas", (old, state[0]), None) if rng.getrandbits(1) else ("write", state[0], None)
 
 
-def on_queue(dice: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
+def on_queue(rng: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
     queue = state.setdefault(0, [])
     assert isinstance(queue, list)
-    if dice.getrandbits(1):
-        queue.append(dice.randrange(3))
+    if rng.getrandbits(1):
+        queue.append(rng.randrange(3))
         return "enqueue", queue[-1], None
     return "dequeue", None, queue.pop(0) if queue else None
 
 
-def on_set(dice: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
-    if dice.getrandbits(1):
-        state[new := dice.randrange(4)] = True
+def on_set(rng: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
+    if rng.getrandbits(1):
+        state[new := rng.randrange(4)] = True
         return "add", new, None
     return "read", None, tuple(state)
 
 
-def on_counter(dice: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
+def on_counter(rng: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
     value = state.get(0, 0)
     assert isinstance(value, int)
-    if dice.getrandbits(1):
+    if rng.getrandbits(1):
         return "read", None, value
-    amount = dice.choice((1, 2, 2, 3))
+    amount = rng.choice((1, 2, 2, 3))
     state[0] = value + amount
-    return "add", amount, dice.choice((None, amount))
+    return "add", amount, rng.choice((None, amount))
 
 
-def on_signed_counter(dice: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
+def on_signed_counter(rng: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
     """Additions may be negative, and some of them return the new value."""
-    f, argument, result = on_counter(dice, state)
-    if f == "add" and dice.randrange(3) == 0:
+    f, argument, result = on_counter(rng, state)
+    if f == "add" and rng.randrange(3) == 0:
         assert isinstance(argument, int)
         assert isinstance(state[0], int)
         state[0] -= 2 * argument
-        return f, -argument, dice.choice((None, state[0]))
+        return f, -argument, rng.choice((None, state[0]))
     return f, argument, result
 
 
-def on_registers(dice: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
+def on_registers(rng: random.Random, state: dict[object, object]) -> tuple[str, object, object]:
     asked, told = [], []
-    for _ in range(dice.randrange(1, 4)):
-        key = dice.choice("xyz")
-        f = dice.choice("rrw")
+    for _ in range(rng.randrange(1, 4)):
+        key = rng.choice("xyz")
+        f = rng.choice("rrw")
         if f == "w":
-            state[key] = dice.randrange(2)
+            state[key] = rng.randrange(2)
         asked.append((f, key, state[key] if f == "w" else None))
         told.append((f, key, state.get(key)))
     return "txn", tuple(asked), tuple(told)
@@ -321,27 +319,27 @@ ACTS: dict[str, tuple[Model, Act]] = {
 }
 
 
-def nearly_right(dice: random.Random, act: Act) -> list[Operation]:
+def nearly_right(rng: random.Random, act: Act) -> list[Operation]:
     """A history of a few clients. Some calls fail or have no answer, and one answer may come from another state."""
     state: dict[object, object] = {}
     other: dict[object, object] = {}
     moments = []
-    for client in range(dice.randrange(2, 5)):
+    for client in range(rng.randrange(2, 5)):
         now = -10
-        for _ in range(dice.randrange(1, 5)):
-            call = now + dice.randrange(1, 4)
-            effect = call + dice.randrange(8)
-            now = effect + dice.randrange(8)
+        for _ in range(rng.randrange(1, 5)):
+            call = now + rng.randrange(1, 4)
+            effect = call + rng.randrange(8)
+            now = effect + rng.randrange(8)
             moments.append((effect, client, call, now))
     history = []
-    wrong = dice.randrange(2 * len(moments))
+    wrong = rng.randrange(2 * len(moments))
     for number, (_, client, call, answer) in enumerate(sorted(moments)):
-        fate = dice.randrange(12)
+        fate = rng.randrange(12)
         if fate == 0:
-            f, argument, _ = act(dice, other)
+            f, argument, _ = act(rng, other)
             history.append(Operation(client, f, argument, None, call, answer, Type.FAIL))
             continue
-        f, argument, result = act(dice, other if number == wrong else state)
+        f, argument, result = act(rng, other if number == wrong else state)
         if fate == 1:
             history.append(Operation(10 + number, f, argument, None, call, None, Type.INFO))
         else:
@@ -352,10 +350,10 @@ def nearly_right(dice: random.Random, act: Act) -> list[Operation]:
 @pytest.mark.parametrize("kind", ACTS)
 def test_agrees_with_exhaustive_search_on_nearly_right_histories(kind: str, way: str) -> None:
     model, act = ACTS[kind]
-    dice = random.Random(f"nearly right: {kind}")
+    rng = random.Random(f"nearly right: {kind}")
     verdicts = {True: 0, False: 0}
     for _ in range(1500):
-        history = nearly_right(dice, act)
+        history = nearly_right(rng, act)
         verdict = check(history, model)
         assert verdict.holds == exhaustive(history, model), "\n".join([*map(str, history), str(verdict)])
         if not verdict.holds:
@@ -370,15 +368,15 @@ def test_agrees_with_exhaustive_search_on_transactions_without_an_answer(
 ) -> None:
     """A third of the calls have no answer. Half of these took effect, and a few of the others did not."""
     monkeypatch.setattr("ostraka.checkers.search.model_search.MAX_VALUES_WITH_OWN_BITS", many_values)
-    dice = random.Random(f"transactions without an answer: {many_values}")
+    rng = random.Random(f"transactions without an answer: {many_values}")
     verdicts = {True: 0, False: 0}
     for _ in range(300):
         state: dict[object, object] = {}
         history = []
         for number in range(8):
-            lost = dice.randrange(3) == 0
-            _, asked, told = on_registers(dice, state if dice.randrange(2 if lost else 5) else dict(state))
-            call, answer = 3 * number - dice.randrange(8), 3 * number + dice.randrange(8)
+            lost = rng.randrange(3) == 0
+            _, asked, told = on_registers(rng, state if rng.randrange(2 if lost else 5) else dict(state))
+            call, answer = 3 * number - rng.randrange(8), 3 * number + rng.randrange(8)
             history.append(op("txn", asked, None if lost else told, call, None if lost else answer, number))
         verdict = check(history, MultiRegister())
         assert verdict.holds == exhaustive(history, MultiRegister()), "\n".join([*map(str, history), str(verdict)])
@@ -390,20 +388,20 @@ def test_agrees_with_exhaustive_search_on_transactions_without_an_answer(
 
 def test_agrees_with_exhaustive_search_on_mutexes(way: str) -> None:
     """Processes acquire and release the mutex in turns; some do not wait, or never release it."""
-    dice = random.Random("mutexes")
+    rng = random.Random("mutexes")
     verdicts = {True: 0, False: 0}
     for _ in range(3000):
         history = []
         now = 0
         free = [0] * 3
-        for _ in range(dice.randrange(1, 5)):
-            process = dice.randrange(3)
-            now = max(now - dice.choice((0, 0, 0, 4)), free[process])
-            for f in ("acquire", "release") if dice.randrange(8) else ("acquire",):
-                call, effect = max(now - dice.randrange(4), free[process] + 1), now + dice.randrange(1, 3)
+        for _ in range(rng.randrange(1, 5)):
+            process = rng.randrange(3)
+            now = max(now - rng.choice((0, 0, 0, 4)), free[process])
+            for f in ("acquire", "release") if rng.randrange(8) else ("acquire",):
+                call, effect = max(now - rng.randrange(4), free[process] + 1), now + rng.randrange(1, 3)
                 now = max(effect, call)
-                free[process] = now + dice.randrange(4)
-                fate = dice.randrange(16)
+                free[process] = now + rng.randrange(4)
+                fate = rng.randrange(16)
                 lost = fate == 0
                 kind = Type.FAIL if fate == 1 else Type.INFO if lost else Type.OK
                 history.append(Operation(process, f, None, None, call, None if lost else free[process], kind))
@@ -420,28 +418,28 @@ def test_agrees_with_exhaustive_search_on_mutexes(way: str) -> None:
 # Long histories.
 
 
-def atomic_history(dice: random.Random, keys: int, clients: int, count: int, loses: int) -> list[Operation]:
+def atomic_history(rng: random.Random, keys: int, clients: int, count: int, loses: int) -> list[Operation]:
     """A linearizable history of a store: each operation takes effect at an instant between its call and its answer."""
     cells: dict[int, object] = {}
     history: list[Operation] = []
     plans = []  # (instant, client, call, answer)
     for client in range(clients):
-        now = dice.getrandbits(6)
+        now = rng.getrandbits(6)
         for _ in range(count // clients):
-            now += 1 + dice.getrandbits(5)
-            call, effect = now, now + dice.getrandbits(7)
-            now = effect + dice.getrandbits(7)
-            plans.append((effect, client, call, None if loses and dice.randrange(loses) == 0 else now))
+            now += 1 + rng.getrandbits(5)
+            call, effect = now, now + rng.getrandbits(7)
+            now = effect + rng.getrandbits(7)
+            plans.append((effect, client, call, None if loses and rng.randrange(loses) == 0 else now))
     for number, (_, client, call, answer) in enumerate(sorted(plans)):
-        key = dice.randrange(keys)
-        f = dice.choice(("get", "put", "cas"))
+        key = rng.randrange(keys)
+        f = rng.choice(("get", "put", "cas"))
         old = cells.get(key)
         value: object = None
         result: object = None
         if f == "get":
             result = old
         elif f == "put":
-            value = cells[key] = dice.randrange(5)
+            value = cells[key] = rng.randrange(5)
         else:
             value = (old, number)
             cells[key] = number

@@ -25,20 +25,20 @@ CALLS = {
 }
 
 
-def random_history(name: str, dice: random.Random) -> list[Operation]:
+def random_history(name: str, rng: random.Random) -> list[Operation]:
     """A history of three processes. Each call takes effect at a random instant. A few answers are wrong or missing."""
     model = MODELS[name]
     state, found = model.initial, []
     calls: dict[int, int] = {}  # The instant of each process's open call.
     effects: dict[int, Operation] = {}  # The open calls that have taken effect.
     for now in range(60):
-        process = dice.randrange(3)
+        process = rng.randrange(3)
         if process not in calls:
             calls[process] = now
         elif process not in effects:
-            f, argument = dice.choice(CALLS[name])
+            f, argument = rng.choice(CALLS[name])
             result = {"read": state, "dequeue": state[0] if name == "queue" and state else None}.get(f, argument)
-            if dice.random() < 0.03:
+            if rng.random() < 0.03:
                 result = (2,) if name == "set" else 2
             effects[process] = each = Operation(process, f, argument, result, calls[process], None)
             after = model.step(state, each)
@@ -48,7 +48,7 @@ def random_history(name: str, dice: random.Random) -> list[Operation]:
                 del calls[process], effects[process]  # It was refused.
         elif effects[process].type is Type.OK:
             each = effects[process]
-            if dice.random() < 0.05:
+            if rng.random() < 0.05:
                 effects[process] = each = msgspec.structs.replace(each, result=None, type=Type.INFO)
             else:
                 each = msgspec.structs.replace(each, answered=now)
@@ -59,9 +59,9 @@ def random_history(name: str, dice: random.Random) -> list[Operation]:
 
 @pytest.mark.parametrize("name", CALLS)
 def test_each_step_is_possible_and_the_marked_answer_has_no_place(name: str) -> None:
-    dice, model, verdicts = random.Random(7), MODELS[name], set()
+    rng, model, verdicts = random.Random(7), MODELS[name], set()
     for _ in range(150):
-        history = random_history(name, dice)
+        history = random_history(name, rng)
         found = explain(history, model)
         holds = linearizability.check(history, model).holds
         verdicts.add(holds)

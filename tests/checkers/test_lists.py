@@ -162,20 +162,20 @@ def test_an_invalid_history_is_refused(history: list[Operation], why: str) -> No
 # Random histories, some with unknown outcomes.
 
 
-def random_history(dice: random.Random) -> list[Operation]:
+def random_history(rng: random.Random) -> list[Operation]:
     """Up to four transactions of appends and reads. Some reads are stale."""
-    count = 2 + dice.randrange(3)
+    count = 2 + rng.randrange(3)
     state: dict[str, tuple[int, ...]] = {"x": (), "y": ()}
     earlier_states: list[dict[str, tuple[int, ...]]] = [dict(state)]
     history = []
     element = 0
     busy_until: dict[int, int] = {}
     for _ in range(count):
-        view = {key: dice.choice([state, dice.choice(earlier_states)])[key] for key in "xy"}
+        view = {key: rng.choice([state, rng.choice(earlier_states)])[key] for key in "xy"}
         steps: list[Step] = []
-        for _ in range(1 + dice.randrange(3)):
-            key = dice.choice("xy")
-            if dice.getrandbits(1):
+        for _ in range(1 + rng.randrange(3)):
+            key = rng.choice("xy")
+            if rng.getrandbits(1):
                 element += 1
                 view[key] = (*view[key], element)
                 state[key] = (*state[key], element)
@@ -183,9 +183,9 @@ def random_history(dice: random.Random) -> list[Operation]:
             else:
                 steps.append(("r", key, view[key]))
         earlier_states.append(dict(state))
-        call = dice.randrange(8)
-        answer = None if dice.randrange(6) == 0 else call + dice.randrange(4)
-        process = dice.randrange(3)
+        call = rng.randrange(8)
+        answer = None if rng.randrange(6) == 0 else call + rng.randrange(4)
+        process = rng.randrange(3)
         if busy_until.get(process, -1) >= call:
             process = 10 + len(history)
         busy_until[process] = 1000 if answer is None else answer
@@ -199,10 +199,10 @@ def random_history(dice: random.Random) -> list[Operation]:
 
 @pytest.mark.medium
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
-    dice = random.Random("list-append")
+    rng = random.Random("list-append")
     held: Counter[tuple[Level, bool]] = Counter()
     for _ in range(600):
-        history = random_history(dice)
+        history = random_history(rng)
         verdict = check_list_append(history)
         for level in DEFINED_LEVELS:
             truth = holds_by_definition(level, history)
@@ -216,9 +216,9 @@ def test_random_histories_are_judged_as_by_the_definitions() -> None:
 
 
 def test_a_violated_level_violates_all_levels_that_imply_it() -> None:
-    dice = random.Random("order of levels")
+    rng = random.Random("order of levels")
     for _ in range(300):
-        verdict = check_list_append(random_history(dice))
+        verdict = check_list_append(random_history(rng))
         for level in verdict.judged:
             for weaker in DIRECTLY_IMPLIED[level]:
                 if weaker in verdict.judged and verdict.holds(weaker) is False:
@@ -228,23 +228,23 @@ def test_a_violated_level_violates_all_levels_that_imply_it() -> None:
 # Long histories that are correct by construction.
 
 
-def random_serial_history(dice: random.Random, count: int, clients: int) -> list[Operation]:
+def random_serial_history(rng: random.Random, count: int, clients: int) -> list[Operation]:
     """A strict serializable history: each transaction takes effect at one instant between its call and its answer."""
     plans = []
     for client in range(clients):
-        now = dice.randrange(50)
+        now = rng.randrange(50)
         for _ in range(count // clients):
-            call = now + 1 + dice.randrange(20)
-            effect = call + dice.randrange(50)
-            now = effect + dice.randrange(50)
+            call = now + 1 + rng.randrange(20)
+            effect = call + rng.randrange(50)
+            now = effect + rng.randrange(50)
             plans.append((effect, client, call, now))
     state: dict[int, tuple[int, ...]] = {}
     history = []
     for number, (_, client, call, answer) in enumerate(sorted(plans)):
         steps: list[tuple[str, int, object]] = []
-        for _ in range(1 + dice.randrange(4)):
-            key = number // 200 * 5 + dice.randrange(5)
-            if dice.getrandbits(1):
+        for _ in range(1 + rng.randrange(4)):
+            key = number // 200 * 5 + rng.randrange(5)
+            if rng.getrandbits(1):
                 state[key] = (*state.get(key, ()), number * 10 + len(steps))
                 steps.append(("append", key, number * 10 + len(steps)))
             else:

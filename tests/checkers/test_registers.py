@@ -146,25 +146,25 @@ def test_a_violation_is_reported_even_if_the_deadline_passes_before_it_is_explai
 # Random histories, some with unknown outcomes.
 
 
-def random_history(dice: random.Random) -> list[Operation]:
+def random_history(rng: random.Random) -> list[Operation]:
     """Up to four transactions in three sessions. Each read shows one of the last two values of its key."""
     values: dict[str, list[object]] = {"x": [None], "y": [None]}
     written = 0
     history = []
     busy_until: dict[int, int] = {}
-    for _ in range(2 + dice.randrange(3)):
+    for _ in range(2 + rng.randrange(3)):
         steps: list[Step] = []
-        for _ in range(1 + dice.randrange(3)):
-            key = dice.choice("xy")
-            if dice.getrandbits(1):
+        for _ in range(1 + rng.randrange(3)):
+            key = rng.choice("xy")
+            if rng.getrandbits(1):
                 written += 1
                 values[key].append(written)
                 steps.append(("w", key, written))
             else:
-                steps.append(("r", key, dice.choice(values[key][-2:])))
-        call = dice.randrange(8)
-        answer = None if dice.randrange(6) == 0 else call + dice.randrange(4)
-        process = dice.randrange(3)
+                steps.append(("r", key, rng.choice(values[key][-2:])))
+        call = rng.randrange(8)
+        answer = None if rng.randrange(6) == 0 else call + rng.randrange(4)
+        process = rng.randrange(3)
         if busy_until.get(process, -1) >= call:
             process = 10 + len(history)
         busy_until[process] = 1000 if answer is None else answer
@@ -178,10 +178,10 @@ def random_history(dice: random.Random) -> list[Operation]:
 
 @pytest.mark.medium
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
-    dice = random.Random("registers")
+    rng = random.Random("registers")
     held: Counter[tuple[Level, bool]] = Counter()
     for _ in range(600):
-        history = random_history(dice)
+        history = random_history(rng)
         verdict = check_registers(history)
         truths = {level: holds_by_definition(level, history) for level in DEFINED_LEVELS}
         by_axioms = [
@@ -203,23 +203,23 @@ def test_random_histories_are_judged_as_by_the_definitions() -> None:
 # Long histories that are correct by construction.
 
 
-def random_serial_history(dice: random.Random, count: int, clients: int, keys: int) -> list[Operation]:
+def random_serial_history(rng: random.Random, count: int, clients: int, keys: int) -> list[Operation]:
     """A strict serializable history: each transaction takes effect at one instant between its call and its answer."""
     plans = []
     for client in range(clients):
-        now = dice.randrange(50)
+        now = rng.randrange(50)
         for _ in range(count // clients):
-            call = now + 1 + dice.randrange(20)
-            effect = call + dice.randrange(50)
-            now = effect + dice.randrange(50)
+            call = now + 1 + rng.randrange(20)
+            effect = call + rng.randrange(50)
+            now = effect + rng.randrange(50)
             plans.append((effect, client, call, now))
     state: dict[int, object] = {}
     history = []
     for number, (_, client, call, answer) in enumerate(sorted(plans)):
         steps: list[tuple[str, int, object]] = []
-        for _ in range(1 + dice.randrange(4)):
-            key = dice.randrange(keys)
-            if dice.getrandbits(1):
+        for _ in range(1 + rng.randrange(4)):
+            key = rng.randrange(keys)
+            if rng.getrandbits(1):
                 state[key] = number * 10 + len(steps)
                 steps.append(("w", key, state[key]))
             else:

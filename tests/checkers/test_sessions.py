@@ -81,28 +81,28 @@ def test_an_invalid_history_is_refused(operation: Operation, why: str) -> None:
 # Random histories.
 
 
-def random_sessions(dice: random.Random) -> list[Operation]:
+def random_sessions(rng: random.Random) -> list[Operation]:
     texts = ["", "", ""]
     values = {"x": [""], "y": [""]}
     written = 0
-    for _ in range(3 + dice.randrange(4)):
-        key = dice.choice("xxy")
-        process = dice.randrange(3)
-        if dice.getrandbits(1):
+    for _ in range(3 + rng.randrange(4)):
+        key = rng.choice("xxy")
+        process = rng.randrange(3)
+        if rng.getrandbits(1):
             written += 1
             values[key].append(str(written))
             texts[process] += f"w{key}{written} "
         else:
-            texts[process] += f"r{key}{dice.choice(values[key])} "
+            texts[process] += f"r{key}{rng.choice(values[key])} "
     return sessions(*texts)
 
 
 @pytest.mark.medium
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
-    dice = random.Random("sessions")
+    rng = random.Random("sessions")
     held: Counter[tuple[str, bool]] = Counter()
     for _ in range(400):
-        history = random_sessions(dice)
+        history = random_sessions(rng)
         singles = [
             (each.f[0], *(each.argument if each.f == "write" else each.result))  # type: ignore[misc]
             for each in history

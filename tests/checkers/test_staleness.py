@@ -70,16 +70,16 @@ def is_bounded(history, limit):
 
 
 def test_the_verdicts_are_those_of_the_definition():
-    dice, verdicts = random.Random(1), []
+    rng, verdicts = random.Random(1), []
     for _ in range(600):
         history = []
-        for value in "abc"[: dice.randint(1, 3)]:
-            called = dice.randint(0, 8)
-            history.append(write(value, called, called + dice.randint(1, 3)))
-        for _ in range(dice.randint(1, 3)):
-            called = dice.randint(0, 10)
-            history.append(read(dice.choice([None, "a", "b", "c"][: len(history) + 1]), called, called + 1))
-        limit = dice.randint(0, 4)
+        for value in "abc"[: rng.randint(1, 3)]:
+            called = rng.randint(0, 8)
+            history.append(write(value, called, called + rng.randint(1, 3)))
+        for _ in range(rng.randint(1, 3)):
+            called = rng.randint(0, 10)
+            history.append(read(rng.choice([None, "a", "b", "c"][: len(history) + 1]), called, called + 1))
+        limit = rng.randint(0, 4)
         expected = is_bounded(history, limit)
         verdicts.append(expected)
         assert check_bounded(history, partial(earlier, limit)).holds is expected, (limit, history)

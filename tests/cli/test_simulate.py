@@ -20,8 +20,8 @@ SHORT_RUN = ("--minutes", "0.005", "--nodes", "3")
 class FailsForOddSeeds(Registers):
     """A workload whose check fails if the seed is odd."""
 
-    def __init__(self, world: World, dice: object) -> None:
-        super().__init__(world, world.dice("workload"), 2, 1, 100, 2_000_000)
+    def __init__(self, world: World, rng: object) -> None:
+        super().__init__(world, world.rng("workload"), 2, 1, 100, 2_000_000)
         self.seed = world.seed
 
     def verdict(self) -> None:

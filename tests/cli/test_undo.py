@@ -217,13 +217,13 @@ def test_the_newest_backup_is_not_taken_after_a_larger_loss(client, ostraka, nod
 
 @pytest.mark.parametrize("damaged", ["nothing", "users/@row/", "users/@index/mail"])
 def test_indexes_are_right_after_exchanged_values_a_new_index_and_plain_deletions(client, ostraka, damaged):
-    dice, users = Random(damaged), users_of(client)
+    rng, users = Random(damaged), users_of(client)
 
     def fill():
         for each in list(users.scan()):
             users.delete(each.id)
-        for number, mail in zip(dice.sample(range(9), 7), dice.sample("abcdefgh", 7), strict=True):
-            users.put(User(number, mail, dice.choice("xy")))
+        for number, mail in zip(rng.sample(range(9), 7), rng.sample("abcdefgh", 7), strict=True):
+            users.put(User(number, mail, rng.choice("xy")))
 
     fill()
     good, wanted = revision(client), list(users.scan())

@@ -13,11 +13,11 @@ class Proxy:
     `lost_answers`, `lost_questions`: the number of times that data from the server or from a client were lost.
     """
 
-    def __init__(self, upstream: str, dice: Random, one_in: int) -> None:
+    def __init__(self, upstream: str, rng: Random, one_in: int) -> None:
         """`one_in`: on average, one of this number of received pieces of data is lost, in either direction."""
         host, _, port = upstream.rpartition(":")
         self.upstream = host, int(port)
-        self.dice = dice
+        self.rng = rng
         self.one_in = one_in
         self.lost_answers = self.lost_questions = 0
         self.sides: set[Side] = set()
@@ -51,7 +51,7 @@ class Proxy:
 
     def loses(self) -> bool:
         """True if the next piece of data must be lost."""
-        return self.one_in > 0 and self.dice.getrandbits(32) % self.one_in == 0
+        return self.one_in > 0 and self.rng.getrandbits(32) % self.one_in == 0
 
 
 class Side(asyncio.Protocol):

@@ -105,8 +105,8 @@ def test_lost_replies_a_failover_and_cancellations_lose_and_double_no_write(tmp_
             for node in cluster.nodes:
                 links[OWN_ADDRESS, node.address].delay = 0.02
             writes = [asyncio.create_task(write(number)) for number in range(1200)]
-            for fault in dice.sample([lose_replies, leader.kill, lambda: cancel_some(writes)], 3):
-                await asyncio.sleep(dice.uniform(0.005, 0.015))
+            for fault in rng.sample([lose_replies, leader.kill, lambda: cancel_some(writes)], 3):
+                await asyncio.sleep(rng.uniform(0.005, 0.015))
                 assert not all(each.done() for each in writes)
                 fault()
             return await asyncio.gather(*writes, return_exceptions=True)
@@ -116,10 +116,10 @@ def test_lost_replies_a_failover_and_cancellations_lose_and_double_no_write(tmp_
         links[follower.address, OWN_ADDRESS].is_cut = True
 
     def cancel_some(writes):
-        for each in dice.sample(writes, 200):
+        for each in rng.sample(writes, 200):
             each.cancel()
 
-    dice = Random(f"{kind} {seed}")
+    rng = Random(f"{kind} {seed}")
     with virtual_cluster(tmp_path, seed) as cluster:
         cluster.found(3)
         leader, links = cluster.leader(), cluster.platform.world.network.links

@@ -50,9 +50,9 @@ async def count_up(session: Any, key: str, times: int, first: int = 0) -> int:
 
 @pytest.mark.medium
 async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -> None:
-    dice = Random(1)
+    rng = Random(1)
     async with AsyncExitStack() as stack:
-        proxies = [await stack.enter_async_context(Proxy(endpoint, dice, 10)) for endpoint in three.endpoints]
+        proxies = [await stack.enter_async_context(Proxy(endpoint, rng, 10)) for endpoint in three.endpoints]
         client = await stack.enter_async_context(AsyncClient([proxy.endpoint for proxy in proxies]))
         session = await stack.enter_async_context(client.session())
         keys = [f"counter/{number}" for number in range(WORKERS)]

@@ -127,7 +127,7 @@ class Operator:
         self.cluster, self.case, self.place = cluster, case, cluster.directory / "backups"
         self.seen = set()
         self.most_backups = 0  # Bytes.
-        self._dice = Random(0)
+        self._rng = Random(0)
         self._week = []
         self._knows_of_loss = False  # After a restart, only its next save tells a member of lost backups.
         self._revisions = deque()  # Those that should be readable, with their times.
@@ -215,7 +215,7 @@ class Operator:
     def _put(self):
         key = self._count % self._keys if self.case.overwrites else self._count
         self._count += 1
-        revision = self.client.put(f"{key}", self._dice.randbytes(self.case.disk // VALUES_PER_DISK)).revision
+        revision = self.client.put(f"{key}", self._rng.randbytes(self.case.disk // VALUES_PER_DISK)).revision
         self._revisions.append((revision, time.monotonic()))
 
     def _names(self):

@@ -222,9 +222,9 @@ def test_a_host_of_another_machine_is_explained(members):
 class Clients:
     """Threads that append new items and read the list. Each read must have the items that were acknowledged before."""
 
-    def __init__(self, members, dice):
+    def __init__(self, members, rng):
         self.members = members
-        self.dice = dice
+        self.rng = rng
         self.numbers = itertools.count()
         self.places = {}  # Of each acknowledged item.
         self.rejected = set()
@@ -237,9 +237,9 @@ class Clients:
     def run(self):
         while self.is_running:
             time.sleep(0.15)
-            member = self.dice.choice(sorted(self.members.running) or [1])
+            member = self.rng.choice(sorted(self.members.running) or [1])
             known, item = max(self.places.values(), default=0), f"item-{next(self.numbers)}"
-            is_read = self.dice.random() < 0.2
+            is_read = self.rng.random() < 0.2
             outcome, _, result = self.members.ask(member, "list" if is_read else f"append {item}", 1).partition(": ")
             if outcome == "applied" and is_read:
                 self.reads.append((known, json.loads(result)))
@@ -261,18 +261,18 @@ class Clients:
         assert self.reads and all(known <= len(items) and items == final[: len(items)] for known, items in self.reads)
 
 
-def run_with_faults(members, dice, seen):
+def run_with_faults(members, rng, seen):
     voters, new_ids = [1, 2, 3], itertools.count(4)
     for number in range(1, 20):
-        members.world.machine(f"192.0.2.{number}").sync_time = dice.choice([0.001, 0.02])  # Kills also hit syncs.
+        members.world.machine(f"192.0.2.{number}").sync_time = rng.choice([0.001, 0.02])  # Kills also hit syncs.
     members.found()
-    clients = Clients(members, dice)
+    clients = Clients(members, rng)
     for _ in range(6):
-        fault, victim = dice.choice(["kill", "kill all", "cut", "replace"]), dice.choice(voters)
+        fault, victim = rng.choice(["kill", "kill all", "cut", "replace"]), rng.choice(voters)
         installed = members.state(victim)["installed"]
         if fault == "cut":
             members.set_cut(victim, True)
-            time.sleep(dice.uniform(1, 12))
+            time.sleep(rng.uniform(1, 12))
             members.set_cut(victim, False)
         elif fault == "replace":
             voters = [*(each for each in voters if each != victim), next(new_ids)]
@@ -283,10 +283,10 @@ def run_with_faults(members, dice, seen):
             killed = voters if fault == "kill all" else [victim]
             for number in killed:
                 members.kill(number)
-            time.sleep(dice.uniform(0, 12))
+            time.sleep(rng.uniform(0, 12))
             for number in killed:
                 members.start(number)
-        time.sleep(dice.uniform(0, 4))
+        time.sleep(rng.uniform(0, 4))
         seen[fault] += 1
         seen["an old member installs a snapshot"] += members.state(victim)["installed"] > installed
     clients.stop()

@@ -56,14 +56,14 @@ def test_an_event_that_can_wait_has_no_effect(engine: Consensus, seed: int) -> N
     watched = msgspec.structs.replace(engine, restore=restore)
     cluster = EngineCluster(watched, seed, nodes=(3, 5, 1)[seed % 3], spare=2 * (seed % 2))
     cluster.faults.slowest_save = 5
-    dice = cluster.random
+    rng = cluster.random
     for turn in range(150):
         cluster.faults.loss = 0.05 * (turn % 20 > 14)
         for n in cluster.members:
-            if dice.random() < 0.3:
-                cluster.propose(n, dice.randint(1, 3))
-            if dice.random() < 0.2:
+            if rng.random() < 0.3:
+                cluster.propose(n, rng.randint(1, 3))
+            if rng.random() < 0.2:
                 cluster.read(n)
-        cluster.run(dice.choice((3, 20, 300)))
+        cluster.run(rng.choice((3, 20, 300)))
     if seed % 3 != 2:
         assert seen[f"follower: {Saved.__name__}"] > 20 and seen[f"leader: {Receive.__name__}"] > 20, seen

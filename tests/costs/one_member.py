@@ -12,7 +12,7 @@ def simulate(program):
     world, ended = World(1, nodes=1, faults=[], workload=Programs, settings=Settings()), []
     world.boot(1)
     world.run_for(3 * SECOND)
-    ClientProcess(world, world.dice("client"), world.workload._ports.get).start(program, ended.append)
+    ClientProcess(world, world.rng("client"), world.workload._ports.get).start(program, ended.append)
     assert world.run_until(lambda: ended, 600 * SECOND)
     if ended[0] is not None:
         raise ended[0]

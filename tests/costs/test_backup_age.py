@@ -42,7 +42,7 @@ def test_the_second_day_and_the_sixtieth(tmp_path, monkeypatch):
     def run(count, minutes):
         saver.interval = 60 * minutes
         for _ in range(count):
-            saver.database.do(Put(b"%d" % dice.randrange(100), dice.randbytes(20)))
+            saver.database.do(Put(b"%d" % rng.randrange(100), rng.randbytes(20)))
             saver.save(minutes=minutes)
 
     def costs_of_next_days():
@@ -58,10 +58,10 @@ def test_the_second_day_and_the_sixtieth(tmp_path, monkeypatch):
         saver.save()
         return saves, restore, files
 
-    saver, dice = ChainSaver(tmp_path, monkeypatch), Random(0)
+    saver, rng = ChainSaver(tmp_path, monkeypatch), Random(0)
     saver.period = 7 * DAY
     monkeypatch.setattr(writer, "SCRUB_BYTES", 0)  # As in S3.
-    saver.database.do(Put(b"z", dice.randbytes(200_000)))
+    saver.database.do(Put(b"z", rng.randbytes(200_000)))
     saves, restore, files = costs_of_next_days()
     run(56, 24 * 60)
     later_saves, later_restore, later_files = costs_of_next_days()

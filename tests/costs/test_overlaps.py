@@ -28,10 +28,10 @@ def key(number):
 
 
 def five_puts(keys):
-    return lambda dice, caller: Txn((), tuple(Put(key(each)) for each in dice.sample(range(keys), 5)))
+    return lambda rng, caller: Txn((), tuple(Put(key(each)) for each in rng.sample(range(keys), 5)))
 
 
-def clear_and_put(dice, caller):
+def clear_and_put(rng, caller):
     return Txn((), (DeleteRange(key(caller) + b"/", key(caller) + b"0"), Put(b"x")))
 
 
@@ -43,15 +43,15 @@ def cluster(monkeypatch):
 
 def run(cluster, draw):
     """Returns the commands for a call, and the most calls that have ended during one call."""
-    dice, commands, passed = Random(1), [], []
+    rng, commands, passed = Random(1), [], []
     for group in cluster.at(3).groups.values():
         group.observers.append(lambda _, outcome: commands.extend(map(len, outcome.replies)))
 
     def call(node, caller):
         while len(passed) < CALLS:
-            yield Pause(dice.randrange(MILLISECOND // 2))
+            yield Pause(rng.randrange(MILLISECOND // 2))
             before = len(passed)
-            assert isinstance((yield from cluster.at(node).coordinator.execute(draw(dice, caller))), TxnDone)
+            assert isinstance((yield from cluster.at(node).coordinator.execute(draw(rng, caller))), TxnDone)
             passed.append(len(passed) - before)
         return True
 

@@ -13,7 +13,7 @@ from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster import members
 from ostraka.database.machine import Database
 from ostraka.model.requests import Request
-from ostraka.simulation.judges.reference import Reference, plain
+from ostraka.simulation.oracles.reference import Reference, plain
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase, entry
@@ -34,21 +34,21 @@ def writing(*writes):
 
 @pytest.mark.medium
 def test_random_commits_agree_with_the_reference_model(database):
-    dice, model, seen = Random(1), Reference(), Counter()
+    rng, model, seen = Random(1), Reference(), Counter()
 
     def span():
-        return dice.choice(KEYS), dice.choice((b"", b"", b"\0", dice.choice(KEYS)))
+        return rng.choice(KEYS), rng.choice((b"", b"", b"\0", rng.choice(KEYS)))
 
     def write():
-        value = dice.choice((b"1", b"-5", b"007", b"1 ", b"%d" % (2**63 - 1)))
-        put = c.Put(dice.choice(KEYS), value, dice.choice((0, 0, 1)))
-        return dice.choice((put, c.DeleteRange(*span()), c.Add(dice.choice(KEYS), dice.randrange(-2, 3))))
+        value = rng.choice((b"1", b"-5", b"007", b"1 ", b"%d" % (2**63 - 1)))
+        put = c.Put(rng.choice(KEYS), value, rng.choice((0, 0, 1)))
+        return rng.choice((put, c.DeleteRange(*span()), c.Add(rng.choice(KEYS), rng.randrange(-2, 3))))
 
     for _ in range(1500):
-        revision = model.revision + 1 - dice.randrange(5)
-        reads, writes = (tuple(make() for _ in range(dice.randrange(3))) for make in (span, write))
+        revision = model.revision + 1 - rng.randrange(5)
+        reads, writes = (tuple(make() for _ in range(rng.randrange(3))) for make in (span, write))
         others = c.Compact(revision), c.LeaseGrant(1, 9), c.LeaseRevoke(1)
-        command = c.CommitTransaction(revision, reads, writes) if dice.random() < 0.8 else dice.choice(others)
+        command = c.CommitTransaction(revision, reads, writes) if rng.random() < 0.8 else rng.choice(others)
         reply = database.do(command)
         assert plain(reply) == model.execute(command), command
         assert {pair.key: pair for pair in database.read(key=b"a", range_end=b"z").kvs} == model.states[model.revision]

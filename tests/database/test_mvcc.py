@@ -28,7 +28,7 @@ from ostraka.database.commands import (
 from ostraka.database.ranges.listing import read_range
 from ostraka.database.ranges.pages import PageReader
 from ostraka.model.requests import Request
-from ostraka.simulation.judges.reference import Reference, plain
+from ostraka.simulation.oracles.reference import Reference, plain
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase

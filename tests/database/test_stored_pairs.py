@@ -18,10 +18,10 @@ LENGTHS = [1, 100, 127, 128, 255, 256, 16383, 16384, 65535, 65536]
 
 
 def test_each_size_of_each_field_is_converted():
-    dice = Random(0)
+    rng = Random(0)
     for lease in LEASES * 4:
-        key, value = dice.randbytes(dice.choice(LENGTHS)), dice.randbytes(dice.choice([0, *LENGTHS]))
-        pair = KeyValue(key, *dice.choices(NUMBERS, k=3), value, lease)
+        key, value = rng.randbytes(rng.choice(LENGTHS)), rng.randbytes(rng.choice([0, *LENGTHS]))
+        pair = KeyValue(key, *rng.choices(NUMBERS, k=3), value, lease)
         row = b"header" + msgspec.msgpack.encode(pair)
         assert (stored_version(row, 6), stored_lease(row, 6)) == (pair.version, lease)
         size = etcd.KeyValue(**msgspec.structs.asdict(pair)).ByteSize()

@@ -13,7 +13,7 @@ from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.machine import Database
 from ostraka.database.txn import MAX_TXN_DEPTH, is_read_only, txn_error
 from ostraka.model.requests import Request
-from ostraka.simulation.judges.reference import plain
+from ostraka.simulation.oracles.reference import plain
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase, entry

@@ -92,9 +92,9 @@ class Comparison:
         self.seen: Counter[str] = Counter()
         self.revision = 1
         self.ours_of: dict[int, int] = {}  # Our revision for each of theirs that was made in a concurrent round.
-        self.dice = Random(1)
-        self.shared = Stream(self.dice, b"s/", alone=True)
-        self.own = [Stream(self.dice, b"c%02d/" % number, alone=False) for number in range(CLIENTS)]
+        self.rng = Random(1)
+        self.shared = Stream(self.rng, b"s/", alone=True)
+        self.own = [Stream(self.rng, b"c%02d/" % number, alone=False) for number in range(CLIENTS)]
 
     def message(self, ask: Ask, side: int) -> bytes:
         return ask.message(side)
@@ -126,14 +126,14 @@ class Comparison:
 
     def change_shared_keys(self) -> None:
         """One client changes shared keys."""
-        dice, shared = self.dice, self.shared
+        rng, shared = self.rng, self.shared
         shared.current, shared.compacted = self.revision, self.own[0].compacted
         ask = shared.any()
-        if dice.randrange(40) == 0:
+        if rng.randrange(40) == 0:
             # On both sides the revision is either before all concurrent changes or after them.
             later = [revision.ours for revision in shared.revisions if revision.ours > shared.compacted]
-            ask = Ask(COMPACT, {"revision": dice.choice(later or [1]), "physical": dice.randrange(2) == 0})
-        [both] = self.exchange([(dice.randrange(CLIENTS), ask)])
+            ask = Ask(COMPACT, {"revision": rng.choice(later or [1]), "physical": rng.randrange(2) == 0})
+        [both] = self.exchange([(rng.randrange(CLIENTS), ask)])
         if both[OURS].status:
             return
         ours, theirs = self.replies(ask, both)

@@ -72,8 +72,8 @@ class Stream:
     `alone`: no other client sends requests at the same time, so requests may make an unknown number of revisions.
     """
 
-    def __init__(self, dice: Random, prefix: bytes, alone: bool) -> None:
-        self.dice, self.prefix, self.alone = dice, prefix, alone
+    def __init__(self, rng: Random, prefix: bytes, alone: bool) -> None:
+        self.rng, self.prefix, self.alone = rng, prefix, alone
         first = int.from_bytes(prefix, "big")
         self.leases = [first, -first, (1 << 62) + first]
         self.end = prefix[:-1] + bytes([prefix[-1] + 1])
@@ -82,39 +82,39 @@ class Stream:
         self.compacted = -1
 
     def chance(self, percent: int) -> bool:
-        return self.dice.randrange(100) < percent
+        return self.rng.randrange(100) < percent
 
     def key(self) -> bytes:
-        return self.prefix + self.dice.choice(NAMES)
+        return self.prefix + self.rng.choice(NAMES)
 
     def range_end(self) -> bytes:
         ends = [b"", b"", self.end, self.key(), self.key()]
-        return self.dice.choice([*ends, b"\0"] if self.alone else ends)
+        return self.rng.choice([*ends, b"\0"] if self.alone else ends)
 
     def revision(self) -> Any:
         """A revision to read: mostly the present or a known one."""
-        draw = self.dice.randrange(20)
+        draw = self.rng.randrange(20)
         if draw < 10 or not self.revisions:
             return 0
         if draw < 17:
             return self.known()
         if draw == 17:
-            return -self.dice.randrange(1, 3)
+            return -self.rng.randrange(1, 3)
         if self.current is None:
             return FUTURE_REVISIONS
         return self.current + 1 if draw == 18 else self.current
 
     def known(self) -> Any:
-        return self.dice.choice(self.revisions[-40:]) if self.revisions else 0
+        return self.rng.choice(self.revisions[-40:]) if self.revisions else 0
 
     # Mostly valid requests.
 
     def put(self, ignore: bool = True) -> dict[str, Any]:
-        spec: dict[str, Any] = {"key": self.key(), "value": self.dice.choice(VALUES), "prev_kv": self.chance(50)}
+        spec: dict[str, Any] = {"key": self.key(), "value": self.rng.choice(VALUES), "prev_kv": self.chance(50)}
         if ignore and self.chance(15):
             spec["ignore_lease"] = True
         elif self.chance(25):
-            spec["lease"] = self.dice.choice(self.leases)
+            spec["lease"] = self.rng.choice(self.leases)
         if ignore and self.chance(10):
             spec.update(ignore_value=True, value=b"")
         return spec
@@ -127,34 +127,34 @@ class Stream:
     def range(self) -> dict[str, Any]:
         spec: dict[str, Any] = {"key": self.key(), "range_end": self.range_end(), "revision": self.revision()}
         if self.chance(50):
-            spec["limit"] = self.dice.randrange(-1, 6)
+            spec["limit"] = self.rng.randrange(-1, 6)
         if self.chance(30):
-            spec.update(sort_order=self.dice.randrange(3), sort_target=self.dice.randrange(5))
+            spec.update(sort_order=self.rng.randrange(3), sort_target=self.rng.randrange(5))
         for name in ("keys_only", "count_only"):
             if self.chance(8):
                 spec[name] = True
         if self.chance(15):
-            name = self.dice.choice(("min_mod", "max_mod", "min_create", "max_create"))
+            name = self.rng.choice(("min_mod", "max_mod", "min_create", "max_create"))
             spec[f"{name}_revision"] = self.known()
         return spec
 
     def compare(self) -> dict[str, Any]:
-        target = self.dice.randrange(5)
-        spec: dict[str, Any] = {"key": self.key(), "target": target, "result": self.dice.randrange(4)}
+        target = self.rng.randrange(5)
+        spec: dict[str, Any] = {"key": self.key(), "target": target, "result": self.rng.randrange(4)}
         if self.chance(20):
             spec["range_end"] = self.range_end()
         if self.chance(90):
             name = ("version", "create_revision", "mod_revision", "value", "lease")[target]
-            small = self.dice.randrange(3)
+            small = self.rng.randrange(3)
             revision = self.known() if self.chance(80) else 0
-            spec[name] = (small, revision, revision, self.dice.choice(VALUES), small)[target]
+            spec[name] = (small, revision, revision, self.rng.choice(VALUES), small)[target]
         return spec
 
     def txn(self, depth: int = 2, hazard: bool | None = None) -> dict[str, Any]:
         if hazard is None:
             # etcd can't handle open-ended deletions together with puts that keep a value or a lease.
             hazard = self.chance(50)
-        sizes = [self.dice.choice((0, 1, 1, 2)), self.dice.randrange(4), self.dice.randrange(3)]
+        sizes = [self.rng.choice((0, 1, 1, 2)), self.rng.randrange(4), self.rng.randrange(3)]
         return {
             "compare": [self.compare() for _ in range(sizes[0])],
             "success": [self.operation(depth, hazard) for _ in range(sizes[1])],
@@ -162,7 +162,7 @@ class Stream:
         }
 
     def operation(self, depth: int, hazard: bool) -> dict[str, Any]:
-        draw = self.dice.randrange(10)
+        draw = self.rng.randrange(10)
         if draw < 4:
             return {"request_put": self.put(ignore=not hazard)}
         if draw < 6:
@@ -177,11 +177,11 @@ class Stream:
             return self.wrong(harmless=True)
         if self.chance(70):
             return Ask(RANGE, {**self.range(), "serializable": self.chance(30)})
-        branch = [{"request_range": self.range()} for _ in range(self.dice.randrange(3))]
+        branch = [{"request_range": self.range()} for _ in range(self.rng.randrange(3))]
         return Ask(TXN, {"compare": [self.compare()], "success": branch, "failure": branch[:1]})
 
     def any(self) -> Ask:
-        draw = self.dice.randrange(100)
+        draw = self.rng.randrange(100)
         if draw < 30:
             return self.wrong(harmless=False)
         if draw < 40:
@@ -196,10 +196,10 @@ class Stream:
 
     def about_lease(self) -> Ask:
         """A lease request. Each lease lives longer than any test, unless it is revoked."""
-        lease = self.dice.choice(self.leases)
-        draw = self.dice.randrange(10)
+        lease = self.rng.choice(self.leases)
+        draw = self.rng.randrange(10)
         if draw < 4:
-            return Ask(GRANT, {"ID": lease, "TTL": self.dice.choice((20_000, 9_000_000_000, 9_000_000_001))})
+            return Ask(GRANT, {"ID": lease, "TTL": self.rng.choice((20_000, 9_000_000_000, 9_000_000_001))})
         if draw < 7 and self.alone:
             return Ask(REVOKE, {"ID": lease})
         return Ask(LIFE, {"ID": lease, "keys": self.chance(70)})
@@ -208,21 +208,21 @@ class Stream:
 
     def wrong(self, harmless: bool) -> Ask:
         """A request that is probably refused. `harmless`: it changes nothing if it is not refused."""
-        if self.dice.randrange(250) == 0:
+        if self.rng.randrange(250) == 0:
             size = MAX_REQUEST_BYTES + 1000 if self.chance(65) else MAX_REQUEST_BYTES + (1 << 20)
             return Ask(PUT, {"key": self.key(), "value": bytes(size)})
-        draw = self.dice.randrange(18 if harmless else 21)
+        draw = self.rng.randrange(18 if harmless else 21)
         key, other = self.key(), self.prefix + b"never"
         put = {"request_put": {"key": key}}
         match draw:
             case 0:
-                return Ask(self.dice.choice((PUT, RANGE, DELETE)), {"key": b""})
+                return Ask(self.rng.choice((PUT, RANGE, DELETE)), {"key": b""})
             case 1:
                 return Ask(PUT, {"key": key, "value": b"v", "ignore_value": True})
             case 2:
                 return Ask(PUT, {"key": key, "lease": 7, "ignore_lease": True})
             case 3:
-                return Ask(PUT, {"key": key, "lease": self.dice.choice((7, -1))})
+                return Ask(PUT, {"key": key, "lease": self.rng.choice((7, -1))})
             case 4:
                 return Ask(PUT, {"key": other, "ignore_value": True, "lease": 7 * self.chance(30)})
             case 5:
@@ -230,7 +230,7 @@ class Stream:
             case 6:
                 return Ask(RANGE, {"key": key, "revision": FUTURE_REVISIONS, "range_end": self.range_end()})
             case 7:
-                return Ask(RANGE, {"key": key, "revision": max(1, self.compacted - self.dice.randrange(1, 3))})
+                return Ask(RANGE, {"key": key, "revision": max(1, self.compacted - self.rng.randrange(1, 3))})
             case 8:
                 return Ask(TXN, {"success": [put, put]})
             case 9:
@@ -246,15 +246,15 @@ class Stream:
             case 13:
                 return Ask(COMPACT, {"revision": FUTURE_REVISIONS, "physical": self.chance(50)})
             case 14:
-                return Ask(COMPACT, {"revision": self.dice.choice((-1, self.compacted, self.compacted - 1))})
+                return Ask(COMPACT, {"revision": self.rng.choice((-1, self.compacted, self.compacted - 1))})
             case 15:
-                return Ask(self.dice.choice([*KINDS]), None)
+                return Ask(self.rng.choice([*KINDS]), None)
             case 16:
                 bad = {"request_put": {"key": other, "lease": 7, "ignore_value": self.chance(50)}}
                 far = {"request_range": {"key": key, "revision": FUTURE_REVISIONS}}
                 return Ask(TXN, {"success": self.shuffled([put, bad, far])})
             case 17:
-                bad = {"request_range": {"key": key, "revision": self.dice.choice((FUTURE_REVISIONS, -3))}}
+                bad = {"request_range": {"key": key, "revision": self.rng.choice((FUTURE_REVISIONS, -3))}}
                 return Ask(TXN, {"success": [put, {"request_txn": {"success": [bad]}}]})
             case 18:
                 spec = self.put()
@@ -272,10 +272,10 @@ class Stream:
             return Ask(TXN, {"success": [operation] * (MAX_TXN_OPERATIONS + 1)})
         if self.chance(30):
             return Ask(TXN, {"compare": [{"key": self.key()}] * (MAX_TXN_OPERATIONS + 1)})
-        outside = self.dice.randrange(100, MAX_TXN_OPERATIONS)
-        inner = {"request_txn": {"success": [operation] * (MAX_TXN_OPERATIONS - outside + self.dice.randrange(2))}}
+        outside = self.rng.randrange(100, MAX_TXN_OPERATIONS)
+        inner = {"request_txn": {"success": [operation] * (MAX_TXN_OPERATIONS - outside + self.rng.randrange(2))}}
         return Ask(TXN, {"success": [operation] * (outside - 1) + [inner]})
 
     def shuffled(self, items: list[Any]) -> list[Any]:
-        self.dice.shuffle(items)
+        self.rng.shuffle(items)
         return items

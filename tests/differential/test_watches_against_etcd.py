@@ -152,8 +152,8 @@ class Comparison:
 
     def __init__(self, servers: list[Server], selector: selectors.BaseSelector) -> None:
         self.servers, self.selector = servers, selector
-        self.dice = Random(1)
-        self.keys = Stream(self.dice, b"w/", alone=True)
+        self.rng = Random(1)
+        self.keys = Stream(self.rng, b"w/", alone=True)
         self.revision = 1
         self.compacted = -1
         self.asked = 0
@@ -163,7 +163,7 @@ class Comparison:
 
     def step(self) -> None:
         self.asked += 1
-        draw = self.dice.randrange(100)
+        draw = self.rng.randrange(100)
         if draw < 55:
             self.change()
         elif draw < 75 and len(self.live) < MAX_WATCHES:
@@ -172,7 +172,7 @@ class Comparison:
             self.cancel()
         elif draw < 88:
             self.settle()
-            self.progress(self.dice.randrange(STREAMS))
+            self.progress(self.rng.randrange(STREAMS))
         elif draw < 90:
             self.settle()
             self.compact()
@@ -203,7 +203,7 @@ class Comparison:
     def compact(self) -> None:
         """Compact, but not to a revision with a deletion: etcd 3.5 forgets that deletion too early."""
         deletes = {event.revision for event in self.history() if event.pair is None}
-        revision = self.dice.randrange(max(1, self.compacted), self.revision + 1)
+        revision = self.rng.randrange(max(1, self.compacted), self.revision + 1)
         if revision > self.compacted and revision not in deletes:
             self.catch_up()
             self.write(Ask(COMPACT, {"revision": revision, "physical": True}))
@@ -219,23 +219,23 @@ class Comparison:
         self.end(*self.live.pop())
 
     def begin(self) -> None:
-        dice, keys = self.dice, self.keys
-        start: int = dice.choice((0, 0, self.revision, self.revision + dice.randrange(1, 5), dice.randrange(1, 9)))
-        if dice.randrange(3) == 0:
-            start = dice.randrange(max(1, self.compacted - 2), self.revision + 1)
+        rng, keys = self.rng, self.keys
+        start: int = rng.choice((0, 0, self.revision, self.revision + rng.randrange(1, 5), rng.randrange(1, 9)))
+        if rng.randrange(3) == 0:
+            start = rng.randrange(max(1, self.compacted - 2), self.revision + 1)
         spec: dict[str, Any] = {
             "key": keys.key(),
-            "range_end": dice.choice((b"", keys.range_end(), keys.end)),
+            "range_end": rng.choice((b"", keys.range_end(), keys.end)),
             "start_revision": start,
-            "prev_kv": dice.randrange(2) == 0,
-            "filters": dice.choice(([], [], [], ["NOPUT"], ["NODELETE"], ["NOPUT", "NODELETE"])),
-            "fragment": dice.randrange(4) == 0,
+            "prev_kv": rng.randrange(2) == 0,
+            "filters": rng.choice(([], [], [], ["NOPUT"], ["NODELETE"], ["NOPUT", "NODELETE"])),
+            "fragment": rng.randrange(4) == 0,
         }
-        if dice.randrange(20) == 0:
+        if rng.randrange(20) == 0:
             spec["key"] = b""
-        stream = dice.randrange(STREAMS)
-        if dice.randrange(4) == 0:
-            spec["watch_id"] = dice.choice((dice.randrange(1, 30), 1 << 40, -5))
+        stream = rng.randrange(STREAMS)
+        if rng.randrange(4) == 0:
+            spec["watch_id"] = rng.choice((rng.randrange(1, 30), 1 << 40, -5))
         request = Request(
             spec["key"],
             spec["range_end"],
@@ -263,7 +263,7 @@ class Comparison:
             self.seen["progress"] += 1
 
     def cancel(self) -> None:
-        stream, number = self.live.pop(self.dice.randrange(len(self.live)))
+        stream, number = self.live.pop(self.rng.randrange(len(self.live)))
         self.finish(stream, number)
         self.end(stream, number)
         self.seen["a cancelation"] += 1

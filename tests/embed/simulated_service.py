@@ -69,7 +69,7 @@ class Service(World):
         self.faulty = set()  # Their programs don't run.
         self.replay = ""
         self.make_application = objects.ReplicatedObjects
-        self.judge._compare_digests = partial(self._compare_digests, self.judge._compare_digests)
+        self.oracle._compare_digests = partial(self._compare_digests, self.oracle._compare_digests)
         for each in self.members.values():
             each.version = version
         self.start()
@@ -201,15 +201,15 @@ class Service(World):
 
 class Load:
     def __init__(self, service):
-        self.service, self.dice, self.pause = service, service.dice("load"), 0
+        self.service, self.rng, self.pause = service, service.rng("load"), 0
 
     def run(self, pause):
         self.pause = pause
         self._call()
 
     def _call(self):
-        service, node = self.service, self.dice.choice(self.service.nodes)
-        name, *arguments = self.dice.choice([["pay", 100], ["pay", 10], ["gift"], ["bonus"]])
+        service, node = self.service, self.rng.choice(self.service.nodes)
+        name, *arguments = self.rng.choice([["pay", 100], ["pay", 10], ["gift"], ["bonus"]])
         if self.pause:
             if node in service.queues and name in definition(service.edits[node]).methods:
                 service.send(node, name, *arguments)

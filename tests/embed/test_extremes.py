@@ -61,19 +61,19 @@ def cycle():
 
 def extreme(seed):
     """A value that depends only on the seed."""
-    dice = Random(seed)
+    rng = Random(seed)
     scalars = [2**63, 2**64, -(2**63) - 1, 10**5000, float("nan"), float("inf"), "\ud800", "\0é", Decimal("sNaN"), None]
-    inner = dice.getrandbits(32)
-    return dice.choice(
+    inner = rng.getrandbits(32)
+    return rng.choice(
         [
-            *[lambda: dice.choice(scalars)] * 5,
-            lambda: nested(dice.choice([99, 100, 197, 198, 199, 200, 201, 400, 900, 975, 5000])),
+            *[lambda: rng.choice(scalars)] * 5,
+            lambda: nested(rng.choice([99, 100, 197, 198, 199, 200, 201, 400, 900, 975, 5000])),
             lambda: [*range(5000)],
-            lambda: {"a", "b", (1, frozenset("cd")), dice.choice(scalars[:4])},
+            lambda: {"a", "b", (1, frozenset("cd")), rng.choice(scalars[:4])},
             lambda: {Pair(frozenset("ab")): extreme(inner)},
             lambda: [extreme(inner), extreme(inner + 1)],
             lambda: Pair(extreme(inner), {"a", "b"}),
-            lambda: dice.choice([cycle(), object(), print]),
+            lambda: rng.choice([cycle(), object(), print]),
         ]
     )()
 
@@ -114,16 +114,16 @@ class Anything:
         return hex(self.count), self.calls
 
 
-def draw(dice, replicated):
-    seed, place = dice.getrandbits(32), dice.randrange(2)
-    return dice.choice(
+def draw(rng, replicated):
+    seed, place = rng.getrandbits(32), rng.randrange(2)
+    return rng.choice(
         [
             partial(replicated.add, 2**63),
             partial(replicated.keep, place, extreme(seed)),
             partial(replicated.keep_extreme, place, seed),
-            *[partial(replicated.give, seed), partial(replicated.fail, dice.randrange(7), seed)] * 2,
+            *[partial(replicated.give, seed), partial(replicated.fail, rng.randrange(7), seed)] * 2,
             partial(replicated.give_picky),
-            partial(replicated.look, dice.randrange(3)),
+            partial(replicated.look, rng.randrange(3)),
         ]
     )
 
@@ -149,15 +149,15 @@ async def agreed_state(objects, nodes):
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.real("embedded nodes with real threads and sockets")
 def test_members_run_agree_and_restart_after_extreme_calls(seed, tmp_path):
-    dice, peers = Random(seed), [f"{name}={each}" for name, each in zip("abc", free_addresses(3), strict=True)]
+    rng, peers = Random(seed), [f"{name}={each}" for name, each in zip("abc", free_addresses(3), strict=True)]
 
     async def run():
         count = calls = 0
         async with AsyncExitStack() as stack:
             objects, nodes = await start(stack, tmp_path, peers)
             for _ in range(120):
-                replicated = dice.choice(objects)
-                call = draw(dice, replicated)
+                replicated = rng.choice(objects)
+                call = draw(rng, replicated)
                 try:
                     await call()
                     is_executed = True

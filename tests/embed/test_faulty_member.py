@@ -58,16 +58,16 @@ def false_transfer(member, step, position, parts):
     yield from 2 * [commands.AdoptObjects(member, step), commands.SaveObjects(member, step)]
 
 
-def keep_lying(service, dice, announces):
-    active, member = service.active(LIAR), dice.choice([LIAR, LIAR, 2, 99])
-    position = dice.choice([0, active.position, 2**63 - 1])
-    lie(service, *false_transfer(member, active.step, position, dice.choice([[], [EMPTY_BANK]])))
+def keep_lying(service, rng, announces):
+    active, member = service.active(LIAR), rng.choice([LIAR, LIAR, 2, 99])
+    position = rng.choice([0, active.position, 2**63 - 1])
+    lie(service, *false_transfer(member, active.step, position, rng.choice([[], [EMPTY_BANK]])))
     if announces:
         true = service.members[LIAR].group.query(ReadApplication()).codes.announcement(1).fingerprint
-        code = dice.choice([true, replace(true, parts={}), replace(true, name="other"), Fingerprint("")])
-        flags = [dice.random() < 0.5 for _ in range(3)]
-        lie(service, commands.AnnounceCode(member, code, 1, (1,), position, dice.choice(["", "no"]), *flags))
-    service.at(service.now + 100 * MILLISECOND, partial(keep_lying, service, dice, announces))
+        code = rng.choice([true, replace(true, parts={}), replace(true, name="other"), Fingerprint("")])
+        flags = [rng.random() < 0.5 for _ in range(3)]
+        lie(service, commands.AnnounceCode(member, code, 1, (1,), position, rng.choice(["", "no"]), *flags))
+    service.at(service.now + 100 * MILLISECOND, partial(keep_lying, service, rng, announces))
 
 
 def check_calls_and_checkpoints(service):
@@ -85,7 +85,7 @@ def check_calls_and_checkpoints(service):
 def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):
     service = with_liar(seed, [f"host {each}" for each in hosts])
     code = service.active(1).code
-    keep_lying(service, service.dice("lies"), announces=True)
+    keep_lying(service, service.rng("lies"), announces=True)
     service.workload.run(80 * MILLISECOND)
     assert not service.run_until(lambda: service.active(1).next_code or service.active(1).is_unstorable, 2 * SECOND)
     check_calls_and_checkpoints(service)
@@ -95,7 +95,7 @@ def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):
 @seeds
 def test_a_deploy_ends_beside_false_offers(seed):
     service = with_liar(seed)
-    keep_lying(service, service.dice("lies"), announces=False)
+    keep_lying(service, service.rng("lies"), announces=False)
     service.deploy("constant", 1, 2, 3)
     assert service.credit() == 98
     service.check()

@@ -89,11 +89,11 @@ class Requests:
         if request.ByteSize() < 200:
             self._valid.setdefault(type(request), deque(maxlen=30)).append(request)
 
-    def make(self, kind: Any, dice: Random) -> Any:
+    def make(self, kind: Any, rng: Random) -> Any:
         """A message of this class: a new one, or a valid one with one changed field."""
-        message, filler, valid = kind(), _Filler(self._known, dice), list(self._valid.get(kind, ()))
-        if dice.random() < 0.6 and valid:
-            message.CopyFrom(dice.choice(valid))
+        message, filler, valid = kind(), _Filler(self._known, rng), list(self._valid.get(kind, ()))
+        if rng.random() < 0.6 and valid:
+            message.CopyFrom(rng.choice(valid))
             filler.change(message, 0)
         else:
             filler.fill(message, 0)
@@ -101,26 +101,26 @@ class Requests:
 
 
 class _Filler:
-    def __init__(self, known: dict[tuple[str, type], deque[Any]], dice: Random) -> None:
-        self._known, self._dice = known, dice
-        self._oddness = dice.choice((0, 0.05, 0.2, 0.2, 0.6))  # The share of odd fields.
-        self._presence = dice.choice((0, 0.1, 0.1, 0.1, 0.3, 0.5, 0.9))  # The share of optional fields that are set.
-        self._depth = dice.choice((4,) * 9 + (dice.randint(5, MAX_DEPTH),))
+    def __init__(self, known: dict[tuple[str, type], deque[Any]], rng: Random) -> None:
+        self._known, self._rng = known, rng
+        self._oddness = rng.choice((0, 0.05, 0.2, 0.2, 0.6))  # The share of odd fields.
+        self._presence = rng.choice((0, 0.1, 0.1, 0.1, 0.3, 0.5, 0.9))  # The share of optional fields that are set.
+        self._depth = rng.choice((4,) * 9 + (rng.randint(5, MAX_DEPTH),))
         self._room = MESSAGE_BYTES
 
     def _is_odd(self) -> bool:
-        return self._dice.random() < self._oddness
+        return self._rng.random() < self._oddness
 
     def fill(self, message: Any, depth: int) -> None:
-        dice, descriptor = self._dice, message.DESCRIPTOR
+        rng, descriptor = self._rng, message.DESCRIPTOR
         message.SetInParent()
         self._room -= 500
-        chosen = {dice.choice(each.fields) for each in descriptor.oneofs}
+        chosen = {rng.choice(each.fields) for each in descriptor.oneofs}
         deeper = [field for field in descriptor.fields if _contains(field.message_type, descriptor)]
-        path = dice.choice(deeper) if deeper and 4 < self._depth > depth else None  # One path goes to the full depth.
+        path = rng.choice(deeper) if deeper and 4 < self._depth > depth else None  # One path goes to the full depth.
         for field in descriptor.fields:
             is_needed = field.name in ("key", "name", "bucket", "operation", "request", "field") or field in chosen
-            is_set = not self._is_odd() if is_needed else not field.containing_oneof and dice.random() < self._presence
+            is_set = not self._is_odd() if is_needed else not field.containing_oneof and rng.random() < self._presence
             if is_set and self._presence and self._room > 0 and (field not in deeper or depth < 4):
                 self._set(message, field, depth)
         if path is not None:
@@ -129,15 +129,15 @@ class _Filler:
 
     def change(self, message: Any, depth: int) -> None:
         """Give one field of this message, or of a message in it, a new value."""
-        dice = self._dice
+        rng = self._rng
         inner = [
             value[0] if field.is_repeated else value for field, value in message.ListFields() if field.message_type
         ]
-        if inner and dice.random() < 0.6:
-            self.change(dice.choice(inner), depth + 1)
+        if inner and rng.random() < 0.6:
+            self.change(rng.choice(inner), depth + 1)
         elif fields := list(message.DESCRIPTOR.fields):
             self._oddness = 0.5
-            self._set(message, dice.choice(fields), depth)
+            self._set(message, rng.choice(fields), depth)
 
     def _set(self, message: Any, field: Field, depth: int) -> None:
         target = getattr(message, field.name)
@@ -147,7 +147,7 @@ class _Filler:
             else:
                 self.fill(target, depth + 1)
             return
-        for _ in range(self._dice.randint(1, 2)):
+        for _ in range(self._rng.randint(1, 2)):
             if field.message_type is None:
                 target.append(self._scalar(field))
             else:
@@ -155,29 +155,29 @@ class _Filler:
         if self._is_odd():
             last = target[-1]
             size = 4 + (last.ByteSize() if field.message_type else len(str(last)))
-            count = max(0, min(self._dice.choice((60, 126, 1000, 10_000)), self._room // size))
+            count = max(0, min(self._rng.choice((60, 126, 1000, 10_000)), self._room // size))
             self._room -= count * size
-            differ = isinstance(last, bytes) and self._dice.random() < 0.7
+            differ = isinstance(last, bytes) and self._rng.random() < 0.7
             target.extend([last + b"%05d" % number if differ else last for number in range(count)])
 
     def _scalar(self, field: Field) -> Any:
-        dice, is_odd = self._dice, self._is_odd()
+        rng, is_odd = self._rng, self._is_odd()
         if field.type == Field.TYPE_BOOL:
-            return dice.random() < 0.6
+            return rng.random() < 0.6
         if field.enum_type is not None:
-            return dice.choice((-1, 99, 2**31 - 1) if is_odd else [each.number for each in field.enum_type.values])
+            return rng.choice((-1, 99, 2**31 - 1) if is_odd else [each.number for each in field.enum_type.values])
         if field.cpp_type in NUMBER_BITS:
             bits = NUMBER_BITS[field.cpp_type]
             lowest, highest = -(2**bits) if bits % 2 else 0, 2**bits - 1
-            odd = (lowest, highest, highest // 2 + 1, -1, 2 ** dice.randrange(bits), dice.randint(lowest, highest))
-            return min(max(dice.choice(odd) if is_odd else self._usual(field, [0, 1, 1, 2, 3]), lowest), highest)
+            odd = (lowest, highest, highest // 2 + 1, -1, 2 ** rng.randrange(bits), rng.randint(lowest, highest))
+            return min(max(rng.choice(odd) if is_odd else self._usual(field, [0, 1, 1, 2, 3]), lowest), highest)
         is_text = field.type == Field.TYPE_STRING
-        if dice.random() < (0.1 if is_odd else 0.02 * (field.name == "value")) and self._room > 0:
-            size = min(dice.choice((20_000, 70_000, 1_000_000)), self._room)
+        if rng.random() < (0.1 if is_odd else 0.02 * (field.name == "value")) and self._room > 0:
+            size = min(rng.choice((20_000, 70_000, 1_000_000)), self._room)
             self._room -= size
-            return "x" * size if is_text else dice.choice((b"a", b"/", b"\xff")) * size
+            return "x" * size if is_text else rng.choice((b"a", b"/", b"\xff")) * size
         if is_odd:
-            return dice.choice(ODD_TEXTS if is_text else [*ODD_BYTES, dice.randbytes(dice.randrange(40))])
+            return rng.choice(ODD_TEXTS if is_text else [*ODD_BYTES, rng.randbytes(rng.randrange(40))])
         is_token = field.name in ("context", "session")
         return self._usual(field, [""] if is_text else [b""] if is_token else [b"a", b"a/1", b"b", b"m", b"n", b"y"])
 
@@ -185,7 +185,7 @@ class _Filler:
         kind = type(default[0])
         usual = [each for each in USUAL.get(field.name, ()) if type(each) is kind] or default
         known = list(self._known.get((SOURCES.get(field.name, field.name), kind), ()))
-        return self._dice.choice(known if self._dice.random() < 0.5 and known else usual)
+        return self._rng.choice(known if self._rng.random() < 0.5 and known else usual)
 
 
 def _contains(outer: Any, inner: Any, depth: int = 3) -> bool:
@@ -195,21 +195,21 @@ def _contains(outer: Any, inner: Any, depth: int = 3) -> bool:
     return depth > 0 and any(_contains(field.message_type, inner, depth - 1) for field in outer.fields)
 
 
-def as_protobuf(message: Any, dice: Random) -> bytes:
+def as_protobuf(message: Any, rng: Random) -> bytes:
     """The encoded message. Sometimes it is cut off, or has an unknown field."""
     data = message.SerializeToString()
-    return dice.choice([data] * 30 + [data[: dice.randint(0, len(data))], data + b"\xfa\x07\x01x"])
+    return rng.choice([data] * 30 + [data[: rng.randint(0, len(data))], data + b"\xfa\x07\x01x"])
 
 
-def as_json(message: Any, dice: Random) -> bytes:
+def as_json(message: Any, rng: Random) -> bytes:
     """The message in JSON. Sometimes one of its fields has a value of a wrong type, or the text is cut off."""
-    document = part = MessageToDict(message, preserving_proto_field_name=dice.random() < 0.5)
+    document = part = MessageToDict(message, preserving_proto_field_name=rng.random() < 0.5)
     names = [field.name for field in message.DESCRIPTOR.fields]
-    if dice.random() < 0.15:
-        name = dice.choice([*names, "unknown"])
-        while isinstance(part.get(name), dict) and part[name] and dice.random() < 0.7:
+    if rng.random() < 0.15:
+        name = rng.choice([*names, "unknown"])
+        while isinstance(part.get(name), dict) and part[name] and rng.random() < 0.7:
             part = part[name]
-            name = dice.choice(list(part))
+            name = rng.choice(list(part))
         part[name] = "ODD"
-    data = json.dumps(document).replace('"ODD"', dice.choice(ODD_JSON)).encode()
-    return data if dice.random() < 0.98 else data[: dice.randint(0, len(data))]
+    data = json.dumps(document).replace('"ODD"', rng.choice(ODD_JSON)).encode()
+    return data if rng.random() < 0.98 else data[: rng.randint(0, len(data))]

@@ -38,11 +38,11 @@ def server():
 
 @pytest.mark.parametrize("name", SIMULATED)
 def test_with_all_rules_no_action_fails_a_check(name, seed=1):
-    dice = Random(f"{name} {seed}")
+    rng = Random(f"{name} {seed}")
     with closing(LabRun(labs.load(name))) as run:
-        step = run.follow(dice.randint(1, 5))[-1]
+        step = run.follow(rng.randint(1, 5))[-1]
         for _ in range(8):
-            step = run.act(dice.choice([each for each in step.actions if not each.startswith("break")]))
+            step = run.act(rng.choice([each for each in step.actions if not each.startswith("break")]))
             assert step.violated is None, step.explained.text
 
 

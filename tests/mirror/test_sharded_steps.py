@@ -52,12 +52,12 @@ class Keyspace(World):
         return self.do(lambda coordinator: coordinator.read(c.Range(**ALL, revision=revision)))
 
     def begin(self, action):
-        self.copier, self.number = self.dice.getrandbits(60), 0
+        self.copier, self.number = self.rng.getrandbits(60), 0
         return self.send(action)
 
     def send(self, action, more=False):
         step = c.MirrorStep(self.copier, self.number, action if isinstance(action, bytes) else c.encode(action), more)
-        if self.dice.random() < self.faults.repeated:
+        if self.rng.random() < self.faults.repeated:
             self.soon(partial(self.call, partial(mirroring.execute, step=step), lambda *_: None))
         done = self.do(partial(mirroring.execute, step=step))
         self.number += not isinstance(done, c.Failure)
@@ -68,11 +68,11 @@ class Mirror(Keyspace):
     is_mirror = True
 
 
-def next_changes(dice, source, after):
+def next_changes(rng, source, after):
     """Change the source, and return the action that copies all revisions after this one."""
-    for _ in range(dice.choice((1, 1, 4))):
-        put = c.Txn((), tuple(c.Put(key, dice.randbytes(2), dice.choice((0, 7))) for key in dice.sample(KEYS, 4)))
-        source.do(c.DeleteRange(b"a1", b"d") if dice.random() < 0.3 and source.read(key=b"b").kvs else put)
+    for _ in range(rng.choice((1, 1, 4))):
+        put = c.Txn((), tuple(c.Put(key, rng.randbytes(2), rng.choice((0, 7))) for key in rng.sample(KEYS, 4)))
+        source.do(c.DeleteRange(b"a1", b"d") if rng.random() < 0.3 and source.read(key=b"b").kvs else put)
     pairs = list(mvcc.history(source.table, after + 1))
     if not any(each.version for each in pairs) and len(list(groupby(each.mod_revision for each in pairs))) == 1:
         return a.WithDeletions(a.Append(pairs[:1]), [(pairs[0].key + b"\0", b"d", 0)])
@@ -88,10 +88,10 @@ def copy_with_faults(seed):
     mirror.begin(a.ClaimSharded(99, 1))
     progress, reads = mirror.send(a.Loaded(1, 0)), []
     for _ in range(8):
-        data = c.encode(next_changes(mirror.dice, source, progress.revision))
+        data = c.encode(next_changes(mirror.rng, source, progress.revision))
         mirror.call(lambda each: each.read(c.Range(**ALL)), lambda found, _: reads.append(found))
         mirror.call(lambda each: each.execute(c.Put(b"b", b"of a client")), lambda *_: None)
-        if mirror.dice.random() < 0.3:  # The copier dies, and its last step may come at any time.
+        if mirror.rng.random() < 0.3:  # The copier dies, and its last step may come at any time.
             mirror.call(
                 partial(mirroring.execute, step=c.MirrorStep(mirror.copier, mirror.number, data)), lambda *_: None
             )

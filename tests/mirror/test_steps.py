@@ -183,15 +183,15 @@ def test_an_incomplete_or_full_mirror_stays_closed(mirror):
 async def test_interrupted_loads_of_a_compacting_source_end_with_its_history(seed, tmp_path, monkeypatch):
     monkeypatch.setattr(snapshots, "BATCH_CHANGES", 1 + seed % 3)
     monkeypatch.setattr(snapshots, "MAX_LISTED_DELETIONS", 0)
-    dice, source, mirror, revision = Random(seed), LocalDatabase(DictTable()), Mirror(a.Claim(99, 1)), 1
+    rng, source, mirror, revision = Random(seed), LocalDatabase(DictTable()), Mirror(a.Claim(99, 1)), 1
     for turn in range(12):
-        for _ in range(dice.randrange(1, 30)):
-            key = bytes([dice.randrange(1, 12)])
-            change = c.DeleteRange(key, bytes([key[0] + 2])) if dice.random() < 0.25 else c.Put(key, dice.randbytes(2))
+        for _ in range(rng.randrange(1, 30)):
+            key = bytes([rng.randrange(1, 12)])
+            change = c.DeleteRange(key, bytes([key[0] + 2])) if rng.random() < 0.25 else c.Put(key, rng.randbytes(2))
             revision = source.do(change).revision
-        source.do(c.Compact(max(revision - dice.randrange(12), 1)))
+        source.do(c.Compact(max(revision - rng.randrange(12), 1)))
         snapshot = snapshot_of(source, tmp_path / str(turn))
-        mirror.steps_until_crash = dice.randrange(1, 7) if turn % 3 < 2 else -1
+        mirror.steps_until_crash = rng.randrange(1, 7) if turn % 3 < 2 else -1
         try:
             await snapshots.load(snapshot, mirror)
         except InterruptedError:
@@ -230,15 +230,15 @@ def test_the_data_that_is_not_copied_is_stored_once_all_members_can_do_that():
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_restore_stores_the_same_rows_without_its_lookups_and_sweeps(seed):
-    dice = Random(seed)
+    rng = Random(seed)
     restore = Mirror(a.Claim(99, 1, restores=True))
     plain = Mirror(a.Claim(99, 1))
     versions = {}
     for revision in range(2, 22):
-        key = b"%d" % dice.randrange(30)
-        versions[key] = 0 if dice.random() < 0.1 else versions.get(key, 0) + 1
+        key = b"%d" % rng.randrange(30)
+        versions[key] = 0 if rng.random() < 0.1 else versions.get(key, 0) + 1
         pair = c.KeyValue(key, versions[key] and 2, revision, versions[key], b"")
-        action = a.Load([pair], revision if dice.random() < 0.9 else 0)
+        action = a.Load([pair], revision if rng.random() < 0.9 else 0)
         if revision == seed:
             restore.database = Database(restore.table)
         assert restore.do(c.MirrorStep(1, revision - 1, c.encode(action))) == plain.step(action) == c.Done()

@@ -83,7 +83,7 @@ class Absence(World):
 
     def come_back(self, seconds=10):
         """Returns the number of snapshots that the follower has needed."""
-        length = self.judge.length
+        length = self.oracle.length
         self.network.heal()
         assert self.run_until(lambda: self.absent.group.applied >= length, seconds * SECOND)
         return self.absent.host.metrics.snapshots_installed

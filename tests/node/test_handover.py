@@ -26,9 +26,9 @@ def hand_over(cluster, node):
 
 def slow_links(cluster, seed):
     """Give each link its own delay, so that the messages of two members overtake each other."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for one, other in itertools.permutations(cluster.machines.values(), 2):
-        cluster.world.network.links[one.address, other.address].delay = dice.uniform(0, 0.005)
+        cluster.world.network.links[one.address, other.address].delay = rng.uniform(0, 0.005)
 
 
 @engines

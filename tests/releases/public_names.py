@@ -45,7 +45,7 @@ SINGLE_NAMES = {
     "ostraka.client.locks": ["AsyncObservation"],
     "ostraka.client.operations": ["BoundTxn"],
     "ostraka.harness.cluster": ["MemberProcess"],
-    "ostraka.model.engine": ["Dice"],
+    "ostraka.model.engine": ["Rng"],
     "ostraka.testing.engine_contract": ["pytest_generate_tests"],
 }
 """Further names that the manual mentions."""

@@ -146,11 +146,11 @@ class HeldEngine:
             self.group.requests.refuse((token,), error)
 
 
-def _restore(own_id, settings, dice, sign, records, applied, now, recovering_log=False):
+def _restore(own_id, settings, rng, sign, records, applied, now, recovering_log=False):
     """The groups of sharded keyspaces run Raft. Unlike the default group, they send fewer heartbeats than usual."""
     if settings.heartbeat == Settings().heartbeat:
         return HeldEngine(own_id, settings, applied.members)
-    return RAFT.restore(own_id, settings, dice, sign, records, applied, now, recovering_log)
+    return RAFT.restore(own_id, settings, rng, sign, records, applied, now, recovering_log)
 
 
 HELD = replace(RAFT, restore=_restore, can_wait=nothing_waits)

@@ -156,7 +156,7 @@ class Clients:
 
     def _transact(self, operation: Operation, number: int, function: Function) -> Program:
         """Run a function as a transaction, until it is committed. All attempts have one request id."""
-        request = self.world.dice.randbytes(16)
+        request = self.world.rng.randbytes(16)
         first_start = 0
         for again in range(MAX_ATTEMPTS):
             transaction = Transaction(b"%d.%d" % (number, again))

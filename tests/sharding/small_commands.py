@@ -37,7 +37,7 @@ class SmallCommands:
     """Half of the clients have a session, and repeat their requests. The lease begins and ends now and then."""
 
     def __init__(self, world, clients, calls):
-        self.world, self.dice, self.left = world, world.dice, calls
+        self.world, self.rng, self.left = world, world.rng, calls
         self.values = 0
         self.newest = 1  # The highest revision in an answer.
         self.answers = []  # Each command, its result, and `newest` at its call.
@@ -54,8 +54,8 @@ class SmallCommands:
         self.left -= 1
         if self.left < 0:
             return
-        if self.dice.random() < 0.1:
-            work = self.dice.choice(
+        if self.rng.random() < 0.1:
+            work = self.rng.choice(
                 (lambda each: each.leases.grant(LeaseGrant(LEASE, 1 << 20)), lambda each: each.leases.revoke(LEASE))
             )
             self.world.call(work, partial(self._lease_changed, session))
@@ -86,42 +86,42 @@ class SmallCommands:
         self.world.call(lambda coordinator: coordinator.execute(command, session), answered)
 
     def _command(self):
-        dice = self.dice
-        if dice.random() < 0.4:
-            return self._operation(dice.choice(KEYS), dice.randrange(3))
+        rng = self.rng
+        if rng.random() < 0.4:
+            return self._operation(rng.choice(KEYS), rng.randrange(3))
         branches = [
-            tuple([self._operation(key, dice.randrange(5)) for key in dice.sample(KEYS, dice.randrange(3))])
+            tuple([self._operation(key, rng.randrange(5)) for key in rng.sample(KEYS, rng.randrange(3))])
             for _ in range(2)
         ]
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             return self._with_range(branches[1])
-        return Txn(tuple([self._compare() for _ in range(dice.randrange(3))]), *branches)
+        return Txn(tuple([self._compare() for _ in range(rng.randrange(3))]), *branches)
 
     def _with_range(self, failure):
         """A transaction that uses a range, and writes a key outside it."""
-        dice = self.dice
-        start, end, outside = dice.choice(((b"a", b"b", b"c"), (b"a2", b"c", b"a"), (b"b", b"\0", b"a2")))
-        success = [self._operation(outside, 0), Range(start, end), Range(dice.choice(KEYS), dice.choice((b"", end)))]
-        success.append(dice.choice((DeleteRange(start, end, dice.random() < 0.5), self._operation(start, 0))))
-        dice.shuffle(success)
-        compares = [replace(self._compare(), key=start, range_end=end) for _ in range(dice.randrange(2))]
+        rng = self.rng
+        start, end, outside = rng.choice(((b"a", b"b", b"c"), (b"a2", b"c", b"a"), (b"b", b"\0", b"a2")))
+        success = [self._operation(outside, 0), Range(start, end), Range(rng.choice(KEYS), rng.choice((b"", end)))]
+        success.append(rng.choice((DeleteRange(start, end, rng.random() < 0.5), self._operation(start, 0))))
+        rng.shuffle(success)
+        compares = [replace(self._compare(), key=start, range_end=end) for _ in range(rng.randrange(2))]
         return Txn(tuple(compares), tuple(success), failure)
 
     def _compare(self):
-        dice = self.dice
-        target = dice.choice(list(CompareTarget))
+        rng = self.rng
+        target = rng.choice(list(CompareTarget))
         is_revision = target in (CompareTarget.CREATE, CompareTarget.MOD)
-        number = self.newest + dice.randrange(-3, 8) if is_revision else dice.choice((0, 1, 2, LEASE))
-        return Compare(dice.choice(KEYS), b"", int(target), dice.randrange(4), number, b"%d" % self.values)
+        number = self.newest + rng.randrange(-3, 8) if is_revision else rng.choice((0, 1, 2, LEASE))
+        return Compare(rng.choice(KEYS), b"", int(target), rng.randrange(4), number, b"%d" % self.values)
 
     def _operation(self, key, kind):
-        dice = self.dice
+        rng = self.rng
         self.values += 1
         if kind < 2:
-            return Put(key, b"%d" % self.values, dice.choice((0, 0, 0, 0, LEASE)), dice.random() < 0.5)
+            return Put(key, b"%d" % self.values, rng.choice((0, 0, 0, 0, LEASE)), rng.random() < 0.5)
         if kind == 2:
-            return DeleteRange(key, b"", dice.random() < 0.5)
-        return Range(key, b"d" if dice.random() < 0.1 else b"")
+            return DeleteRange(key, b"", rng.random() < 0.5)
+        return Range(key, b"d" if rng.random() < 0.1 else b"")
 
     def check(self):
         """Call this after `World.finish`."""

@@ -80,11 +80,11 @@ def test_a_failed_read_after_the_commit_does_not_deny_the_commit():
         keyspace.run(keyspace.coordinator.execute(join(b"b", b"a", b"z")))
 
 
-def draw_command(dice):
-    start, end = dice.choice(((b"a", b"b"), (b"b", b"c"), (b"a", b"c")))
-    puts = [Put(key, dice.randbytes(4)) for key in dice.sample([b"a1", b"a2", b"a3", b"b1", b"b2", b"b3"], 4)]
-    read, deletion = Range(start, end, dice.randrange(2)), DeleteRange(start, end, dice.random() < 0.5)
-    return Txn((), dice.choice(((*puts,), (puts[0], read), (read, puts[0]), (deletion,), (read, Range(puts[0].key)))))
+def draw_command(rng):
+    start, end = rng.choice(((b"a", b"b"), (b"b", b"c"), (b"a", b"c")))
+    puts = [Put(key, rng.randbytes(4)) for key in rng.sample([b"a1", b"a2", b"a3", b"b1", b"b2", b"b3"], 4)]
+    read, deletion = Range(start, end, rng.randrange(2)), DeleteRange(start, end, rng.random() < 0.5)
+    return Txn((), rng.choice(((*puts,), (puts[0], read), (read, puts[0]), (deletion,), (read, Range(puts[0].key)))))
 
 
 def check_result(world, command, done):
@@ -107,7 +107,7 @@ def check_result(world, command, done):
 
 
 def call_commands(world, results, left):
-    command = draw_command(world.dice)
+    command = draw_command(world.rng)
 
     def answered(done, error):
         if isinstance(done, TxnDone):

@@ -298,9 +298,9 @@ def test_a_lease_loses_the_keys_that_it_got_without_spans(versions):
 
 
 def test_the_spans_of_a_lease_are_short_and_contain_all_its_keys():
-    dice, names, spans = Random(1), [], ()
+    rng, names, spans = Random(1), [], ()
     for _ in range(200):
-        names.append(dice.choice((b"a/", b"z/", b"b" + b"\xff" * 200, b"\xff" * 200)) + dice.randbytes(2))
+        names.append(rng.choice((b"a/", b"z/", b"b" + b"\xff" * 200, b"\xff" * 200)) + rng.randbytes(2))
         spans = lease_spans.joined(spans + lease_spans.spans_by_lease([(names[-1], Leased(b"", 7))])[7])
         assert all(any(contains(span, name) for span in spans) for name in names)
     assert len(encode(spans)) < 500 and not any(contains(span, b"m") for span in spans)

@@ -314,16 +314,16 @@ def test_puts_of_an_etcd_transaction_read_nothing_and_cost_about_as_much_as_a_co
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_indexes_of_locks_find_the_same_conflicts_as_a_comparison_of_all(seed, monkeypatch):
-    dice, locks, held = Random(seed), Locks(DictTable()), {}
+    rng, locks, held = Random(seed), Locks(DictTable()), {}
     monkeypatch.setattr(sorted_keys, "MAX_INSERTED_KEYS", 1 + seed)
 
     def name():
-        return b"%02d" % dice.randrange(60)
+        return b"%02d" % rng.randrange(60)
 
     for number in range(400):
-        reads = [KeyRange(key, dice.choice((key + b"\0", key + b"z", name(), b""))) for key in (name(), name())]
-        reads = tuple(keys for keys in reads[: dice.randrange(3)] if overlap(keys, keys))
-        writes = tuple(Write(name(), b"", 0) for _ in range(dice.randrange(3)))
+        reads = [KeyRange(key, rng.choice((key + b"\0", key + b"z", name(), b""))) for key in (name(), name())]
+        reads = tuple(keys for keys in reads[: rng.randrange(3)] if overlap(keys, keys))
+        writes = tuple(Write(name(), b"", 0) for _ in range(rng.randrange(3)))
         blockers = [
             holder
             for holder, other in held.items()
@@ -335,5 +335,5 @@ def test_the_indexes_of_locks_find_the_same_conflicts_as_a_comparison_of_all(see
         if not blockers:
             held[txn(1, number)] = PreparedTxn(1, reads, writes, Prepared(1))
             locks.add(txn(1, number), held[txn(1, number)])
-        if held and dice.random() < 0.4:
-            assert held.pop(holder := dice.choice(list(held))) == locks.remove(holder)
+        if held and rng.random() < 0.4:
+            assert held.pop(holder := rng.choice(list(held))) == locks.remove(holder)

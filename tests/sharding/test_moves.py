@@ -65,7 +65,7 @@ def tidy(keyspace, rounds, pause=SECOND):
         keyspace.advance(pause)
 
 
-def transfer(coordinator, dice, source, target):
+def transfer(coordinator, rng, source, target):
     """Move money between two accounts, and try again after conflicts."""
     while True:
         snapshot = yield from coordinator.snapshot()
@@ -74,11 +74,11 @@ def transfer(coordinator, dice, source, target):
         for account in (source, target):
             found = yield from coordinator.read(Range(account), start)
             balances.append(int(found.kvs[0].value))
-        amount = dice.randrange(1, 10)
+        amount = rng.randrange(1, 10)
         writes = (Write(source, b"%d" % (balances[0] - amount), 0), Write(target, b"%d" % (balances[1] + amount), 0))
         reads = [KeyRange(account, account + b"\0") for account in (source, target)]
         try:
-            done = yield from coordinator.commit(start, reads, writes, dice.randbytes(16), start)
+            done = yield from coordinator.commit(start, reads, writes, rng.randbytes(16), start)
             return done.timestamp
         except Conflict:
             continue
@@ -146,17 +146,17 @@ def test_the_source_removes_compacted_history_while_it_keeps_its_copy(keyspace):
 @pytest.mark.parametrize("seed", range(4))
 def test_money_is_neither_made_nor_lost_while_ranges_move(keyspace, monkeypatch, seed):
     monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 5)
-    dice, coordinator = Random(seed), keyspace.coordinator
+    rng, coordinator = Random(seed), keyspace.coordinator
     for account in ACCOUNTS:
         keyspace.run(coordinator.execute(Put(account, b"100")))
     keyspace.run(coordinator.change_ranges(Split(b"g")))
     moves = 0
     works = []
     for _ in range(60):
-        works.append(keyspace.start(transfer(coordinator, dice, *dice.sample(ACCOUNTS, 2))))
-        if not dice.randrange(4):
+        works.append(keyspace.start(transfer(coordinator, rng, *rng.sample(ACCOUNTS, 2))))
+        if not rng.randrange(4):
             snapshot = keyspace.groups[LEDGER].query(ReadClock())
-            owned = dice.choice(snapshot.ranges)
+            owned = rng.choice(snapshot.ranges)
             target = LEFT + RIGHT - owned.owners[-1][1]
             try:
                 keyspace.run(coordinator.change_ranges(BeginMove(owned.start, owned.epoch, target)))
@@ -164,7 +164,7 @@ def test_money_is_neither_made_nor_lost_while_ranges_move(keyspace, monkeypatch,
             except Refused:
                 pass
         works.append(keyspace.start(coordinator.tidy()))
-        keyspace.advance(dice.randrange(5) * MILLISECOND)
+        keyspace.advance(rng.randrange(5) * MILLISECOND)
         assert keyspace.run(total(coordinator)) == 500
     keyspace.finish(*works)
     tidy(keyspace, 3)

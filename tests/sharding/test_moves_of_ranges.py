@@ -186,17 +186,17 @@ def test_invalid_copies_are_refused(target):
 @pytest.mark.parametrize("seed", range(share(10)))
 def test_a_range_that_moves_during_writes_has_the_same_history_at_its_target(source, target, seed):
     """Transactions are resolved in any order, so a copy is complete only up to the oldest one with locks."""
-    dice, clock, position, undecided = Random(seed), 5, b"", {}
+    rng, clock, position, undecided = Random(seed), 5, b"", {}
 
     def work() -> None:
         nonlocal clock
-        who = txn(clock, dice.getrandbits(32))
-        value = dice.choice((None, b"%d" % clock))
-        if type(source.do(prepare(who, "", "".join(dice.sample("bcdef", 2)), value))) is Prepared:
+        who = txn(clock, rng.getrandbits(32))
+        value = rng.choice((None, b"%d" % clock))
+        if type(source.do(prepare(who, "", "".join(rng.sample("bcdef", 2)), value))) is Prepared:
             clock += 1
             undecided[who] = clock
-        if len(undecided) > dice.randrange(3):
-            who = dice.choice(sorted(undecided))
+        if len(undecided) > rng.randrange(3):
+            who = rng.choice(sorted(undecided))
             source.do(Resolve(((who, undecided.pop(who)),)))
 
     for _ in range(4):

@@ -125,32 +125,32 @@ def test_a_pass_by_key_has_the_versions_of_long_histories_in_order(monkeypatch, 
 class MovingRange:
     """Two groups move a range back and forth during writes, compactions and late copies. A third group is the model."""
 
-    def __init__(self, dice):
-        self.dice, self.clock, self.epoch = dice, 1, 1
+    def __init__(self, rng):
+        self.rng, self.clock, self.epoch = rng, 1, 1
         (self.owner, self.other), self.model = groups(), LocalGroup(make_shard)
         self.loads = []
 
     def disturb(self):
-        dice = self.dice
-        for _ in range(dice.randrange(4)):
+        rng = self.rng
+        for _ in range(rng.randrange(4)):
             self.clock += 1
-            keys, value = "".join(dice.sample("cde", 2)), dice.choice((None, b"%d" % self.clock, b""))
+            keys, value = "".join(rng.sample("cde", 2)), rng.choice((None, b"%d" % self.clock, b""))
             write(self.owner, self.clock, keys, value)
             write(self.model, self.clock, keys, value)
         for group in (self.owner, self.other):
-            if dice.random() < 0.3:
-                group.do(CompactHistory(max(self.clock - dice.randrange(12), 0)))
-            if dice.random() < 0.05:  # The cluster may reach command version 14 during a move.
+            if rng.random() < 0.3:
+                group.do(CompactHistory(max(self.clock - rng.randrange(12), 0)))
+            if rng.random() < 0.05:  # The cluster may reach command version 14 during a move.
                 group.do(SweepCopies())
-            if dice.random() < 0.03:
+            if rng.random() < 0.03:
                 group.do(NarrowSweeps())
             for _, row in group.table.scan(b"c", b"d"):
                 assert group.table.get(b"h" + mvcc.change_id_of(row)) or group.machine._holdings.is_removing
-        if self.loads and dice.random() < 0.3:
-            self.other.do(dice.choice(self.loads))
+        if self.loads and rng.random() < 0.3:
+            self.other.do(rng.choice(self.loads))
 
     def copy(self, upto, position, by_key=False):
-        command, page = load(self.owner, upto, position, self.epoch, self.dice.choice((1, 200)), by_key)
+        command, page = load(self.owner, upto, position, self.epoch, self.rng.choice((1, 200)), by_key)
         while (reply := self.other.do(command)) == EARLIER_COPY:
             pass
         assert type(reply) is Loaded
@@ -160,7 +160,7 @@ class MovingRange:
     def begin_again(self):
         """The position after a first pass by key. Empty if it has failed, or if an older node copies the range."""
         upto, position = self.clock, b""
-        for _ in range(self.dice.choice((0, 3, 30))):
+        for _ in range(self.rng.choice((0, 3, 30))):
             page = self.copy(upto, position, by_key=True)
             position = page.position
             self.disturb()
@@ -169,17 +169,17 @@ class MovingRange:
         return b""
 
     def move(self):
-        dice = self.dice
+        rng = self.rng
         self.epoch += 1
-        if dice.random() < 0.8:
+        if rng.random() < 0.8:
             self.owner.do(SweepCopies())
             self.other.do(SweepCopies())
         self.owner.do(BeginCopy(MOVED, self.epoch))
         position = self.begin_again()
-        for _ in range(dice.randrange(15)):
-            position = self.begin_again() if dice.random() < 0.1 else self.copy(self.clock, position).position
+        for _ in range(rng.randrange(15)):
+            position = self.begin_again() if rng.random() < 0.1 else self.copy(self.clock, position).position
             self.disturb()
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             self.epoch += 2
             self.owner.do(Freeze(MOVED, self.epoch, undo=True))
         else:
@@ -204,11 +204,11 @@ class MovingRange:
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(share(90)))
 def test_random_moves_and_compactions_lose_nothing_and_leave_nothing(seed, monkeypatch):
-    dice = Random(seed)
-    monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_ENTRY", dice.choice((0, 1, 40)))
-    monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_COMMAND", dice.choice((1, 3, 200)))
-    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", dice.choice((2, 10, 2000)))
-    world = MovingRange(dice)
+    rng = Random(seed)
+    monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_ENTRY", rng.choice((0, 1, 40)))
+    monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_COMMAND", rng.choice((1, 3, 200)))
+    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", rng.choice((2, 10, 2000)))
+    world = MovingRange(rng)
     for _ in range(8):
         world.move()
         world.check()

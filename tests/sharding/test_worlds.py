@@ -25,8 +25,8 @@ def run(workload: type[Workload], seed: int, faults: Faults | None = None, crowd
     """Run a workload in a world, and check everything. `crowd`: additional clients, with one operation each."""
     world = World(seed, workload.splits, faults=faults, held=(3, 0, 1)[seed % 3])
     try:
-        load = workload(world.dice)
-        clients = Clients(world, load.choose, crowd + world.dice.randint(2, 5), crowd + world.dice.randint(5, 25))
+        load = workload(world.rng)
+        clients = Clients(world, load.choose, crowd + world.rng.randint(2, 5), crowd + world.rng.randint(5, 25))
         world.finish()
         check_order(world, clients.operations)
         load.judge(clients, world.state_at(world.clock()))

@@ -22,8 +22,8 @@ class Workload:
 
     splits: tuple[bytes, ...] = (b"b",)
 
-    def __init__(self, dice: Random) -> None:
-        self.dice = dice
+    def __init__(self, rng: Random) -> None:
+        self.rng = rng
         self.elements = 0
 
     def element(self) -> int:
@@ -57,10 +57,10 @@ class Together(Workload):
 class ListAppend(Workload):
     def choose(self) -> tuple[str, Any, Any]:
         steps = tuple(
-            ("append", self.dice.choice("abc"), self.element())
-            if self.dice.random() < 0.5
-            else ("r", self.dice.choice("abc"), None)
-            for _ in range(self.dice.randint(1, 4))
+            ("append", self.rng.choice("abc"), self.element())
+            if self.rng.random() < 0.5
+            else ("r", self.rng.choice("abc"), None)
+            for _ in range(self.rng.randint(1, 4))
         )
 
         def run(transaction: Transaction) -> Program:
@@ -85,12 +85,12 @@ class Registers(Workload):
     """Reads and blind writes. Some writes are single puts."""
 
     def choose(self) -> tuple[str, Any, Any]:
-        if self.dice.random() < 0.3:
-            key, value = self.dice.choice("abc"), self.element()
+        if self.rng.random() < 0.3:
+            key, value = self.rng.choice("abc"), self.element()
             return "txn", (("w", key, value),), Put(key.encode(), b"%d#put" % value)
         steps = tuple(
-            ("w", key, self.element()) if self.dice.random() < 0.5 else ("r", key, None)
-            for key in self.dice.sample("abc", self.dice.randint(1, 3))
+            ("w", key, self.element()) if self.rng.random() < 0.5 else ("r", key, None)
+            for key in self.rng.sample("abc", self.rng.randint(1, 3))
         )
 
         def run(transaction: Transaction) -> Program:
@@ -115,8 +115,8 @@ class Bank(Workload):
     """Transfers between accounts. An account without a row has 10."""
 
     def choose(self) -> tuple[str, Any, Any]:
-        source, to = self.dice.sample(KEYS, 2)
-        amount = self.dice.randint(1, 5)
+        source, to = self.rng.sample(KEYS, 2)
+        amount = self.rng.randint(1, 5)
 
         def read(transaction: Transaction) -> Program:
             found = yield from transaction.range(b"a", b"d")
@@ -130,7 +130,7 @@ class Bank(Workload):
             transaction.put(source, b"%d" % (here - amount))
             transaction.put(to, b"%d" % (there + amount))
 
-        return ("read", None, read) if self.dice.random() < 0.3 else ("transfer", (source, to, amount), transfer)
+        return ("read", None, read) if self.rng.random() < 0.3 else ("transfer", (source, to, amount), transfer)
 
     def judge(self, clients: Clients, last: dict[bytes, bytes]) -> None:
         assert not domain.bank(operations(clients.history))
@@ -144,7 +144,7 @@ class LongFork(Workload):
     splits = tuple(b"%02d" % number for number in range(1, 27))
 
     def choose(self) -> tuple[str, Any, Any]:
-        if self.dice.random() < 0.4:
+        if self.rng.random() < 0.4:
             key = b"%02d" % self.element()
 
             def write(transaction: Transaction) -> Program:
@@ -152,8 +152,8 @@ class LongFork(Workload):
                 yield from ()
                 return (("w", key.decode(), 1),)
 
-            return "txn", (("w", key.decode(), 1),), self.dice.choice((write, Put(key, b"1#%s" % key)))
-        pair = max(1, self.elements - self.dice.randint(0, 1))
+            return "txn", (("w", key.decode(), 1),), self.rng.choice((write, Put(key, b"1#%s" % key)))
+        pair = max(1, self.elements - self.rng.randint(0, 1))
 
         def read(transaction: Transaction) -> Program:
             done = []
@@ -172,7 +172,7 @@ class WriteSkew(Workload):
     """Doctors on call: one may leave only if another one stays."""
 
     def choose(self) -> tuple[str, Any, Any]:
-        key = self.dice.choice(KEYS)
+        key = self.rng.choice(KEYS)
 
         def leave(transaction: Transaction) -> Program:
             absent = 0
@@ -186,7 +186,7 @@ class WriteSkew(Workload):
             transaction.put(key, b"present")
             yield from ()
 
-        return ("leave", key, leave) if self.dice.random() < 0.6 else ("come", key, come)
+        return ("leave", key, leave) if self.rng.random() < 0.6 else ("come", key, come)
 
     def judge(self, clients: Clients, last: dict[bytes, bytes]) -> None:
         states = (clients.world.state_at(revision) for revision in range(1, clients.world.clock() + 1))
@@ -200,7 +200,7 @@ class Phantoms(Workload):
     splits = (b"room1/3", b"room2/3")
 
     def choose(self) -> tuple[str, Any, Any]:
-        room, guest = b"room%d/" % self.dice.randint(1, 2), b"%d" % self.dice.randint(0, 5)
+        room, guest = b"room%d/" % self.rng.randint(1, 2), b"%d" % self.rng.randint(0, 5)
 
         def book(transaction: Transaction) -> Program:
             if (yield from transaction.range(room, room + b"9")):
@@ -211,7 +211,7 @@ class Phantoms(Workload):
             for booking in (yield from transaction.range(room, room + b"9")):
                 transaction.delete(booking)
 
-        return ("book", guest, book) if self.dice.random() < 0.6 else ("leave", room, leave)
+        return ("book", guest, book) if self.rng.random() < 0.6 else ("leave", room, leave)
 
     def judge(self, clients: Clients, last: dict[bytes, bytes]) -> None:
         for revision in range(1, clients.world.clock() + 1):
@@ -244,9 +244,9 @@ class Scattered(Workload):
     """Small transactions on many keys, so that they form batches. `check_order` judges them."""
 
     def choose(self):
-        read, *written = [b"%c%d" % (self.dice.choice(b"abc"), self.dice.randrange(8)) for _ in range(3)]
-        if self.dice.random() < 0.4:
-            return "put", read, Put(read, b"%d" % self.dice.getrandbits(60))
+        read, *written = [b"%c%d" % (self.rng.choice(b"abc"), self.rng.randrange(8)) for _ in range(3)]
+        if self.rng.random() < 0.4:
+            return "put", read, Put(read, b"%d" % self.rng.getrandbits(60))
 
         def copy(transaction):
             value = yield from transaction.get(read)

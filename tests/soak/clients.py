@@ -108,13 +108,13 @@ class Clients:
             raise
 
     def _send_requests(self, client: Client) -> None:
-        number, dice = self._number(), random.Random()
-        while not self._over.wait(dice.uniform(0, 2 * self._pause)):
+        number, rng = self._number(), random.Random()
+        while not self._over.wait(rng.uniform(0, 2 * self._pause)):
             with self._lock:
                 chapter = self._open_chapters[threading.get_ident()] = self._chapter
-            value = self._number() if dice.random() < 0.5 else None
-            staleness = MAX_STALENESS if value is None and dice.random() < 0.5 else 0.0
-            if not self._call(client, number, dice.choice(_keys(chapter)), value, staleness):
+            value = self._number() if rng.random() < 0.5 else None
+            staleness = MAX_STALENESS if value is None and rng.random() < 0.5 else 0.0
+            if not self._call(client, number, rng.choice(_keys(chapter)), value, staleness):
                 number = (
                     self._number()
                 )  # The request may still be executed, so the client continues under a new number.

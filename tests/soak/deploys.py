@@ -176,11 +176,11 @@ class Load:
         self.replies, self.done, self.ended = {}, Counter(), threading.Event()
 
     def run(self, computer, seed):
-        dice = random.Random(seed)
+        rng = random.Random(seed)
         for number in itertools.count():
             if self.ended.wait(0.03):
                 return
-            method, *arguments = dice.choice([["pay", 100], ["pay", 10], ["pay", 10, 5], ["gift"], ["bonus"]])
+            method, *arguments = rng.choice([["pay", 100], ["pay", 10], ["pay", 10, 5], ["gift"], ["bonus"]])
             name = f"{seed}.{number}"
             self.replies[name] = reply = computer.call(method, name, *arguments)
             self.done[computer] += reply[0] == "done"
@@ -216,7 +216,7 @@ def cluster(kind, directory, make=Computer):
 @pytest.mark.parametrize("edit", EDITS)
 @pytest.mark.parametrize("kind", ["raft", "pbft", "settings"])
 def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(kind, edit, tmp_path):
-    computers, load, dice = list(cluster(kind, tmp_path)), Load(), random.Random(edit)
+    computers, load, rng = list(cluster(kind, tmp_path)), Load(), random.Random(edit)
     with ThreadPoolExecutor(2 * len(computers)) as threads, ExitStack() as stack:
         stack.callback(load.ended.set)
         for each in computers:
@@ -225,12 +225,12 @@ def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(kind, edit
         callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(2 * computers)]
         load.wait(computers)
         for version in (edit, ""):
-            for each in dice.sample(computers, len(computers)):
-                dice.choice([each.stop, each.kill])()
+            for each in rng.sample(computers, len(computers)):
+                rng.choice([each.stop, each.kill])()
                 each.start(version)
                 load.wait(computers)
-                if dice.random() < 0.5:
-                    dice.choice(computers).kill_member()
+                if rng.random() < 0.5:
+                    rng.choice(computers).kill_member()
                     load.wait(computers)
         load.ended.set()
         for each in callers:
@@ -391,7 +391,7 @@ class BookingLoad(Load):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("kind", ["raft", "pbft"])
 def test_a_service_with_collections_changes_its_settings_classes_and_modules(kind, tmp_path):
-    computers, load, dice = list(cluster(kind, tmp_path, BookingComputer)), BookingLoad(), random.Random(kind)
+    computers, load, rng = list(cluster(kind, tmp_path, BookingComputer)), BookingLoad(), random.Random(kind)
     with ThreadPoolExecutor(2 * len(computers)) as threads, ExitStack() as stack:
         stack.callback(load.ended.set)
         for each in computers:
@@ -400,11 +400,11 @@ def test_a_service_with_collections_changes_its_settings_classes_and_modules(kin
         callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(2 * computers)]
         load.wait(computers)
         for version in ("setting", "class", "", "module"):
-            for each in dice.sample(computers, len(computers)):
-                dice.choice([each.stop, each.kill])()
+            for each in rng.sample(computers, len(computers)):
+                rng.choice([each.stop, each.kill])()
                 each.start(version)
                 load.wait(computers)
-            dice.choice(computers).kill_member()
+            rng.choice(computers).kill_member()
             load.wait(computers)
         load.ended.set()
         for each in callers:

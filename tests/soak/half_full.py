@@ -53,14 +53,14 @@ class Writers:
         self.longest = 0.0  # Seconds of the slowest put.
         self.per_round = 8 * MIB // value_bytes
         self._value_bytes = value_bytes
-        self._dice = Random(0)
+        self._rng = Random(0)
 
     async def add_keys(self) -> None:
         await self._put_all(iter(range(self.keys, self.keys + self.per_round)))
         self.keys += self.per_round
 
     async def overwrite(self) -> None:
-        await self._put_all(self._dice.randrange(self.keys) for _ in range(self.per_round))
+        await self._put_all(self._rng.randrange(self.keys) for _ in range(self.per_round))
 
     async def _put_all(self, numbers: Iterator[int]) -> None:
         async def write() -> None:

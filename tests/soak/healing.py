@@ -68,7 +68,7 @@ def test_processes_get_their_share_and_restart_together(tmp_path, capsys):
 def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, capsys):
     with Cluster(tmp_path, 3, flags=["--repair-after=4s"]) as cluster:
         cluster.start()
-        operator, full, dice = Operator(cluster, capsys), cluster.nodes[2], Random(1)
+        operator, full, rng = Operator(cluster, capsys), cluster.nodes[2], Random(1)
         full.kill()
         cluster.launch(full, ["--quota-backend-bytes=1000000"])
         dying = cluster.add_data_node()
@@ -80,8 +80,8 @@ def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, cap
         with Client(full.endpoint, keyspace="orders", timeout=30) as orders, Client(full.endpoint) as client:
 
             def write(size=10):
-                orders.put(dice.randbytes(4), dice.randbytes(size))
-                client.bucket("files").register(dice.randbytes(4)).assign(dice.randbytes(size))
+                orders.put(rng.randbytes(4), rng.randbytes(size))
+                client.bucket("files").register(rng.randbytes(4)).assign(rng.randbytes(size))
 
             for _ in range(40):
                 write(100_000)

@@ -206,15 +206,15 @@ class Churn:
         return objects, listed["metadata"]["resourceVersion"]
 
     def _write(self, writer: int) -> None:
-        dice, known, uncertain, numbers = Random(writer), {}, set(), count()
+        rng, known, uncertain, numbers = Random(writer), {}, set(), count()
         with self._server.session() as session:
             while not self._stop_writing.wait(self._pause):
-                name = f"w{writer}-{dice.randrange(NAMES_PER_WRITER)}"
+                name = f"w{writer}-{rng.randrange(NAMES_PER_WRITER)}"
                 url, data = f"{self._url}/{name}", {"number": str(next(numbers)), "padding": "x" * 1000}
                 old = known.get(name)
                 if old is None:
                     method, url, body = "POST", self._url, dict(self._server.kind, metadata={"name": name}, data=data)
-                elif dice.random() < 0.2:
+                elif rng.random() < 0.2:
                     method, body = "DELETE", {"preconditions": {"resourceVersion": old["metadata"]["resourceVersion"]}}
                 else:
                     method, body = "PUT", old | {"data": data}

@@ -14,13 +14,13 @@ ONLY_FOR_PBFT = ("verifying", "membership")
 NOT_FOR_PBFT = ("sharded", "sharded-leases", "contention", "buckets", "mix", "operator", "permissions", "overload")
 
 
-def draw_options(dice):
+def draw_options(rng):
     """Options of `ostraka simulate`. Half of the workloads are those that only some engines have: they do the most."""
-    engine = dice.choice(("raft", "raft", "multipaxos", "multipaxos", "pbft"))
-    workloads = dice.choice((FOR_ALL_ENGINES, ONLY_FOR_PBFT if engine == "pbft" else NOT_FOR_PBFT))
-    options = ["--engine", engine, "--workload", dice.choice(workloads), "--seed", str(dice.randrange(10**8, 10**9))]
-    if engine != "pbft" and dice.getrandbits(1):
-        options += ["--data-nodes", str(dice.randint(1, 3))]
+    engine = rng.choice(("raft", "raft", "multipaxos", "multipaxos", "pbft"))
+    workloads = rng.choice((FOR_ALL_ENGINES, ONLY_FOR_PBFT if engine == "pbft" else NOT_FOR_PBFT))
+    options = ["--engine", engine, "--workload", rng.choice(workloads), "--seed", str(rng.randrange(10**8, 10**9))]
+    if engine != "pbft" and rng.getrandbits(1):
+        options += ["--data-nodes", str(rng.randint(1, 3))]
     return options
 
 

@@ -218,21 +218,21 @@ class Trial:
         self.repair()
 
     def _send(self, method: Method, is_json: bool, seed: str) -> None:
-        dice = Random(seed)
-        node, metadata = dice.choice(self.cluster.nodes), self._metadata(method, dice)
-        number = dice.randint(1, 3) if method.client_streaming else 1
-        messages = [self._requests.make(method.request, dice) for _ in range(number)]
+        rng = Random(seed)
+        node, metadata = rng.choice(self.cluster.nodes), self._metadata(method, rng)
+        number = rng.randint(1, 3) if method.client_streaming else 1
+        messages = [self._requests.make(method.request, rng) for _ in range(number)]
         if method.path.endswith(("/MemberRemove", "/MemberUpdate")) and messages[0].ID in self._members:
             messages[0].ID = 1  # These requests are valid, and would take the cluster apart.
         may_wait = method.server_streaming or method.path.endswith(MAY_WAIT)
         limit = 200 * MILLISECOND if may_wait else 2 * SECOND
         try:
             if is_json:
-                body = b"\n".join(as_json(each, dice) for each in messages)
-                path = JSON_PATHS[method.path] + dice.choice(("", "", "", "?utf8=1"))
+                body = b"\n".join(as_json(each, rng) for each in messages)
+                path = JSON_PATHS[method.path] + rng.choice(("", "", "", "?utf8=1"))
                 succeeded = call_json(node, path, body, metadata, limit) == 200
             else:
-                replies = call_grpc(node, method.path, [as_protobuf(each, dice) for each in messages], metadata, limit)
+                replies = call_grpc(node, method.path, [as_protobuf(each, rng) for each in messages], metadata, limit)
                 succeeded = bool(replies.messages)
                 for reply in replies.messages[:3]:
                     self._requests.learn(method.response.FromString(reply))
@@ -246,15 +246,15 @@ class Trial:
         if succeeded and method.path.endswith(("/AuthDisable", "/AuthEnable", "/Alarm")):
             self._allow_requests()
 
-    def _metadata(self, method: Method, dice: Random) -> dict[str, str]:
-        metadata = {"token": self._tokens[dice.choice(("root", "root", "root", "ann"))]}
-        if dice.random() < (0.9 if "Transactions" in method.path else 0.35):
+    def _metadata(self, method: Method, rng: Random) -> dict[str, str]:
+        metadata = {"token": self._tokens[rng.choice(("root", "root", "root", "ann"))]}
+        if rng.random() < (0.9 if "Transactions" in method.path else 0.35):
             metadata[KEYSPACE_METADATA] = KEYSPACE
-        elif dice.random() < 0.2:
-            numbers = self._session, next(self._numbers) - dice.randrange(3), 0
+        elif rng.random() < 0.2:
+            numbers = self._session, next(self._numbers) - rng.randrange(3), 0
             metadata |= zip(("ostraka-client", "ostraka-request", "ostraka-acked"), map(str, numbers), strict=True)
-        while dice.random() < 0.15:
-            metadata[dice.choice(METADATA)] = dice.choice(ODD_METADATA)
+        while rng.random() < 0.15:
+            metadata[rng.choice(METADATA)] = rng.choice(ODD_METADATA)
         return metadata
 
     def check_members(self) -> None:

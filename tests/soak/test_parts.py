@@ -53,5 +53,5 @@ def test_a_part_or_a_target_names_each_file_whose_tests_pytest_does_not_collect(
 
 
 def test_new_seeds_are_drawn_for_every_workload():
-    dice = random.Random(0)
-    assert {word for _ in range(1000) for word in draw_options(dice)} >= {*WORKLOADS, "pbft", "--data-nodes"}
+    rng = random.Random(0)
+    assert {word for _ in range(1000) for word in draw_options(rng)} >= {*WORKLOADS, "pbft", "--data-nodes"}

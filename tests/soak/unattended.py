@@ -61,7 +61,7 @@ class Application:
             for name in ("", "shop")
         ]
         self.accounts = self.shop.collection("accounts", Account, key="id", indexes=[unique("card")])
-        self.dice, self.rounds, self.errors, self.is_running = Random(0), 0, Counter(), True
+        self.rng, self.rounds, self.errors, self.is_running = Random(0), 0, Counter(), True
 
     def run(self):
         while self.is_running:
@@ -69,7 +69,7 @@ class Application:
             try:
                 self.shop.transactional(self.transfer)()
                 for client in (self.default, self.shop):
-                    client.put(f"large/{self.rounds % 30}", self.dice.randbytes(20_000))
+                    client.put(f"large/{self.rounds % 30}", self.rng.randbytes(20_000))
                     client.transactional(self.count)(self.rounds + 1)
                 self.rounds += 1
             except OstrakaError as error:
@@ -81,9 +81,9 @@ class Application:
         t.put("round", str(number))
 
     def transfer(self, t):
-        for number, amount in zip(self.dice.sample(range(ACCOUNTS), 2), (-7, 7), strict=True):
+        for number, amount in zip(self.rng.sample(range(ACCOUNTS), 2), (-7, 7), strict=True):
             balance = self.accounts.within(t).get(number).balance
-            self.accounts.within(t).put(Account(number, self.dice.randbytes(8).hex(), balance + amount))
+            self.accounts.within(t).put(Account(number, self.rng.randbytes(8).hex(), balance + amount))
 
     def check(self):
         """Check the invariants. Returns the accounts and the round."""

@@ -44,12 +44,12 @@ class Workloads:
         self.cluster, self.stopping = cluster, threading.Event()
         self.history, self.counts, self.numbers, self.appends = [], Counter(), itertools.count(1), 0
 
-    def call(self, dice):
+    def call(self, rng):
         while not self.stopping.is_set():
-            with Client(dice.choice(self.cluster.all_nodes).endpoint, keyspace=KEYSPACE, timeout=2) as client:
-                for work in dice.choices((self.transfer, self.audit, self.append, self.append), k=10):
+            with Client(rng.choice(self.cluster.all_nodes).endpoint, keyspace=KEYSPACE, timeout=2) as client:
+                for work in rng.choices((self.transfer, self.audit, self.append, self.append), k=10):
                     try:
-                        work(client, dice)
+                        work(client, rng)
                     except (NotExecuted, OutcomeUnknown) as error:
                         self.counts[type(error).__name__] += 1
                         break
@@ -57,21 +57,21 @@ class Workloads:
                         self.stopping.wait(PAUSE)
                     self.counts[work.__name__] += 1
 
-    def transfer(self, client, dice):
-        amount = dice.randint(1, 1000)
+    def transfer(self, client, rng):
+        amount = rng.randint(1, 1000)
         with client.transaction() as t:
-            for account, change in zip(dice.sample(ACCOUNTS, 2), (amount, -amount), strict=True):
+            for account, change in zip(rng.sample(ACCOUNTS, 2), (amount, -amount), strict=True):
                 t.put(account, str(int(t.get(account).value) + change))
 
-    def audit(self, client, dice):
+    def audit(self, client, rng):
         with client.transaction() as t:
             balances = [int(t.get(account).value) for account in ACCOUNTS]
         assert sum(balances) == 0, f"money was made or lost: {balances}"
 
-    def append(self, client, dice):
-        names = [self.appends // APPENDS_PER_LIST + dice.randrange(GROUPS) for _ in range(dice.randint(1, 3))]
+    def append(self, client, rng):
+        names = [self.appends // APPENDS_PER_LIST + rng.randrange(GROUPS) for _ in range(rng.randint(1, 3))]
         self.appends += 1
-        self.run(client, [dice.choice((("append", name, next(self.numbers)), ("r", name, None))) for name in names])
+        self.run(client, [rng.choice((("append", name, next(self.numbers)), ("r", name, None))) for name in names])
 
     def run(self, client, steps):
         process, done = next(self.numbers), []
@@ -115,17 +115,17 @@ def await_placement(client, zones):
     raise AssertionError(f"the replicas are not in the zones {zones}: {now}")
 
 
-def inject_faults(cluster, dice, seconds):
+def inject_faults(cluster, rng, seconds):
     end = time.monotonic() + seconds
     for kills in itertools.cycle((True, False)):
-        zone = dice.choice(ZONES)
+        zone = rng.choice(ZONES)
         whole_zone = [each for each in cluster.all_nodes if each.zone == zone]
-        victims = dice.choice((whole_zone, dice.sample(cluster.all_nodes, dice.randint(1, 2))))
+        victims = rng.choice((whole_zone, rng.sample(cluster.all_nodes, rng.randint(1, 2))))
         print("kill -9" if kills else "cut off", *[each.name for each in victims], flush=True)
         cluster.partition(() if kills else victims)
         for each in victims if kills else ():
             each.kill()
-        time.sleep(dice.uniform(1, 6))
+        time.sleep(rng.uniform(1, 6))
         cluster.mend()
         for each in victims if kills else ():
             cluster.launch(each)
@@ -162,7 +162,7 @@ def replace_zone(cluster, client, load):
     cluster.check([each for each in cluster.all_nodes if each not in lost])
 
 
-def soak(cluster, dice, seconds):
+def soak(cluster, rng, seconds):
     cluster.start()
     for _ in range(6):
         cluster.add_data_node()
@@ -174,10 +174,10 @@ def soak(cluster, dice, seconds):
         for account in ACCOUNTS:
             client.put(account, "0")
         with ThreadPoolExecutor(CALLERS) as threads:
-            callers = [threads.submit(load.call, random.Random(dice.random())) for _ in range(CALLERS)]
+            callers = [threads.submit(load.call, random.Random(rng.random())) for _ in range(CALLERS)]
             try:
                 await_placement(client, ZONES)
-                inject_faults(cluster, dice, seconds)
+                inject_faults(cluster, rng, seconds)
                 await_placement(client, ZONES)  # After a slow restart, a zone may have two replicas of a group.
                 replace_zone(cluster, client, load)
             finally:

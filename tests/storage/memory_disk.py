@@ -152,7 +152,7 @@ class MemoryDisk:
 
         self.waiting.append(finish)
 
-    def after(self, crash: Crash, dice: Random) -> MemoryDisk:
+    def after(self, crash: Crash, rng: Random) -> MemoryDisk:
         """The disk as the next process may find it after this kind of crash."""
         found = MemoryDisk(self.omitted)
         if crash == "kill":
@@ -160,11 +160,11 @@ class MemoryDisk:
             return found
         files = dict(self.durable_files)
         for change in self.metadata:
-            if dice.getrandbits(1):
+            if rng.getrandbits(1):
                 change(files)
         for name in sorted(files):
             inode = files[name]
-            found.files[name] = Inode(_torn(inode.durable, inode.cache, dice))
+            found.files[name] = Inode(_torn(inode.durable, inode.cache, rng))
         found.durable_files = dict(found.files)
         return found
 
@@ -188,17 +188,17 @@ class MemoryDisk:
                     self.metadata.remove(change)
 
 
-def _torn(old: bytes, new: bytes, dice: Random) -> bytes:
+def _torn(old: bytes, new: bytes, rng: Random) -> bytes:
     """The content after a crash: of the unsynced data nothing, all, the beginning, or some sectors."""
-    how = dice.getrandbits(2)
+    how = rng.getrandbits(2)
     if how == 0 or old == new:
         return old
     if how == 1:
         return new
     if how == 2:
-        return new[: len(old) + dice.randrange(abs(len(new) - len(old)) + 1)]
-    size = (1, 7, 64, 512)[dice.getrandbits(2)]
+        return new[: len(old) + rng.randrange(abs(len(new) - len(old)) + 1)]
+    size = (1, 7, 64, 512)[rng.getrandbits(2)]
     end = max(len(old), len(new))
     before, after = old.ljust(end, b"\0"), new.ljust(end, b"\0")
-    sectors = [(after if dice.getrandbits(1) else before)[at : at + size] for at in range(0, end, size)]
+    sectors = [(after if rng.getrandbits(1) else before)[at : at + size] for at in range(0, end, size)]
     return b"".join(sectors)

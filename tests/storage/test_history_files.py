@@ -29,7 +29,7 @@ class History:
 
     def __init__(self, path):
         self.path = path
-        self.dice = Random(1)
+        self.rng = Random(1)
         self.newest = {}  # The key of each object's last row.
         self.obsolete = []
         self.revision = 0
@@ -57,7 +57,7 @@ class History:
 
     def round(self, updates):
         compacted, self.obsolete = self.obsolete, []
-        self.update(self.dice.choices(range(OBJECTS), k=updates), compacted)
+        self.update(self.rng.choices(range(OBJECTS), k=updates), compacted)
 
     def write(self, batch):
         self.store.write(batch)

@@ -17,13 +17,13 @@ from .memory_disk import Crash, Crashed, MemoryDisk
 CRASHES: tuple[Crash, ...] = get_args(Crash)
 
 
-def script(host: LogUser, disk: MemoryDisk, dice: Random, turns: int = 14) -> None:
+def script(host: LogUser, disk: MemoryDisk, rng: Random, turns: int = 14) -> None:
     """Some turns of work: records of two groups, batched syncs, and new and removed segments."""
     for turn in range(turns):
-        for _ in range(dice.getrandbits(2)):
-            host.put(1 + dice.getrandbits(1), size=dice.getrandbits(7))
-        if dice.getrandbits(1):
-            host.vote(1 + dice.getrandbits(1))
+        for _ in range(rng.getrandbits(2)):
+            host.put(1 + rng.getrandbits(1), size=rng.getrandbits(7))
+        if rng.getrandbits(1):
+            host.vote(1 + rng.getrandbits(1))
         if turn % 5 == 2:
             host.replace(2)
         host.wal.sync(host.synced)
@@ -50,21 +50,21 @@ def steps_of(seed: int) -> int:
     return len(live(seed, 0)[1].steps)
 
 
-def survive(host: LogUser, disk: MemoryDisk, crash: Crash, dice: Random, then: int) -> None:
+def survive(host: LogUser, disk: MemoryDisk, crash: Crash, rng: Random, then: int) -> None:
     """Restart after the crash, crash again at step `then` by a power cut, restart, and continue."""
-    disk = disk.after(crash, dice)
+    disk = disk.after(crash, rng)
     disk.crash_at = then
     try:
         host.start(disk)
-        script(host, disk, dice, turns=3)
+        script(host, disk, rng, turns=3)
     except Crashed:
         pass
-    disk = disk.after("power cut", dice)
+    disk = disk.after("power cut", rng)
     host.start(disk)
     host.put(1)
     host.wal.sync(host.synced)
     disk.run()
-    host.start(disk.after("power cut", dice))
+    host.start(disk.after("power cut", rng))
 
 
 @pytest.mark.slow
@@ -79,16 +79,16 @@ def test_acknowledged_records_survive_a_crash_at_any_step(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(share(150)))
 def test_acknowledged_records_survive_many_crashes(seed: int) -> None:
-    dice = Random(f"lives {seed}")
+    rng = Random(f"lives {seed}")
     host, disk = LogUser(), MemoryDisk()
     for _ in range(12):
-        disk.crash_at = dice.randrange(1, 40)
+        disk.crash_at = rng.randrange(1, 40)
         try:
             host.start(disk)
-            script(host, disk, dice, turns=6)
+            script(host, disk, rng, turns=6)
         except Crashed:
             pass
-        disk = disk.after(CRASHES[dice.getrandbits(1)], dice)
+        disk = disk.after(CRASHES[rng.getrandbits(1)], rng)
     host.start(disk)
 
 
@@ -117,10 +117,10 @@ def test_the_crash_tests_reach_every_sync_point_and_torn_tails() -> None:
     seen: set[str] = set()
     torn = 0
     for seed in range(100):
-        dice = Random(f"tails {seed}")
-        host, disk = live(seed, dice.randrange(20, 60))
+        rng = Random(f"tails {seed}")
+        host, disk = live(seed, rng.randrange(20, 60))
         seen.update(disk.synced)
-        disk = disk.after("power cut", dice)
+        disk = disk.after("power cut", rng)
         host.start(disk)
         seen.update(disk.synced)
         torn += host.wal.torn > 0

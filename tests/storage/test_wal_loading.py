@@ -160,28 +160,28 @@ def test_random_appends_truncations_releases_and_restarts_are_consistent(
     monkeypatch.setattr(segment_index, "SPAN_BYTES", stride)
     read = 0
     for seed in range(60):
-        dice = Random(seed)
-        logs = Logs(dice.choice((400, 3000, 1 << 20)))
+        rng = Random(seed)
+        logs = Logs(rng.choice((400, 3000, 1 << 20)))
         for step in range(80):
-            group = 1 + dice.getrandbits(1)
+            group = 1 + rng.getrandbits(1)
             length, durable, released = len(logs.entries[group]), logs.durable[group], logs.released[group]
-            what = dice.randrange(12)
+            what = rng.randrange(12)
             if what < 6:
-                logs.append(group, b"%d.%d.%d " % (seed, step, length + 1) + bytes(dice.randrange(150)))
+                logs.append(group, b"%d.%d.%d " % (seed, step, length + 1) + bytes(rng.randrange(150)))
             elif what < 8:
                 logs.sync()
             elif what == 8 and length > released:
-                first = dice.randint(released + 1, length)
+                first = rng.randint(released + 1, length)
                 logs.cut(group, first)
                 logs.append(group, b"%d.%d.%d again" % (seed, step, first))
             elif what == 9 and durable > released:
-                logs.released[group] = dice.randint(released, durable)
+                logs.released[group] = rng.randint(released, durable)
                 logs.wal.release(group, logs.released[group])
             elif what == 10:
                 logs.sync()
                 logs.wal.close()
                 logs.open()
             elif durable >= released:
-                first = dice.randint(released, durable)
-                read += logs.check(group, first, dice.randint(first, durable), dice.choice((1, 300, 1 << 20)))
+                first = rng.randint(released, durable)
+                read += logs.check(group, first, rng.randint(first, durable), rng.choice((1, 300, 1 << 20)))
     assert read > 500

@@ -42,8 +42,8 @@ def load(disk, wal, first, with_replaced):
 @pytest.mark.parametrize("seed", range(5))
 def test_records_in_any_order_are_read_after_a_start(seed, monkeypatch):
     monkeypatch.setattr(segment_index, "SPAN_BYTES", 150)
-    dice = Random(seed)
-    disk, payloads = written(sorted([*range(1, 41)] * 2, key=lambda mark: mark + dice.randrange(1 + 4 * seed)))
+    rng = Random(seed)
+    disk, payloads = written(sorted([*range(1, 41)] * 2, key=lambda mark: mark + rng.randrange(1 + 4 * seed)))
     wal, replayed = opened(disk)
     assert len(replayed) < 10
     for first in payloads:

@@ -35,7 +35,7 @@ State = tuple[SnapshotMeta, tuple[str, ...]]
 """The state of a state machine: its position in the log, and the names of the executed requests, in order."""
 
 
-class FixedDice:
+class FixedRng:
     """Dice that always draw nearly the same value: `luck` is the share of the range, from 0 to 0.9.
 
     A counter in the low bits makes two long draws differ, because the ids of a node's lives must differ.
@@ -84,7 +84,7 @@ class Node:
     """A replica with its clock, its disk and its state machine."""
 
     id: NodeId
-    dice: FixedDice
+    rng: FixedRng
     durable: State  # The state machine's state as a crash leaves it.
     state: State
     replica: Engine = None  # type: ignore[assignment]  # None until the node is started.
@@ -139,9 +139,9 @@ class Stage:
         first = Members(tuple(range(1, nodes + 1)))
         start = (genesis(with_keys(first) if engine.signs else first), ())
         stranger = start if engine.signs else (genesis(Members(())), ())
-        self.nodes = {n: Node(n, FixedDice(n / 10), start, start) for n in range(1, nodes + 1)}
+        self.nodes = {n: Node(n, FixedRng(n / 10), start, start) for n in range(1, nodes + 1)}
         for n in range(nodes + 1, nodes + spare + 1):  # Spare nodes are not members yet.
-            self.nodes[n] = Node(n, FixedDice(n / 10), stranger, stranger)
+            self.nodes[n] = Node(n, FixedRng(n / 10), stranger, stranger)
         for n, node in self.nodes.items():
             node.disk = list((logs or {}).get(n, ()))
             self.start(n)
@@ -154,7 +154,7 @@ class Stage:
         node.replica = self.engine.restore(
             n,
             self.settings,
-            node.dice,
+            node.rng,
             partial(sign_as, n),
             tuple(node.disk),
             node.durable[0],

@@ -92,7 +92,7 @@ VERSIONS: Final = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION,
 
 BUILD: Final = "ostraka-build"
 """The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""
-SICK: Final = "ostraka-sick"
+DEGRADED: Final = "ostraka-sick"
 """The metadata at the end of a list of members from a node that is sick, or was so lately."""
 HELD_VERSION: Final = "ostraka-held-version"
 """The metadata at the end of a status reply with the command version that `--hold-command-version` keeps."""

@@ -27,7 +27,7 @@ from ostraka.checkers.models import Impossible, Model, Register
 from ostraka.checkers.search.counterexamples import minimize
 from ostraka.checkers.search.general_search import GeneralSearch, is_known
 from ostraka.checkers.search.model_search import ModelSearch, model_search
-from ostraka.checkers.search.written_once import HOLDS, judge_written_once
+from ostraka.checkers.search.written_once import HOLDS, check_written_once
 
 FIRST_BUDGET: Final = 50_000  # Search steps for each object in the first round. Each further round doubles them.
 MAX_STEPS: Final = 50_000_000  # Maximum number of search steps for all objects together.
@@ -95,7 +95,7 @@ def _check(
         for key, part in list(parts.items()):
             where = "" if key is None else f"{show(key)}: "
             if key not in waiting:
-                reason = judge_written_once(part, model)
+                reason = check_written_once(part, model)
                 if reason == HOLDS:
                     del parts[key]
                     continue

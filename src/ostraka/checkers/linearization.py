@@ -18,7 +18,7 @@ from ostraka.checkers.models import Independent, Model
 from ostraka.checkers.search.counterexamples import OutOfTime
 from ostraka.checkers.search.general_search import GeneralSearch
 from ostraka.checkers.search.model_search import model_search
-from ostraka.checkers.search.written_once import HOLDS, judge_written_once
+from ostraka.checkers.search.written_once import HOLDS, check_written_once
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -86,7 +86,7 @@ def _first_unexplained(part: Sequence[Operation], model: Model, go_on: Callable[
 
 def _refute(part: Sequence[Operation], model: Model, go_on: Callable[[], bool]) -> object | None:
     """None if this part has an order. Otherwise, the search that found none, or a reason for the violation."""
-    reason = judge_written_once(part, model)
+    reason = check_written_once(part, model)
     if reason is not None:
         return None if reason == HOLDS else reason
     search = model_search(part, model) or GeneralSearch(part, model)

@@ -85,7 +85,7 @@ def check_list_append(
     add_real_time_order(graph, lists.history, lists.committed.__contains__)
     budget = SearchBudget(max_edges, go_on)
     if level is not None:
-        return _judge_level(level, lists, graph, budget, go_on, found)
+        return _check_level(level, lists, graph, budget, go_on, found)
     anomalies = [*lists.anomalies, *([] if known is None else [known])]
     try:
         for anomaly in _find_cycles(graph, lists.history, budget):
@@ -93,7 +93,7 @@ def check_list_append(
     except OutOfTime:
         return make_verdict(_FORBIDDEN, _FORBIDDEN, anomalies, _FORBIDDEN)
     verdict = make_verdict(_FORBIDDEN, _FORBIDDEN, anomalies, _FORBIDDEN if budget.edges_left <= 0 else ())
-    return _judge_unread_appends(lists, graph, verdict, go_on, found)
+    return _check_unread_appends(lists, graph, verdict, go_on, found)
 
 
 class _Lists:
@@ -343,7 +343,7 @@ _ORDERS: Final[tuple[tuple[str, Kind], ...]] = (
 )
 
 
-def _judge_level(
+def _check_level(
     level: Level,
     lists: _Lists,
     graph: Graph,
@@ -376,7 +376,7 @@ def _judge_level(
             anomalies = [_explain(_phenomenon_of(cycle), cycle, graph, lists.history)]
     unknown = [level, *others] if budget.edges_left <= 0 else others
     verdict = make_verdict(_FORBIDDEN, _FORBIDDEN, anomalies, unknown)
-    return verdict if level in verdict.broken else _judge_unread_appends(lists, graph, verdict, go_on, found, level)
+    return verdict if level in verdict.broken else _check_unread_appends(lists, graph, verdict, go_on, found, level)
 
 
 def _find_any_cycle(
@@ -498,7 +498,7 @@ _SEARCHED_LEVELS: Final = (
 )
 
 
-def _judge_unread_appends(
+def _check_unread_appends(
     lists: _Lists,
     graph: Graph,
     verdict: Verdict,

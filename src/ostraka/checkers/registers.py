@@ -88,7 +88,7 @@ def check_registers(
     registers = Registers(history, go_on, found, known)
     anomalies = list(registers.anomalies)
     if level is not None:
-        return _judge_level(level, registers, max_rounds, go_on)
+        return _check_level(level, registers, max_rounds, go_on)
     unknown = []
     for level, axiom in _AXIOMS.items():
         if not anomalies:
@@ -113,7 +113,7 @@ def check_registers(
     return make_verdict(_FORBIDDEN, _FORBIDDEN, anomalies, unknown)
 
 
-def _judge_level(level: Level, registers: Registers, max_rounds: int, go_on: Callable[[], bool]) -> Verdict:
+def _check_level(level: Level, registers: Registers, max_rounds: int, go_on: Callable[[], bool]) -> Verdict:
     """Judge a single level."""
     others = [each for each in _FORBIDDEN if each is not level and each not in implied(level)]
     anomalies: list[Anomaly] | None = registers.anomalies[:1]

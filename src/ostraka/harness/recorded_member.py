@@ -29,7 +29,7 @@ from ostraka.server.rpc.member import Member
 from ostraka.simulation.tools import trace
 
 if TYPE_CHECKING:
-    from ostraka.simulation.judges.log_recorder import LogRecorder
+    from ostraka.simulation.oracles.log_recorder import LogRecorder
 
 RECORDED: Final = (sys.executable, "-P", "-m", "ostraka.harness.recorded_member", "serve")
 """The command that starts such a server, without its flags. Its disk can be slowed down: see `slow_disk`."""
@@ -87,7 +87,7 @@ class LogWriter:
         self._clock.call_at(self._clock.now() + interval, self._look)
 
     def _begin(self) -> None:
-        from ostraka.simulation.judges.log_recorder import LogRecorder  # Loaded only if there is a recording.
+        from ostraka.simulation.oracles.log_recorder import LogRecorder  # Loaded only if there is a recording.
 
         self._output = os.open(self._file, os.O_WRONLY | os.O_APPEND)
         self._trace = trace.Trace(self, self._consensus, self._write)

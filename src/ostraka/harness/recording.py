@@ -32,9 +32,9 @@ from ostraka.harness.recorded_member import Executed, events_file
 from ostraka.model.consistency import CONSISTENCY
 from ostraka.model.ids import Index, Instant, NodeId
 from ostraka.model.requests import Batch, Entry, Request, pack, unpack
-from ostraka.simulation.judges.log_recorder import short_text
-from ostraka.simulation.judges.recorded_run import RecordedRunJudge
-from ostraka.simulation.judges.rules import failed_line, rule_of, violated_rule
+from ostraka.simulation.oracles.log_recorder import short_text
+from ostraka.simulation.oracles.recorded_run import RecordedRunOracle
+from ostraka.simulation.oracles.rules import failed_line, rule_of, violated_rule
 from ostraka.simulation.tools import trace
 from ostraka.simulation.tools.trace_formats import FORMATS
 from ostraka.translation import operations
@@ -56,9 +56,9 @@ COMMANDS: Final[dict[str, Callable[[Any], commands.Command]]] = {
 """The requests for which the recording shows when they took effect."""
 
 CHECKS: Final = {
-    RecordedRunJudge.executed: "equal execution on all nodes",
-    RecordedRunJudge.leads: "one leader in each term",
-    RecordedRunJudge.read: "answers to reads",
+    RecordedRunOracle.executed: "equal execution on all nodes",
+    RecordedRunOracle.leads: "one leader in each term",
+    RecordedRunOracle.read: "answers to reads",
 }
 
 _decoder: Final = msgspec.json.Decoder(trace.AnyEvent | Executed)
@@ -100,7 +100,7 @@ class Recorder:
         self._sink: Final = sink
         self._start: Final = time.monotonic_ns()
         self._trace: Final = trace.Trace(self, find_engine(cluster.consensus), sink)
-        self._judge: Final = RecordedRunJudge()
+        self._oracle: Final = RecordedRunOracle()
         self._is_violated = False
         # The actions that add the events, each with its time. They run in the order of these times.
         self._waiting: list[tuple[Instant, Callable[[], object]]] = []
@@ -233,7 +233,7 @@ class Recorder:
         if not is_old:
             self._trace.has_read(attempt.id, index - 1)
         elif not attempt.level and not getattr(attempt.request, "serializable", False):
-            self._judge.read(f"{attempt.client}: {attempt}", attempt.at, outdated)
+            self._oracle.read(f"{attempt.client}: {attempt}", attempt.at, outdated)
 
     # Members.
 
@@ -260,14 +260,14 @@ class Recorder:
         if not isinstance(event, Executed):
             self._sink(event)
             if isinstance(event, trace.RoleEntered) and event.role == "leader" and self._cluster.consensus == "raft":
-                self._judge.leads(event.node, event.epoch)
+                self._oracle.leads(event.node, event.epoch)
             return
         if event.entry.index > self._trace.decided_last:
             self._trace.decided(_only_commands(event.entry))
             if event.revision:
                 self._revisions.append(event.revision)
                 self._changes.append((event.entry.index, self.now))
-        self._judge.executed(event.node, event.entry, event.results)
+        self._oracle.executed(event.node, event.entry, event.results)
 
     def _see_messages(self, sender: str, to: str, frames: list[bytes]) -> Callable[[], None]:
         """Record the frames that a proxy has received. The result records their delivery."""

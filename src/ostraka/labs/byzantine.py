@@ -72,28 +72,28 @@ def _agree(cluster: SimulatedCluster) -> Iterator[Step]:
 
 def _equivocate(cluster: SimulatedCluster) -> Iterator[Step]:
     """The primary proposes coin=ada to one backup, and coin=bob to the others."""
-    traitor = cluster.leader()
-    one, *others = cluster.others(traitor)
-    _tell_two_stories(cluster, traitor, others)
-    cluster.put(traitor, "coin", "ada")
+    byzantine = cluster.leader()
+    one, *others = cluster.others(byzantine)
+    _tell_two_stories(cluster, byzantine, others)
+    cluster.put(byzantine, "coin", "ada")
     cluster.until(
         lambda: all(any("coin" in each.content for each in cluster.shown(node).log) for node in (one, *others))
     )
     yield cluster.explain(
-        f"Now n{traitor} lies: it wants to spend one coin twice. It tells n{one} that the coin belongs to Ada, and "
+        f"Now n{byzantine} lies: it wants to spend one coin twice. It tells n{one} that the coin belongs to Ada, and "
         f"{names(others)} that the coin belongs to Bob. Both proposals have a valid signature and the same index.",
         look_at="the logs: the last entries differ.",
         function=agreement.on_pre_prepare,
         paper="PBFT §4.2",
-        node=traitor,
+        node=byzantine,
         messages=["PrePrepare"],
     )
 
 
 def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
     """The others agree on one of the two entries, under another primary."""
-    traitor = cluster.leader()
-    honest = cluster.others(traitor)
+    byzantine = cluster.leader()
+    honest = cluster.others(byzantine)
     cluster.run_for(10 * MILLISECOND)
     yield cluster.explain(
         "The backups tell each other what they have accepted. To be committed, an entry must be prepared on three "
@@ -101,7 +101,7 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
         look_at="the logs: coin=bob is prepared on only two members, and coin=ada on none.",
         function=agreement.check_votes,
         paper="PBFT §4.2",
-        node=traitor,
+        node=byzantine,
         messages=["Prepare"],
     )
     call = cluster.put(honest[0], "y", "b", client="another client")
@@ -109,7 +109,7 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
     first = max(honest, key=lambda node: cluster.replica(node).view)
     yield cluster.explain(
         "The write y=b of another client is the next entry. It must wait, because entries are executed in order. So "
-        f"the backups suspect n{traitor}. n{first} is the first to request the next view, and reports its prepared "
+        f"the backups suspect n{byzantine}. n{first} is the first to request the next view, and reports its prepared "
         "entries. The others will do the same.",
         look_at="the views of the members.",
         function=view_change.request_view,
@@ -130,17 +130,17 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
     )
 
 
-def _tell_two_stories(cluster: SimulatedCluster, traitor: NodeId, victims: Sequence[NodeId]) -> None:
+def _tell_two_stories(cluster: SimulatedCluster, byzantine: NodeId, victims: Sequence[NodeId]) -> None:
     """Let the primary send different proposals to the victims. It can sign only with its own key.
 
     The primary also sends no `Forward`, with which it would ask the others to order its original request.
     """
-    cluster.world.make_traitor(traitor)
+    cluster.world.make_byzantine(byzantine)
     decode = msgspec.msgpack.Decoder(PBFT.message).decode
 
     def rewrite(link: Link, frame: bytes) -> Sequence[bytes]:
         decoded = wire.decode_frame(frame)
-        if link[0] != traitor or not isinstance(decoded, wire.ConsensusMessage):
+        if link[0] != byzantine or not isinstance(decoded, wire.ConsensusMessage):
             return (frame,)
         message = decode(decoded.message)
         if isinstance(message, Forward):
@@ -150,8 +150,10 @@ def _tell_two_stories(cluster: SimulatedCluster, traitor: NodeId, victims: Seque
         batches = [replace(each, requests=each.requests.replace(b"ada", b"bob")) for each in message.entry.batches]
         entry = replace(message.entry, batches=tuple(batches))
         proposal = statement(Kind.PRE_PREPARE, message.view, entry.index, digest_of(entry))
-        seals = tuple([(traitor, signed(traitor, seal_of(each))) for each in batches])
-        return (wire.encode_message(decoded.group, PrePrepare(message.view, entry, seals, signed(traitor, proposal))),)
+        seals = tuple([(byzantine, signed(byzantine, seal_of(each))) for each in batches])
+        return (
+            wire.encode_message(decoded.group, PrePrepare(message.view, entry, seals, signed(byzantine, proposal))),
+        )
 
     cluster.world.network.add_rewrite(rewrite)
 

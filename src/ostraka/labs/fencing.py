@@ -11,7 +11,7 @@ from unittest.mock import patch
 from ostraka.client import AsyncClient, lease, locks
 from ostraka.labs.lesson import Exercise, SimulatedCluster, Step
 from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
-from ostraka.model.ids import SECOND, Dice
+from ostraka.model.ids import SECOND, Rng
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Sink
 from ostraka.simulation.workloads.locks import Resource
@@ -26,8 +26,8 @@ class Workers(Programs):
     processes = 2
     client_faults = ()
 
-    def __init__(self, world: World, dice: Dice) -> None:
-        super().__init__(world, dice)
+    def __init__(self, world: World, rng: Rng) -> None:
+        super().__init__(world, rng)
         self.file: Final = Resource()
         self.tokens: Final[dict[int, int]] = {}  # The fencing token that each worker has got.
         self.writes: Final[list[int]] = []  # The workers whose reports the file has accepted, in order.

@@ -19,7 +19,7 @@ from ostraka.labs.picture.members import MemberStates, content_of, entries_of
 from ostraka.labs.picture.scenes import Actor, Clip, SceneRecorder, Subject
 from ostraka.model.consistency import Consistency
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, Instant, NodeId, Position
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId, Position, Rng
 from ostraka.simulation.cluster.workload import Workload
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Answered, Arrived, Called, Event, Explained, Link, Lost, Sent, Sink, Violated
@@ -140,7 +140,7 @@ class SimulatedCluster:
         nodes: int = 3,
         seed: int = 1,
         settings: Settings = SETTINGS,
-        workload: Callable[[World, Dice], Workload] = Clients,
+        workload: Callable[[World, Rng], Workload] = Clients,
         subject: Subject = "logs",
     ) -> None:
         self._sink: Final = sink
@@ -195,10 +195,10 @@ class SimulatedCluster:
         try:
             yield
         except AssertionError as error:
-            check = self.world.judge.violated_invariant(error)
+            check = self.world.oracle.violated_invariant(error)
             self.world.trace.add(Violated, str(error), check)
-            judge = self.world.judge.checks().get(check)
-            rule = self.world.workload.verdict if judge is self.world.workload else type(judge)
+            oracle = self.world.oracle.checks().get(check)
+            rule = self.world.workload.verdict if oracle is self.world.workload else type(oracle)
             sentence = (rule.__doc__ or "").partition("\n")[0].partition(" (")[0]
             raise Violation(self, check, sentence) from error
 
@@ -218,7 +218,7 @@ class SimulatedCluster:
 
     def ignore(self, check: str) -> None:
         """Disable a check of the simulator, so that the run continues until a later check fails."""
-        setattr(self.world.judge.checks()[check], "observe", lambda replica: None)  # noqa: B010 [its type has no such]
+        setattr(self.world.oracle.checks()[check], "observe", lambda replica: None)  # noqa: B010 [its type has no such]
 
     def run_on(self) -> None:
         """Run until a check fails, which ends an exercise."""

@@ -9,7 +9,7 @@ import msgspec
 
 from ostraka.model.effects import Effect, Record
 from ostraka.model.events import Event
-from ostraka.model.ids import MILLISECOND, Dice, Duration, Epoch, Index, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, Duration, Epoch, Index, Instant, NodeId, Rng
 from ostraka.model.renamed_fields import RenamedFields
 from ostraka.model.requests import Members, SnapshotMeta
 
@@ -111,7 +111,7 @@ class Restore(Protocol):
         self,
         own_id: NodeId,
         settings: Settings,
-        dice: Dice,
+        dice: Rng,
         sign: Sign,
         records: Sequence[Record],
         applied: SnapshotMeta,

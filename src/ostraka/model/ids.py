@@ -60,13 +60,13 @@ ORIGIN: Final = Position(0, 0)
 """The position before the first entry."""
 
 
-class Dice(Protocol):
+class Rng(Protocol):
     """The injected random source. Only this method is used, so that a seed gives the same run in any Python version."""
 
     def getrandbits(self, k: int, /) -> int: ...
 
 
-def roll(dice: Dice, sides: int) -> int:
+def roll(dice: Rng, sides: int) -> int:
     """Draw a number from 0 to sides - 1, all with the same probability."""
     bits = sides.bit_length()
     while (number := dice.getrandbits(bits)) >= sides:

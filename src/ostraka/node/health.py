@@ -2,7 +2,7 @@
 
 Leadership, the admission of calls, streams, probes, findings, routes and the planner all read this one state.
 
-Evidence: tests/server/monitoring/test_health.py, tests/simulation/faults/test_lasting_faults.py.
+Evidence: tests/server/monitoring/test_health.py, tests/simulation/faults/test_sustained_faults.py.
 """
 
 from __future__ import annotations

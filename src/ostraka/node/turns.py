@@ -109,11 +109,11 @@ class Turns:
 
     def _detect_stall(self, now: Instant) -> None:
         """Report a stall of this process to the engines, so that they don't take it for silence of other members."""
-        if lasting := self.wakeup.stalled_for(now):
+        if duration := self.wakeup.stalled_for(now):
             for driver in self._host.drivers.values():
-                driver.inbox.insert(0, events.StoodStill(lasting))  # Before all other events.
+                driver.inbox.insert(0, events.StoodStill(duration))  # Before all other events.
                 self.schedule(driver)
-        if lasting >= SECOND:
+        if duration >= SECOND:
             self._host.say(
-                f"this process stood still for {lasting / SECOND:.1f} s: it had long work, or got no processor"
+                f"this process stood still for {duration / SECOND:.1f} s: it had long work, or got no processor"
             )

@@ -167,7 +167,7 @@ STALLED: Final = 4 * QUICK
 """Maximum duration in seconds that one sync adds to the average, so that a single stall has little effect on it."""
 DECAY: Final = 0.99
 """The factor by which each sync in the thread lowers that average, so that the event loop tries again."""
-SICK: Final = 0.05
+DEGRADED: Final = 0.05
 """Seconds of a sync from which the thread keeps all syncs. The event loop must not try such a disk again."""
 MAX_QUICK_BYTES: Final = 1 << 20
 """Maximum size of a write that the event loop syncs itself. On a busy disk, a larger one could delay heartbeats."""
@@ -323,7 +323,7 @@ class ThreadDisk:
 
     def _take_back(self, done: Done, failure: OSError | None, point: str, seconds: float) -> None:
         self._handed -= 1
-        if seconds > SICK:
+        if seconds > DEGRADED:
             self._pace = min(self._pace / DECAY, STALLED)
         self._finish(done, failure, point, seconds)
 

@@ -193,69 +193,69 @@ def check_agreement(cluster: EngineCluster) -> None:
 
 def tight_settings(cluster: EngineCluster) -> Settings:
     """Settings with short times and low limits, so that many cases occur in a short run."""
-    dice = cluster.random
+    rng = cluster.random
     return Settings(
         heartbeat=(40 if cluster.consensus.signs else 20) * MILLISECOND,  # PBFT members all report to all.
-        election_timeout=dice.choice((60, 150, 600)) * MILLISECOND,
-        linger=dice.choice((0, 2, 20)) * MILLISECOND,
-        max_entry=dice.choice((20, 1 << 20)),
-        max_append=dice.choice((1, 60, 1 << 20)),
-        max_in_flight=dice.choice((1, 3, 64)),
-        max_uncommitted=dice.choice((200, 1 << 20)),
-        tail=dice.choice((0, 3, 50)),
-        compact_every=dice.choice((1, 5)),
-        lease=dice.choice((0, 40, 400)) * MILLISECOND,
-        max_held=dice.choice((1, 1000, 32 << 20)),
+        election_timeout=rng.choice((60, 150, 600)) * MILLISECOND,
+        linger=rng.choice((0, 2, 20)) * MILLISECOND,
+        max_entry=rng.choice((20, 1 << 20)),
+        max_append=rng.choice((1, 60, 1 << 20)),
+        max_in_flight=rng.choice((1, 3, 64)),
+        max_uncommitted=rng.choice((200, 1 << 20)),
+        tail=rng.choice((0, 3, 50)),
+        compact_every=rng.choice((1, 5)),
+        lease=rng.choice((0, 40, 400)) * MILLISECOND,
+        max_held=rng.choice((1, 1000, 32 << 20)),
         checkpoint_every=(2, 5, 16)[cluster.seed // 4 % 3],
     )
 
 
 def cut_some_links(cluster: EngineCluster) -> None:
     """Separate some members from the others, often the leader, sometimes in one direction only."""
-    dice, leader = cluster.random, cluster.leader()
-    some = {n for n in cluster.members if dice.random() < 0.4}
-    if leader is not None and dice.random() < 0.5:
-        some = {leader} | (some if dice.random() < 0.3 else set())
+    rng, leader = cluster.random, cluster.leader()
+    some = {n for n in cluster.members if rng.random() < 0.4}
+    if leader is not None and rng.random() < 0.5:
+        some = {leader} | (some if rng.random() < 0.3 else set())
     pairs = {(a, b) for a in some for b in cluster.members if b not in some}
-    cluster.cut = pairs if dice.random() < 0.2 else pairs | {(b, a) for a, b in pairs}
+    cluster.cut = pairs if rng.random() < 0.2 else pairs | {(b, a) for a, b in pairs}
 
 
 def change_faults(cluster: EngineCluster) -> None:
     """Change the faults of the network, the disks, the links and the processes at random."""
-    dice = cluster.random
-    if dice.random() < 0.2:
+    rng = cluster.random
+    if rng.random() < 0.2:
         cluster.faults = FaultRates(
-            loss=dice.choice((0.0, 0.0, 0.1, 0.3)),
-            doubling=dice.choice((0.0, 0.2)),
-            slowest=dice.choice((0, 1, 5, 30, 200)),
-            slowest_save=dice.choice((0, 3, 50, 300)),
-            flush=dice.choice((0.0, 0.3, 1.0)),
+            loss=rng.choice((0.0, 0.0, 0.1, 0.3)),
+            doubling=rng.choice((0.0, 0.2)),
+            slowest=rng.choice((0, 1, 5, 30, 200)),
+            slowest_save=rng.choice((0, 3, 50, 300)),
+            flush=rng.choice((0.0, 0.3, 1.0)),
         )
-    if dice.random() < 0.15:
+    if rng.random() < 0.15:
         cut_some_links(cluster)
-    elif dice.random() < 0.15:
+    elif rng.random() < 0.15:
         cluster.cut = set()
     for n, member in cluster.members.items():
-        if dice.random() < (0.15 if cluster.leader() == n else 0.05):
+        if rng.random() < (0.15 if cluster.leader() == n else 0.05):
             cluster.crash(n)
-            if dice.random() < 0.6:
+            if rng.random() < 0.6:
                 cluster.start(n)
-        elif member.engine is None and dice.random() < 0.3:
+        elif member.engine is None and rng.random() < 0.3:
             cluster.start(n)
 
 
 def change_members(cluster: EngineCluster) -> None:
     """Request a random membership change: one or two voters more or less, or any other set."""
-    dice, everyone = cluster.random, list(cluster.members)
+    rng, everyone = cluster.random, list(cluster.members)
     voters = set(cluster.were[-1].voters)
-    if dice.random() < 0.3:
-        voters = {n for n in everyone if dice.random() < 0.6}
+    if rng.random() < 0.3:
+        voters = {n for n in everyone if rng.random() < 0.6}
     else:
-        for _ in range(dice.randint(1, 2)):
-            voters ^= {dice.choice(everyone)}
-    learners = {n for n in everyone if n not in voters and dice.random() < 0.2}
+        for _ in range(rng.randint(1, 2)):
+            voters ^= {rng.choice(everyone)}
+    learners = {n for n in everyone if n not in voters and rng.random() < 0.2}
     if voters:
-        cluster.change(dice.choice(everyone), Members(tuple(sorted(voters)), tuple(sorted(learners))))
+        cluster.change(rng.choice(everyone), Members(tuple(sorted(voters)), tuple(sorted(learners))))
 
 
 def test_faults_lose_no_acknowledged_request(engine: Consensus, seed: int) -> None:
@@ -266,20 +266,20 @@ def test_faults_lose_no_acknowledged_request(engine: Consensus, seed: int) -> No
     cluster = EngineCluster(
         engine, seed, nodes=(3, 3, 5, 1)[seed % 4], draw_settings=tight_settings, spare=2 * (seed % 2)
     )
-    dice = cluster.random
+    rng = cluster.random
     for _ in range(40 if engine.signs else 100):
-        if seed % 4 != 3 or dice.random() < 0.2:
+        if seed % 4 != 3 or rng.random() < 0.2:
             change_faults(cluster)
-        if seed % 2 and dice.random() < 0.3:
+        if seed % 2 and rng.random() < 0.3:
             change_members(cluster)
         for n in cluster.members:
-            if dice.random() < 0.4:
-                cluster.propose(n, dice.randint(1, 3))
-            if dice.random() < 0.3:
+            if rng.random() < 0.4:
+                cluster.propose(n, rng.randint(1, 3))
+            if rng.random() < 0.3:
                 cluster.read(n)
-            if dice.random() < 0.05:
-                cluster.transfer(n, dice.choice(list(cluster.members)))
-        cluster.run(dice.choice((1, 5, 20, 50, 150)))
+            if rng.random() < 0.05:
+                cluster.transfer(n, rng.choice(list(cluster.members)))
+        cluster.run(rng.choice((1, 5, 20, 50, 150)))
     cluster.heal()
     cluster.run(10_000)
     leader = cluster.leader()

@@ -35,7 +35,7 @@ class Store:
     """The changes of all keys. Correct members report exactly these, but at different times."""
 
     def __init__(self, seed: int = 1) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.history: list[Event] = []
         self.revision = 1
         self.compacted = -1
@@ -46,16 +46,16 @@ class Store:
         self.revision += 1
         for key in keys:
             old = self.pairs.pop(key, None)
-            if old is None or self.dice.random() < 0.7:
+            if old is None or self.rng.random() < 0.7:
                 created, version = (old.create_revision, old.version) if old else (self.revision, 0)
-                value = b"%d" % self.dice.randrange(1000)
+                value = b"%d" % self.rng.randrange(1000)
                 self.pairs[key] = Pair(key, value, created, self.revision, version + 1)
             self.history.append(Event(self.revision, key, self.pairs.get(key), old))
 
     def change_random_keys(self, times: int) -> None:
         """Add random revisions."""
         for _ in range(times):
-            self.change(*self.dice.sample([b"a", b"b", b"c", b"d"], self.dice.randint(1, 3)))
+            self.change(*self.rng.sample([b"a", b"b", b"c", b"d"], self.rng.randint(1, 3)))
 
 
 class WatchedMember(SigningMember):
@@ -118,7 +118,7 @@ class MemberWatch:
             self.send(canceled=True, compact_revision=store.compacted)
             self.next = 1 << 62
             return
-        last = min(self.next + store.dice.randrange(5), store.revision)
+        last = min(self.next + store.rng.randrange(5), store.revision)
         events = [each for each in store.history if self.next <= each.revision <= last and self.request.wants(each)]
         self.next = max(self.next, last + 1)
         if events:
@@ -329,10 +329,10 @@ async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault)
             for held in client._calls.unconfirmed_bytes.values():
                 assert len(held) <= len(watches) and sum(held.values()) < 40_000, "at most one message for each watch"
             store.change_random_keys(10)
-            for member in store.dice.sample(cluster.members, 2):
+            for member in store.rng.sample(cluster.members, 2):
                 member.report()
-            if store.dice.random() < 0.3:
-                await store.dice.choice(cluster.members[1:]).hang_up()
+            if store.rng.random() < 0.3:
+                await store.rng.choice(cluster.members[1:]).hang_up()
             await asyncio.sleep(0.005)
         store.change(b"a", b"b", b"c")  # With this change, all watches get an event of the last revision.
         await cluster.report_until(lambda: all(watch.confirmed_to >= store.revision for _, _, watch in watches))
@@ -347,25 +347,25 @@ async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault)
 def test_a_lying_member_is_never_believed_in_any_order_of_reports() -> None:
     """Thousands of random orders of reports: three members are correct, and the fourth reports anything."""
     for seed in range(2000):
-        dice = random.Random(seed)
+        rng = random.Random(seed)
         store = Store(seed)
-        store.change_random_keys(dice.randint(1, 8))
+        store.change_random_keys(rng.randint(1, 8))
         truth = [message_of(event, True) for event in store.history]
         reports = [quorum_watches.Unconfirmed(1) for _ in NAMES]
         left = {}
         for at, each in enumerate(reports):
             each.key = b"%d" % at
             left[at] = list(truth)
-        faulty, reached, events = dice.randrange(4), 1, []
+        faulty, reached, events = rng.randrange(4), 1, []
         while reached < store.revision:
-            at = dice.randrange(4)
+            at = rng.randrange(4)
             if at == faulty:
-                one = dice.choice(truth)
-                invented = etcd.Event(kv=etcd.KeyValue(key=b"a", mod_revision=reached + dice.randrange(-1, 5)))
-                reports[at].add(dice.sample([one, invented, truth[-1]], dice.randint(1, 3)))
-                reports[at].complete_to = dice.choice([reports[at].complete_to, 1 << 60])
+                one = rng.choice(truth)
+                invented = etcd.Event(kv=etcd.KeyValue(key=b"a", mod_revision=reached + rng.randrange(-1, 5)))
+                reports[at].add(rng.sample([one, invented, truth[-1]], rng.randint(1, 3)))
+                reports[at].complete_to = rng.choice([reports[at].complete_to, 1 << 60])
             elif left[at] and not reports[at].next:
-                last = dice.choice(left[at]).kv.mod_revision
+                last = rng.choice(left[at]).kv.mod_revision
                 reports[at].add([event for event in left[at] if event.kv.mod_revision <= last])
                 left[at] = [event for event in left[at] if event.kv.mod_revision > last]
             while (found := next_confirmed(reports, reached, 1)) is not None:

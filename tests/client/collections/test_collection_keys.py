@@ -21,34 +21,34 @@ def encoded(kind, *values):
     return encode_key([KeyField("field", kind)] * len(values), msgspec.to_builtins(values))
 
 
-def time(dice):
-    moment = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(hours=dice.randrange(5), microseconds=dice.randrange(2))
-    return moment.astimezone(timezone(timedelta(hours=dice.randrange(-9, 9))))
+def time(rng):
+    moment = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(hours=rng.randrange(5), microseconds=rng.randrange(2))
+    return moment.astimezone(timezone(timedelta(hours=rng.randrange(-9, 9))))
 
 
 VALUES = {
-    "strings": ("json", lambda dice: "".join(dice.choices("\0 #$%&/2aé\uffff😀", k=dice.randrange(4)))),
-    "integers": ("json", lambda dice: dice.randrange(-12, 12) * 10 ** dice.choice((0, 1, 40)) + dice.randrange(2)),
-    "floats": ("number", lambda dice: dice.choice((1, -1)) * dice.choice((0.0, 5e-324, 1e308, 2, 2.0, dice.random()))),
-    "decimals": ("number", lambda dice: Decimal(dice.randrange(-120, 120)).scaleb(dice.randrange(-2, 2))),
+    "strings": ("json", lambda rng: "".join(rng.choices("\0 #$%&/2aé\uffff😀", k=rng.randrange(4)))),
+    "integers": ("json", lambda rng: rng.randrange(-12, 12) * 10 ** rng.choice((0, 1, 40)) + rng.randrange(2)),
+    "floats": ("number", lambda rng: rng.choice((1, -1)) * rng.choice((0.0, 5e-324, 1e308, 2, 2.0, rng.random()))),
+    "decimals": ("number", lambda rng: Decimal(rng.randrange(-120, 120)).scaleb(rng.randrange(-2, 2))),
     "times": ("time", time),
-    "uuids": ("json", lambda dice: UUID(int=dice.getrandbits(dice.choice((4, 128))))),
+    "uuids": ("json", lambda rng: UUID(int=rng.getrandbits(rng.choice((4, 128))))),
 }
 
 
 @pytest.mark.parametrize("name", VALUES)
 def test_tuples_keep_their_order(name):
-    (kind, draw), dice = VALUES[name], Random(1)
-    tuples = [tuple(draw(dice) for _ in range(dice.randrange(1, 3))) for _ in range(200)]
+    (kind, draw), rng = VALUES[name], Random(1)
+    tuples = [tuple(draw(rng) for _ in range(rng.randrange(1, 3))) for _ in range(200)]
     for (one, first), (other, second) in product([(each, encoded(kind, *each)) for each in tuples], repeat=2):
         assert (one < other, one == other[: len(one)]) == (first < second, second.startswith(first)), (one, other)
 
 
 @pytest.mark.parametrize("name", ["strings", "integers", "floats"])
 def test_a_message_shows_a_key_as_a_program_writes_it(name):
-    (kind, draw), dice = VALUES[name], Random(1)
+    (kind, draw), rng = VALUES[name], Random(1)
     for _ in range(200):
-        values = (draw(dice), draw(dice))
+        values = (draw(rng), draw(rng))
         assert encoded(kind, *literal_eval(key_as_text(encoded(kind, *values)))) == encoded(kind, *values)
 
 

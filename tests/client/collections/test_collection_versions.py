@@ -23,16 +23,16 @@ GENERATED = object()  # In the model: a default factory chooses this value, and 
 Size = Enum("Size", {"small": 1, "large": 10})
 
 SCALARS = {
-    int: lambda dice: dice.choice((-3, 0, 2, 10, 10**20)),
-    float: lambda dice: dice.choice((-0.5, 0.1, 2.0, 1e30)),
-    Decimal: lambda dice: Decimal(dice.choice(("-1", "9.50", "9.5", "10"))),
-    str: lambda dice: dice.choice(("", "a", "a#", "ab", "é/")),
-    bool: lambda dice: dice.random() < 0.5,
-    Size: lambda dice: dice.choice(list(Size)),
-    UUID: lambda dice: UUID(int=dice.getrandbits(128)),
-    date: lambda dice: date(2026, dice.randint(1, 12), 1),
-    datetime: lambda dice: (datetime(2026, 10, 25, tzinfo=UTC) + timedelta(hours=dice.randrange(4))).astimezone(
-        dice.choice((UTC, BERLIN))
+    int: lambda rng: rng.choice((-3, 0, 2, 10, 10**20)),
+    float: lambda rng: rng.choice((-0.5, 0.1, 2.0, 1e30)),
+    Decimal: lambda rng: Decimal(rng.choice(("-1", "9.50", "9.5", "10"))),
+    str: lambda rng: rng.choice(("", "a", "a#", "ab", "é/")),
+    bool: lambda rng: rng.random() < 0.5,
+    Size: lambda rng: rng.choice(list(Size)),
+    UUID: lambda rng: UUID(int=rng.getrandbits(128)),
+    date: lambda rng: date(2026, rng.randint(1, 12), 1),
+    datetime: lambda rng: (datetime(2026, 10, 25, tzinfo=UTC) + timedelta(hours=rng.randrange(4))).astimezone(
+        rng.choice((UTC, BERLIN))
     ),
 }
 
@@ -40,15 +40,15 @@ SCALARS = {
 class Column:
     """A generated field that an index can have."""
 
-    def __init__(self, dice):
-        self.dice, self.kind, self.is_optional = dice, dice.choice(list(SCALARS)), dice.random() < 0.5
+    def __init__(self, rng):
+        self.rng, self.kind, self.is_optional = rng, rng.choice(list(SCALARS)), rng.random() < 0.5
         self.hint = self.kind | None if self.is_optional else self.kind
 
     def value(self):
-        return SCALARS[self.kind](self.dice)
+        return SCALARS[self.kind](self.rng)
 
     def draw(self):
-        return None if self.is_optional and self.dice.random() < 0.3 else self.value()
+        return None if self.is_optional and self.rng.random() < 0.3 else self.value()
 
     def default(self):
         """An index stores its default without a zone."""
@@ -71,7 +71,7 @@ class Version:
     """A program. Its rows have some of the columns, a value of any type, and a list of records."""
 
     def __init__(self, trial, defaults, indexes, item_fields):
-        kind = trial.dice.choice(KINDS)
+        kind = trial.rng.choice(KINDS)
         self.names, self.indexes, self.item_fields = ["shared", *defaults], indexes, item_fields
         self.item = record(kind, "Item", sku=int, **dict.fromkeys(item_fields, (int, 0)))
         fields = {name: (trial.columns[name].hint, default) for name, default in defaults.items()}
@@ -81,23 +81,23 @@ class Version:
 
 class Trial:
     def __init__(self, connected, seed):
-        self.client, self.dice, self.model = connected, Random(seed), {}
-        self.columns = {name: Column(self.dice) for name in ("shared", "removed", "added", "generated")}
+        self.client, self.rng, self.model = connected, Random(seed), {}
+        self.columns = {name: Column(self.rng) for name in ("shared", "removed", "added", "generated")}
         self.defaults = {name: self.columns[name].default() for name in ("removed", "added")}
         self.old = Version(self, {"removed": self.defaults["removed"]}, [("shared",), ("removed",)], ["count"])
-        self.new_indexes = [("added",), self.dice.choice([("generated",), ("shared", "generated")])]
+        self.new_indexes = [("added",), self.rng.choice([("generated",), ("shared", "generated")])]
 
     def new_version(self, default):
         defaults = {"added": default, "generated": self.columns["generated"].value}
         return Version(self, defaults, self.new_indexes, ["count", "discount"])
 
     def put(self, version, key):
-        dice = self.dice
+        rng = self.rng
         values = {name: self.columns[name].draw() for name in version.names}
-        values["any"] = dice.choice((None, (1, "a"), {2: [Decimal("1.0")]}, [self.columns["shared"].kind.__name__]))
+        values["any"] = rng.choice((None, (1, "a"), {2: [Decimal("1.0")]}, [self.columns["shared"].kind.__name__]))
         stored = self.model.setdefault(key, self.defaults | {"generated": GENERATED, "items": {}})
-        skus = dice.sample(range(count := dice.randrange(4)), count)
-        items = {sku: {name: dice.randrange(3) for name in version.item_fields} for sku in skus}
+        skus = rng.sample(range(count := rng.randrange(4)), count)
+        items = {sku: {name: rng.randrange(3) for name in version.item_fields} for sku in skus}
         version.rows.put(version.row(id=key, items=[version.item(sku=sku, **items[sku]) for sku in skus], **values))
         stored |= values | {"items": {sku: stored["items"].get(sku, {"discount": 0}) | items[sku] for sku in skus}}
 
@@ -129,7 +129,7 @@ class Trial:
         assert [row.id for row in rows] == selected
 
     def find(self, version, key):
-        index = self.dice.choice(version.indexes)
+        index = self.rng.choice(version.indexes)
         wanted = self.model.get(key, {}).get(index[0], GENERATED)
         wanted = self.columns[index[0]].draw() if wanted is GENERATED else wanted
         self.check_rows(
@@ -137,8 +137,8 @@ class Trial:
         )
 
     def select(self, version, key, is_paged=False):
-        index, reverse = self.dice.choice(version.indexes), self.dice.random() < 0.5
-        start, end = (self.dice.choice((None, self.columns[index[0]].value())) for _ in range(2))
+        index, reverse = self.rng.choice(version.indexes), self.rng.random() < 0.5
+        start, end = (self.rng.choice((None, self.columns[index[0]].value())) for _ in range(2))
         selection = {"index": index, "start": start, "end": end, "reverse": reverse}
         if is_paged:
             pages = [version.rows.page(1 + key, **selection)]
@@ -153,7 +153,7 @@ class Trial:
 
     def retype(self, before):
         """Give the field `shared` another type and new values. Returns the version that has them."""
-        self.columns["shared"] = column = Column(self.dice)
+        self.columns["shared"] = column = Column(self.rng)
         after = self.new_version(self.defaults["added"])
         for stored in self.model.values():
             stored["shared"] = column.draw()
@@ -171,8 +171,8 @@ class Trial:
     def run(self, *versions):
         page = partial(self.select, is_paged=True)
         for _ in range(20):
-            action = self.dice.choice([self.put] * 4 + [self.delete, self.get, self.find, self.select, page])
-            action(self.dice.choice(versions), self.dice.randrange(ROWS))
+            action = self.rng.choice([self.put] * 4 + [self.delete, self.get, self.find, self.select, page])
+            action(self.rng.choice(versions), self.rng.randrange(ROWS))
 
 
 @pytest.mark.parametrize("seed", range(100 if IS_SOAK else 4))

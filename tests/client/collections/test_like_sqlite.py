@@ -34,8 +34,8 @@ VALUES = {
 class Program:
     """One version of the class, with its collection."""
 
-    def __init__(self, client, dice, indexes, unique_names=(), **fields):
-        self.row = record(dice.choice(KINDS), id=int, agent=str, state=str | None, **fields)
+    def __init__(self, client, rng, indexes, unique_names=(), **fields):
+        self.row = record(rng.choice(KINDS), id=int, agent=str, state=str | None, **fields)
         self.names = ["id", "agent", "state", *fields]
         self.orders = [("id",), *indexes, *((name,) for name in unique_names)]
         declared = [*indexes, *map(unique, unique_names)]
@@ -45,16 +45,16 @@ class Program:
 class Trial:
     """Each call runs on the collection and on the table, and compares the results."""
 
-    def __init__(self, client, table, dice):
+    def __init__(self, client, table, rng):
         self.client = client
         self.table = table
-        self.dice = dice
+        self.rng = rng
         self.defaults = {}  # The values of the columns that an insert does not give.
         self.unsorted = None  # An index that has rows under null, until they are read.
         self.seen = Counter()
 
     def draw(self, names):
-        return {name: self.dice.choice(VALUES[name]) for name in names}
+        return {name: self.rng.choice(VALUES[name]) for name in names}
 
     def rows_where(self, program, condition, values, order="id"):
         query = f"SELECT {', '.join(program.names)} FROM tickets WHERE {condition} ORDER BY {order}"
@@ -87,7 +87,7 @@ class Trial:
         self.insert(program, key, replaces=True)
 
     def update(self, program, key):
-        fields = self.draw(self.dice.sample(program.names[1:], self.dice.randint(1, 2)))
+        fields = self.draw(self.rng.sample(program.names[1:], self.rng.randint(1, 2)))
         statement = f"UPDATE tickets SET {', '.join(f'{name} = ?' for name in fields)} WHERE id = ?"
         for result in self.write(lambda: program.rows.update(key, **fields), statement, [*fields.values(), key]):
             assert result == self.row(program, key)
@@ -107,12 +107,12 @@ class Trial:
         self.seen["selected row"] += len(rows)
 
     def find(self, program, _):
-        index = self.dice.choice(program.orders)
+        index = self.rng.choice(program.orders)
         if any(other != index and other[0] == index[0] for other in program.orders):
             names = index  # Its first field alone could use either index.
         else:
-            names = index[: self.dice.randint(1, len(index))]
-        values = self.draw(self.dice.sample(names, len(names)))
+            names = index[: self.rng.randint(1, len(index))]
+        values = self.draw(self.rng.sample(names, len(names)))
         condition = " AND ".join(f"{name} IS :{name}" for name in values)
         expected = self.rows_where(program, condition, values, ", ".join([*index, "id"]))
         self.assert_same(program.rows.find(**values), expected, index)
@@ -127,27 +127,27 @@ class Trial:
         """Random bounds as the arguments of a call, and as SQL with its values."""
         selection, conditions, parameters = {"index": index}, ["1"], []
         fixed = ()
-        if len(index) > 1 and self.dice.random() < 0.5:
-            selection["prefix"] = fixed = (self.dice.choice(VALUES[index[0]]),)
+        if len(index) > 1 and self.rng.random() < 0.5:
+            selection["prefix"] = fixed = (self.rng.choice(VALUES[index[0]]),)
             conditions.append(f"{index[0]} IS ?")
             parameters += fixed
         for name, operator in (("start", ">="), ("end", "<")):
-            if self.dice.random() < 0.6:
+            if self.rng.random() < 0.6:
                 rest = index[len(fixed) :]
-                bound = [*fixed, *(self.dice.choice([one for one in VALUES[each] if one is not None]) for each in rest)]
+                bound = [*fixed, *(self.rng.choice([one for one in VALUES[each] if one is not None]) for each in rest)]
                 selection[name] = tuple(bound)
                 conditions.append(f"({', '.join(index)}) {operator} ({', '.join('?' * len(index))})")
                 parameters += bound
         return selection, " AND ".join(conditions), parameters
 
     def select(self, program, _):
-        index = self.dice.choice(program.orders)
+        index = self.rng.choice(program.orders)
         selection, condition, parameters = self.selection(index)
-        selection["reverse"] = self.dice.random() < 0.5
+        selection["reverse"] = self.rng.random() < 0.5
         order = ", ".join(name + " DESC" * selection["reverse"] for name in (*index, "id"))
         expected = self.rows_where(program, condition, parameters, order)
         assert program.rows.count(**selection) == len(expected), selection
-        if index == self.unsorted or self.dice.random() < 0.5:
+        if index == self.unsorted or self.rng.random() < 0.5:
             rows = list(program.rows.scan(**selection))
         else:
             pages = [program.rows.page(3, **selection)]
@@ -157,7 +157,7 @@ class Trial:
         self.assert_same(rows, expected, index)
 
     def delete_many(self, program, _):
-        selection, condition, parameters = self.selection(self.dice.choice(program.orders))
+        selection, condition, parameters = self.selection(self.rng.choice(program.orders))
         if {"start", "end"} <= selection.keys():
             deleted = self.table.execute(f"DELETE FROM tickets WHERE {condition}", parameters).rowcount
             assert program.rows.delete_many(**selection) == deleted, selection
@@ -165,11 +165,11 @@ class Trial:
     def run(self, *programs):
         writes = [self.insert, self.put, self.put, self.update, self.update, self.update, self.delete, self.delete_many]
         for _ in range(CALLS):
-            call = self.dice.choice([*writes, self.get, self.find, self.select, self.select])
-            call(self.dice.choice(programs), self.dice.choice(VALUES["id"]))
+            call = self.rng.choice([*writes, self.get, self.find, self.select, self.select])
+            call(self.rng.choice(programs), self.rng.choice(VALUES["id"]))
 
     def deploy(self, *indexes, **fields):
-        program = Program(self.client, self.dice, indexes, ["mail"] if "mail" in fields else [], **fields)
+        program = Program(self.client, self.rng, indexes, ["mail"] if "mail" in fields else [], **fields)
         program.rows.build_indexes()
         return program
 
@@ -178,8 +178,8 @@ class Trial:
 def test_each_call_has_the_result_of_sqlite(tmp_path, seed):
     with virtual_cluster(tmp_path, seed=seed) as cluster, closing(sqlite3.connect(":memory:")) as table:
         cluster.found(1)
-        dice = Random(seed)
-        trial = Trial(cluster.client(), table, dice)
+        rng = Random(seed)
+        trial = Trial(cluster.client(), table, rng)
         table.execute("CREATE TABLE tickets (id INTEGER PRIMARY KEY, agent, state, note, rank, mail UNIQUE)")
         by_state, by_rank = ("agent", "state"), ("agent", "rank")
 
@@ -190,9 +190,9 @@ def test_each_call_has_the_result_of_sqlite(tmp_path, seed):
 
         # A new indexed field, which gets its default only with the next deploy.
         second = trial.deploy(by_state, by_rank, note=(str, ""), rank=int)
-        for key in dice.sample(VALUES["id"], 3):
+        for key in rng.sample(VALUES["id"], 3):
             trial.put(second, key)
-        trial.defaults = {"rank": (default := dice.choice(VALUES["rank"]))}
+        trial.defaults = {"rank": (default := rng.choice(VALUES["rank"]))}
         table.execute("UPDATE tickets SET rank = ? WHERE rank IS NULL", [default])
         third = trial.deploy(by_state, by_rank, note=(str, ""), rank=(int, default))
         trial.unsorted = by_rank

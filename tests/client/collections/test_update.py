@@ -263,7 +263,7 @@ def test_concurrent_updates_lose_no_change_and_bring_back_no_row(cluster, keyspa
     if keyspace == "sharded":
         cluster.run("keyspace", "create", keyspace, "--sharded", "--split", "shared/@r")
     keys, doomed, rounds = range(4), (1, 3), 4
-    dice = Random(1)
+    rng = Random(1)
     written = {(key, name): 0 for key in keys for name in "abc"}
 
     def rows_of(client):
@@ -271,7 +271,7 @@ def test_concurrent_updates_lose_no_change_and_bring_back_no_row(cluster, keyspa
 
     async def count_up(rows, name, key):
         for value in range(1, rounds + 1):
-            await asyncio.sleep(dice.random() / 1000)
+            await asyncio.sleep(rng.random() / 1000)
             if (row := await rows.update(key, **{name: value})) is None:
                 return
             assert getattr(row, name) == value
@@ -287,7 +287,7 @@ def test_concurrent_updates_lose_no_change_and_bring_back_no_row(cluster, keyspa
         async with clients[0], clients[1]:
             await rows_of(clients[0]).put_many(map(Shared, keys))
             calls = [delete(rows_of(clients[0]), key) for key in doomed]
-            calls += [count_up(rows_of(dice.choice(clients)), name, key) for key, name in written]
+            calls += [count_up(rows_of(rng.choice(clients)), name, key) for key, name in written]
             return (await asyncio.gather(*calls))[: len(doomed)]
 
     deleted = asyncio.run(run())

@@ -22,12 +22,12 @@ class User:
     email: str
 
 
-def write(users, dice):
-    number = dice.randrange(IDS)
-    action = dice.choice(["insert"] * 6 + ["delete", "delete_many"])
+def write(users, rng):
+    number = rng.randrange(IDS)
+    action = rng.choice(["insert"] * 6 + ["delete", "delete_many"])
     if action == "insert":
         with suppress(AlreadyExists):
-            users.insert(User(number, str(dice.randrange(2)), str(dice.randrange(2 * IDS))))
+            users.insert(User(number, str(rng.randrange(2)), str(rng.randrange(2 * IDS))))
     elif action == "delete_many" and hasattr(users, action):
         users.delete_many(index="email", start=str(number), end=f"{number}5")
     else:
@@ -35,13 +35,13 @@ def write(users, dice):
 
 
 def main(endpoint, keyspace, seed):
-    dice = Random(seed)
+    rng = Random(seed)
     with Client(endpoint, keyspace=keyspace) as client:
         users = client.collection("orders", User, key="id", indexes=[unique("email")], values="exact")
-        write(users, dice)
+        write(users, rng)
         print("has delete_many:", hasattr(users, "delete_many"), flush=True)
         while not select.select([sys.stdin], [], [], 0)[0]:
-            write(users, dice)
+            write(users, rng)
 
 
 if __name__ == "__main__":

@@ -137,10 +137,10 @@ def interrupted_at_exit(function):
 
 def sweep(seed, is_stopped_at, step):
     """Stop a program at random points from its start to its end."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     position = 0
     while is_stopped_at(position):
-        position += dice.randint(1, step)
+        position += rng.randint(1, step)
     assert position, "it was never stopped"
 
 
@@ -200,10 +200,10 @@ class CancelledAt:
 
 
 async def cancel_at_each_wait(seed, program):
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for position in itertools.count():
         for is_late in (False, True):
-            task = asyncio.ensure_future(CancelledAt(await program(), position, dice.random() < 0.5, is_late))
+            task = asyncio.ensure_future(CancelledAt(await program(), position, rng.random() < 0.5, is_late))
             await asyncio.wait([task])
             if not task.cancelled():
                 assert position, "it was never cancelled"

@@ -173,33 +173,33 @@ def visible(snapshot: dict[bytes, Any], own: dict[bytes, bytes | None]) -> dict[
     return pairs
 
 
-def random_range(dice: Random) -> dict[str, Any]:
+def random_range(rng: Random) -> dict[str, Any]:
     """A key, a range or a prefix."""
-    first, last = sorted(dice.choices(KEYS, k=2))
-    return dice.choice([{"key": first}, {"key": first, "end": last}, {"prefix": "k/"}, {"prefix": ""}])
+    first, last = sorted(rng.choices(KEYS, k=2))
+    return rng.choice([{"key": first}, {"key": first, "end": last}, {"prefix": "k/"}, {"prefix": ""}])
 
 
-def random_options(dice: Random, revision: int) -> dict[str, Any]:
+def random_options(rng: Random, revision: int) -> dict[str, Any]:
     """Options of a read, each in some reads only. `revision`: the latest one."""
     options = {
-        "limit": dice.randrange(1, 6),
-        "order": dice.choice([*Order]),
-        "sort_by": dice.choice([*SortBy]),
+        "limit": rng.randrange(1, 6),
+        "order": rng.choice([*Order]),
+        "sort_by": rng.choice([*SortBy]),
         "keys_only": True,
         "count_only": True,
-        "min_mod_revision": revision - dice.randrange(8),
-        "max_mod_revision": revision - dice.randrange(8),
-        "min_create_revision": revision - dice.randrange(8),
-        "max_create_revision": revision - dice.randrange(8),
+        "min_mod_revision": revision - rng.randrange(8),
+        "max_mod_revision": revision - rng.randrange(8),
+        "min_create_revision": revision - rng.randrange(8),
+        "max_create_revision": revision - rng.randrange(8),
     }
     return {
         name: value
         for name, value in options.items()
-        if dice.random() < (0.1 if "revision" in name or name == "count_only" else 0.4)
+        if rng.random() < (0.1 if "revision" in name or name == "count_only" else 0.4)
     }
 
 
-async def random_transaction(dice: Random, client: AsyncClient, keyspace: Keyspace) -> tuple[bool, bool]:
+async def random_transaction(rng: Random, client: AsyncClient, keyspace: Keyspace) -> tuple[bool, bool]:
     """Compare each answer with a dict. Returns if the transaction wrote anything, and if it had a conflict."""
     own: dict[bytes, bytes | None] = {}
     reads: list[dict[str, Any]] = []
@@ -208,19 +208,19 @@ async def random_transaction(dice: Random, client: AsyncClient, keyspace: Keyspa
         async with client.transaction() as t:
             await t.get("first")
             snapshot = keyspace.snapshots[-1]
-            for number in range(dice.randrange(1, 12)):
+            for number in range(rng.randrange(1, 12)):
                 expected = partial(answer, visible(snapshot, own), revision=0)
-                what = dice.choice(("range", "range", "range", "scan", "delete", "put", "put"))
-                where = random_range(dice)
+                what = rng.choice(("range", "range", "range", "scan", "delete", "put", "put"))
+                where = random_range(rng)
                 if what == "range":
-                    options = random_options(dice, keyspace.revision)
+                    options = random_options(rng, keyspace.revision)
                     reads.append(where)
                     found, model = await t.range(**where, **options), expected(Get(**where, **options).message())
                     assert list(found.kvs) == list(map(key_value, model.kvs)), (where, options)
                     assert (found.more, found.count) == (model.more, model.count), (where, options)
                 elif what == "scan":
                     reads.append(where)
-                    page = dice.randrange(1, 4)
+                    page = rng.randrange(1, 4)
                     model = expected(Get(**where).message())
                     assert [pair async for pair in t.scan(**where, page=page)] == list(map(key_value, model.kvs))
                 elif what == "delete":
@@ -229,11 +229,11 @@ async def random_transaction(dice: Random, client: AsyncClient, keyspace: Keyspa
                     assert (await t.delete(**where)).deleted == model.count
                     own.update((pair.key, None) for pair in model.kvs)
                 else:
-                    target = dice.choice(KEYS)
+                    target = rng.choice(KEYS)
                     await t.put(target, str(number))
                     own[target.encode()] = str(number).encode()
-            if dice.random() < 0.3:
-                changed = {dice.choice(KEYS).encode(): b"by another"}
+            if rng.random() < 0.3:
+                changed = {rng.choice(KEYS).encode(): b"by another"}
                 keyspace.write(changed)
     except Conflict:
         conflict = True

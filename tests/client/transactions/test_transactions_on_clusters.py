@@ -77,9 +77,9 @@ async def balances(cluster: Cluster, keyspace: str) -> dict[str, int]:
 
 
 async def test_lost_replies_cause_no_lost_or_doubled_transfer(three: Cluster, keyspace: str) -> None:
-    dice, total = Random(1), 0
+    rng, total = Random(1), 0
     async with AsyncExitStack() as stack:
-        proxies = [await stack.enter_async_context(Proxy(endpoint, dice, 15)) for endpoint in three.endpoints]
+        proxies = [await stack.enter_async_context(Proxy(endpoint, rng, 15)) for endpoint in three.endpoints]
         endpoints = [proxy.endpoint for proxy in proxies]
         client = await stack.enter_async_context(AsyncClient(endpoints, keyspace=keyspace, timeout=DURING_FAULTS))
         while sum(proxy.lost_answers for proxy in proxies) < MIN_LOST_ANSWERS:

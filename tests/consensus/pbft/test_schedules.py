@@ -21,8 +21,8 @@ from ostraka.model.effects import Effect, Evidence, Send
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Members
 from ostraka.simulation.cluster.keys import sign_as
+from ostraka.simulation.faults.byzantine_nodes import alter_message
 from ostraka.simulation.faults.signed_lies import signed_lie
-from ostraka.simulation.faults.traitors import alter_message
 from ostraka.testing.engine_cluster import EngineCluster, EngineMember
 from ostraka.testing.engine_contract import change_faults, tight_settings
 from tests.seeds import IS_SOAK
@@ -77,12 +77,12 @@ class Betrayed(EngineCluster):
 
 def change_one_member(cluster: Betrayed) -> None:
     """Add a learner, promote one, or remove a member. Each correct member gets the request, as from operators."""
-    now, dice = cluster.were[-1], cluster.random
-    one = dice.choice(list(cluster.members))
+    now, rng = cluster.were[-1], cluster.random
+    one = rng.choice(list(cluster.members))
     voters, learners = {*now.voters}, {*now.learners}
     if one in learners:
         learners.remove(one)
-        voters |= {one} if dice.random() < 0.7 else set()
+        voters |= {one} if rng.random() < 0.7 else set()
     elif one not in voters:
         learners.add(one)
     elif len(voters) > 3 * len(cluster.liars) + 1:
@@ -102,17 +102,17 @@ def serves(cluster: Betrayed) -> bool:
 def wretched(seed: int, nodes: int) -> Betrayed:
     """Run a cluster with faults for some time, then without."""
     cluster = Betrayed(seed, nodes)
-    dice = cluster.random
+    rng = cluster.random
     for _ in range(40):
         change_faults(cluster)
-        if seed % 2 and dice.random() < 0.2:
+        if seed % 2 and rng.random() < 0.2:
             change_one_member(cluster)
         for n in cluster.honest:
-            if dice.random() < 0.4:
-                cluster.propose(n, dice.randint(1, 3))
-            if dice.random() < 0.3:
+            if rng.random() < 0.4:
+                cluster.propose(n, rng.randint(1, 3))
+            if rng.random() < 0.3:
                 cluster.read(n)
-        cluster.run(dice.choice((1, 5, 20, 50, 150)))
+        cluster.run(rng.choice((1, 5, 20, 50, 150)))
     cluster.heal()
     for liar in cluster.liars:
         cluster.crash(liar)

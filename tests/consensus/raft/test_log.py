@@ -70,24 +70,24 @@ def test_the_oldest_entries_are_evicted_when_memory_holds_too_much() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_log_with_evicted_entries_answers_like_a_complete_one(seed: int) -> None:
-    dice = Random(seed)
+    rng = Random(seed)
     few, whole, most_shed = Log(), Log(), 0
     for _ in range(150):
-        somewhere = dice.randint(whole.first, max(whole.first, whole.last.index))
-        what = dice.randrange(6)
+        somewhere = rng.randint(whole.first, max(whole.first, whole.last.index))
+        what = rng.randrange(6)
         if what == 0:
-            few.evict(somewhere, dice.randrange(4 * MILESTONE_BYTES))
+            few.evict(somewhere, rng.randrange(4 * MILESTONE_BYTES))
         elif what == 1 and whole.last.index >= somewhere:
             later = large(somewhere, whole.last.epoch + 1, 0)
             for log in (few, whole):
                 log.truncate(somewhere)
                 log.extend([later])
-        elif what == 2 and whole.last.index >= somewhere and dice.getrandbits(1):
+        elif what == 2 and whole.last.index >= somewhere and rng.getrandbits(1):
             for log in (few, whole):
                 log.compact(somewhere)
         else:
-            epoch = max(1, whole.last.epoch + (dice.getrandbits(2) == 0))
-            entry = large(whole.last.index + 1, epoch, dice.randrange(MILESTONE_BYTES))
+            epoch = max(1, whole.last.epoch + (rng.getrandbits(2) == 0))
+            entry = large(whole.last.index + 1, epoch, rng.randrange(MILESTONE_BYTES))
             for log in (few, whole):
                 log.extend([entry])
         assert (few.base, few.last, few.stamp) == (whole.base, whole.last, whole.stamp)

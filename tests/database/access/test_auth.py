@@ -21,7 +21,7 @@ from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.simulation.judges.replay import Replay
+from ostraka.simulation.oracles.replay import Replay
 from ostraka.simulation.workloads.permissions import USERS, draw_auth_command
 from tests.database.dict_table import DictTable
 from tests.database.execution.random_entries import random_command
@@ -187,7 +187,7 @@ def test_a_deeply_nested_transaction_is_refused_before_its_permissions_are_read(
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_equal_the_reference_model(seed: int) -> None:
     """Random commands of random users, with changes of permissions between them. Some repeat an earlier request."""
-    dice, store, replay = Random(seed), LocalDatabase(DictTable()), Replay()
+    rng, store, replay = Random(seed), LocalDatabase(DictTable()), Replay()
     requests = [
         Request(c.encode(command)) for command in (c.RegisterSession(1), c.ClusterVersion(11), c.UserAdd("root"))
     ]
@@ -205,12 +205,12 @@ def test_random_commands_equal_the_reference_model(seed: int) -> None:
         auth: AuthState = store.database.read(ReadAuth(), store.table)
         requests = []
         for _ in range(3):
-            command = draw_auth_command(dice) if dice.randrange(2) else random_command(dice)
-            if isinstance(command, c.ClientCommand) and (auth.enabled or dice.randrange(3) == 0) and dice.randrange(9):
-                name, age = dice.choice(("root", *USERS)), dice.randrange(8) == 0
+            command = draw_auth_command(rng) if rng.randrange(2) else random_command(rng)
+            if isinstance(command, c.ClientCommand) and (auth.enabled or rng.randrange(3) == 0) and rng.randrange(9):
+                name, age = rng.choice(("root", *USERS)), rng.randrange(8) == 0
                 command = c.ForUser(name, auth.revision - age, command)
-            session = dice.choice(sessions)
-            requests.append(Request(c.encode(command), session, dice.randrange(1, 60) if session else 0))
+            session = rng.choice(sessions)
+            requests.append(Request(c.encode(command), session, rng.randrange(1, 60) if session else 0))
     assert digest_of(store.table) == store.database.digest(store.table)
     again = AuthState(TrackedTable(store.table))
     assert (again.users(), again.roles(), again.revision) == (auth.users(), auth.roles(), auth.revision)
@@ -310,7 +310,7 @@ def test_a_user_has_a_limited_number_of_tokens(monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.medium
 def test_a_restarted_replica_evicts_the_same_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tokens, "MAX_TOKENS_PER_USER", 3)
-    running, restarted, dice = Store(), Store(), Random(1)
+    running, restarted, rng = Store(), Store(), Random(1)
     create = c.TokenCreate("u", b"", 1, running.auth.revision)
     assert (
         running.do(c.TokenCreateUpTo(create, 5)) == restarted.do(c.TokenCreateUpTo(create, 5)) == errors.UNKNOWN_COMMAND
@@ -318,9 +318,9 @@ def test_a_restarted_replica_evicts_the_same_tokens(monkeypatch: pytest.MonkeyPa
     for store in (running, restarted):
         store.do(c.ClusterVersion(15))
     for step in range(500):
-        digest = bytes([dice.randrange(20)])
-        create = c.TokenCreate(dice.choice(("u", "root")), digest, dice.randint(1, 9), running.auth.revision)
-        command = dice.choice((create, c.TokenCreateUpTo(create, 5), c.TokenRenew((digest,)), c.TokenExpire((digest,))))
+        digest = bytes([rng.randrange(20)])
+        create = c.TokenCreate(rng.choice(("u", "root")), digest, rng.randint(1, 9), running.auth.revision)
+        command = rng.choice((create, c.TokenCreateUpTo(create, 5), c.TokenRenew((digest,)), c.TokenExpire((digest,))))
         running.now = restarted.now = step // 5 * SECOND
         restarted.database.load(restarted.table)
         assert running.do(command) == restarted.do(command) != errors.UNKNOWN_COMMAND

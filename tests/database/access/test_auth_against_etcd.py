@@ -12,7 +12,7 @@ from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
-from ostraka.simulation.judges.reference import malformed, plain
+from ostraka.simulation.oracles.reference import malformed, plain
 from ostraka.simulation.workloads.permissions import draw_auth_command
 from tests.database.dict_table import DictTable
 from tests.database.execution.real_etcd import ask_etcd, channel, comparable, random_command
@@ -64,18 +64,18 @@ def is_invalid_grant(command: c.Command) -> bool:
 
 @pytest.mark.real("etcd's server")
 def test_users_and_permissions_are_those_of_etcd(channel: grpc.Channel) -> None:
-    dice, store, seen = Random(3), LocalDatabase(DictTable()), set[str]()
+    rng, store, seen = Random(3), LocalDatabase(DictTable()), set[str]()
     store.do(c.ClusterVersion(11))
     auth: AuthState = store.database.read(ReadAuth(), store.table)
     for number in range(700):
-        name = dice.choice(["root", "ann", "ann", "bob", ""])
+        name = rng.choice(["root", "ann", "ann", "bob", ""])
         caller, metadata = NOBODY, ()
         if auth.enabled and auth.user(name) is not None:
             caller = Caller(name, auth.revision)
             token = call(channel, "Authenticate", name=name, password=PASSWORD)
             metadata = (("token", token.token),)
-        changes = dice.randrange(2) == 0
-        command = draw_auth_command(dice) if changes else random_command(dice, len(store.changes) + 1)
+        changes = rng.randrange(2) == 0
+        command = draw_auth_command(rng) if changes else random_command(rng, len(store.changes) + 1)
         if is_invalid_grant(command) if changes else malformed(command):
             continue  # This etcd accepts invalid grants. Servers refuse malformed requests before checking permissions.
         reply = store.do(c.ForUser(caller.user, caller.revision, command))

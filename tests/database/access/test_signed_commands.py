@@ -24,7 +24,7 @@ SIGNATURE = bytes(96)
 
 @pytest.mark.parametrize("seed", range(3))
 def test_no_signed_command_stops_the_database(seed):
-    dice, table = Random(seed), DictTable()
+    rng, table = Random(seed), DictTable()
     database, commands = Database(table, byzantine=True), inspect.type_info(c.AnyCommand)
 
     def apply(index: int, request: Request) -> c.Reply:
@@ -33,7 +33,7 @@ def test_no_signed_command_stops_the_database(seed):
     client = apply(1, Request(c.encode(c.RegisterSession(1)), signature=SIGNATURE)).client
     executed = set()
     for index in range(2, 6000):
-        command = any_value(commands, dice)
+        command = any_value(commands, rng)
         reply = apply(index, Request(c.encode(command), client, index, index - 1, signature=SIGNATURE))
         if not isinstance(reply, c.Failure):
             executed.add(type(command))

@@ -42,10 +42,10 @@ def test_no_command_of_one_member_changes_keys_leases_or_users(four):
     def protected():
         return [list(four.table.scan(start, end)) for start, end in ((b"c", b"d"), (b"k", b"m"), (b"u", b"v"))]
 
-    before, dice, commands = protected(), Random(1), inspect.type_info(c.AnyCommand)
+    before, rng, commands = protected(), Random(1), inspect.type_info(c.AnyCommand)
     for _ in range(1500):
         four.now += 1
-        four.do(3, command := any_value(commands, dice))
+        four.do(3, command := any_value(commands, rng))
         four.sign(3, command)
     assert four.do(3, c.ForUser("root", 99, c.Put(b"own"))) == errors.NOT_WITH_PBFT
     assert protected() == before and four.read(ReadAuth()).enabled

@@ -103,7 +103,7 @@ def test_an_automatic_compaction_keeps_what_all_correct_members_keep():
 
 
 def test_no_command_of_one_member_changes_the_cluster_or_another_member():
-    four, dice = Four(), Random(1)
+    four, rng = Four(), Random(1)
 
     def catalog():
         queries = c.ListKeyspaces(), c.ListBuckets(), c.ListPlacements(), *map(c.FindNode, (2, 3, 4))
@@ -112,7 +112,7 @@ def test_no_command_of_one_member_changes_the_cluster_or_another_member():
 
     before = catalog()
     for _ in range(3000):
-        four.do(1, arbitrary(c.AnyCommand, dice))
+        four.do(1, arbitrary(c.AnyCommand, rng))
     assert catalog() == before
     assert four.do(1, c.UpdateMember(1, ("x" * 10_000,))) == error_messages.RECORD_TOO_LARGE
 
@@ -124,14 +124,14 @@ def test_digests_and_certified_snapshots_are_right_during_a_deletion_in_steps(se
         monkeypatch.setattr(steps, name, 2)
     monkeypatch.setattr(digest, "MEAN_PIECE_BYTES", 200)
     monkeypatch.setattr(digest, "MAX_UNSAVED_BYTES", 0)
-    four, dice, everything, hidden = Four(), Random(seed), c.Range(b"0", b"a"), 0
+    four, rng, everything, hidden = Four(), Random(seed), c.Range(b"0", b"a"), 0
     for _ in range(300):
-        key = b"%02d" % dice.randrange(40)
-        [command] = dice.choices([c.Put(key), c.DeleteRange(key, b"a"), c.Sweep()], [20, 1, 2])
+        key = b"%02d" % rng.randrange(40)
+        [command] = rng.choices([c.Put(key), c.DeleteRange(key, b"a"), c.Sweep()], [20, 1, 2])
         hidden += isinstance(four.do(1, command), c.Deleting)
-        if dice.random() < 0.05:
+        if rng.random() < 0.05:
             four.restart()
-        if dice.random() < 0.2:
+        if rng.random() < 0.2:
             assert four.database.digest(four.table) == digest.digest_of(four.table)
             copy = DictTable()
             for name, row in [*four.table.scan(b"h", b"i"), *four.table.scan(b"l", b"{")]:

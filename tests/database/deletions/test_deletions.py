@@ -18,7 +18,7 @@ from ostraka.database.ranges.pages import PageReader
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.simulation.judges.reference import Reference, plain
+from ostraka.simulation.oracles.reference import Reference, plain
 from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 from ostraka.translation.locks import owner_query
 from tests.database.dict_table import DictTable
@@ -34,35 +34,35 @@ def small_steps(monkeypatch):
     use_small_steps(monkeypatch)
 
 
-def random_command(dice, reference):
+def random_command(rng, reference):
     def key():
-        return dice.choice(KEYS)
+        return rng.choice(KEYS)
 
     def span():
-        return dice.choice([(key(), b""), (key(), b"\0"), *3 * [tuple(sorted([key(), key()]))]])
+        return rng.choice([(key(), b""), (key(), b"\0"), *3 * [tuple(sorted([key(), key()]))]])
 
     def put(name=None):
-        owner = dice.choice([0, *reference.leases])
-        return c.Put(name or key(), dice.choice([b"v", bytes(300)]), owner, dice.random() < 0.3)
+        owner = rng.choice([0, *reference.leases])
+        return c.Put(name or key(), rng.choice([b"v", bytes(300)]), owner, rng.random() < 0.3)
 
     def revision():
-        return max(1, reference.revision - dice.randrange(8))
+        return max(1, reference.revision - rng.randrange(8))
 
     def read():
-        return c.Range(*span(), dice.randrange(4), dice.choice([0, revision()]), dice.randrange(3))
+        return c.Range(*span(), rng.randrange(4), rng.choice([0, revision()]), rng.randrange(3))
 
     def delete():
-        return c.DeleteRange(*span(), dice.random() < 0.1)
+        return c.DeleteRange(*span(), rng.random() < 0.1)
 
     def txn():
         start, end = span()
-        operations = [dice.choice([put, read, delete, delete, delete, txn])() for _ in range(dice.randrange(4))]
+        operations = [rng.choice([put, read, delete, delete, delete, txn])() for _ in range(rng.randrange(4))]
         return c.Txn((c.Compare(start, end, relation=1),), tuple(operations), tuple(operations[::-1]))
 
-    lease = dice.choice([1, 2])
+    lease = rng.choice([1, 2])
     kinds = [
         *2 * [put, read, delete, txn, c.Sweep],
-        *4 * [lambda: c.Txn(success=tuple(map(put, dice.sample(KEYS, 7))))],
+        *4 * [lambda: c.Txn(success=tuple(map(put, rng.sample(KEYS, 7))))],
         *2 * [lambda: c.LeaseGrant(lease, 9)],
         lambda: c.Put(key(), b"", ignore_value=True),
         lambda: c.LeaseRevoke(lease),
@@ -71,7 +71,7 @@ def random_command(dice, reference):
         lambda: c.Compact(revision()),
         lambda: c.CommitTransaction(revision(), (span(),), (c.DeleteRange(*span()),)),
     ]
-    return dice.choice(kinds)()
+    return rng.choice(kinds)()
 
 
 def changes_of(rows, first):
@@ -80,19 +80,19 @@ def changes_of(rows, first):
 
 
 def compare_with_the_model(seed, seen):
-    dice, reference, waiting = Random(seed), Reference(), []
+    rng, reference, waiting = Random(seed), Reference(), []
     memory = MemoryStore(lambda callback: callback(), UNLIMITED if seed % 2 else 0)
     store = LocalDatabase(MvccTable(memory, b"g", 4000))
     store.do(c.ClusterVersion(c.VERSION_12))
     for _ in range(80):
         store.now = reference.now = reference.now + SECOND
-        command = random_command(dice, reference)
+        command = random_command(rng, reference)
         reply = store.do(command)
         if isinstance(reply, c.Deleting):
             waiting.append((reply, reference.execute(command)))
         elif not isinstance(command, c.Sweep):
             assert plain(reply) == reference.execute(command), (seed, command)
-        everything = c.Range(*ALL, revision=dice.choice([0, max(1, reference.revision - dice.randrange(5))]))
+        everything = c.Range(*ALL, revision=rng.choice([0, max(1, reference.revision - rng.randrange(5))]))
         assert plain(store.database.read(everything, store.table)) == reference.execute(everything), (seed, command)
         pending = store.database.read(c.ListDeletions(), store.table)
         paced = without_hidden(store.table, pending, with_gaps=True)
@@ -100,10 +100,10 @@ def compare_with_the_model(seed, seen):
         assert plain(found) == reference.execute(everything), (seed, command)
         seen.update(several=len(pending) > 1, of_a_lease=any(each.lease for each in pending))
         seen.update(in_one_revision=len({each.revision for each in pending}) < len(pending))
-        if dice.random() < 0.3:
+        if rng.random() < 0.3:
             store.table.commit()
             assert store.database.digest(store.table) == digest_of(store.table)
-            if dice.random() < 0.3:
+            if rng.random() < 0.3:
                 store.table = MvccTable(memory, b"g", 4000)  # A restart.
     table, first = store.table, reference.compacted
     expected = sorted((at, key, new.version if new else 0) for at, key, _, new in reference.events if at >= first)

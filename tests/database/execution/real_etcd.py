@@ -64,21 +64,21 @@ def pair(message: etcd.KeyValue) -> KeyValue:
     return KeyValue(*(getattr(message, name) for name in KeyValue.__struct_fields__))
 
 
-def random_command(dice: Random, revision: int) -> Command:
-    key, end, value = dice.choice(KEYS), dice.choice(KEYS), dice.choice(VALUES)
-    unlikely = [dice.randrange(8) == 0 for _ in range(4)]
-    match dice.randrange(6):
+def random_command(rng: Random, revision: int) -> Command:
+    key, end, value = rng.choice(KEYS), rng.choice(KEYS), rng.choice(VALUES)
+    unlikely = [rng.randrange(8) == 0 for _ in range(4)]
+    match rng.randrange(6):
         case 0 | 1:
-            return Put(key, value, 7 * unlikely[0], bool(dice.getrandbits(1)), unlikely[1], unlikely[2])
+            return Put(key, value, 7 * unlikely[0], bool(rng.getrandbits(1)), unlikely[1], unlikely[2])
         case 2:
-            return DeleteRange(key, end if unlikely[0] else b"", bool(dice.getrandbits(1)))
+            return DeleteRange(key, end if unlikely[0] else b"", bool(rng.getrandbits(1)))
         case 3:
-            return Range(key, end, dice.randrange(-1, 5), dice.randrange(-1, revision + 2))
+            return Range(key, end, rng.randrange(-1, 5), rng.randrange(-1, revision + 2))
         case _:
-            bounds = [dice.randrange(revision + 2) if unlikely[0] else 0 for _ in range(4)]
-            order, target = dice.randrange(3), dice.randrange(5)  # Only known values: this etcd accepts others.
-            at = dice.randrange(revision + 1)
-            return Range(key, end, dice.randrange(5), at, order, target, unlikely[2], unlikely[3], *bounds)
+            bounds = [rng.randrange(revision + 2) if unlikely[0] else 0 for _ in range(4)]
+            order, target = rng.randrange(3), rng.randrange(5)  # Only known values: this etcd accepts others.
+            at = rng.randrange(revision + 1)
+            return Range(key, end, rng.randrange(5), at, order, target, unlikely[2], unlikely[3], *bounds)
 
 
 def comparable(command: Command, answer: Any) -> Any:

@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from ostraka.database.commands import Failure
-from ostraka.simulation.judges.reference import plain
+from ostraka.simulation.oracles.reference import plain
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
@@ -20,9 +20,9 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.real("etcd's server")
 def test_random_commands_get_the_same_answers_as_from_etcd(channel: grpc.Channel) -> None:
-    dice, store, seen = Random(1), LocalDatabase(DictTable()), set()
+    rng, store, seen = Random(1), LocalDatabase(DictTable()), set()
     for number in range(1500):
-        command = random_command(dice, len(store.changes) + 1)
+        command = random_command(rng, len(store.changes) + 1)
         reply = store.do(command)
         ours = (int(reply.code), reply.message) if isinstance(reply, Failure) else plain(reply)
         theirs = ask_etcd(channel, command)

@@ -15,8 +15,8 @@ from ostraka.database.digest import digest_of
 from ostraka.database.execution import revisions
 from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
-from ostraka.simulation.judges import reference as plain_words
-from ostraka.simulation.judges.reference import Reference, plain
+from ostraka.simulation.oracles import reference as plain_words
+from ostraka.simulation.oracles.reference import Reference, plain
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.seeds import share

@@ -52,11 +52,11 @@ STATES = {
 }
 
 
-def example(kind, dice):
+def example(kind, rng):
     """A command of this kind that can be decoded."""
     while kind not in EXAMPLES:
         try:
-            return c.decode_command(c.encode(arbitrary(kind, dice)))
+            return c.decode_command(c.encode(arbitrary(kind, rng)))
         except msgspec.ValidationError:
             continue
     return EXAMPLES[kind]
@@ -103,10 +103,10 @@ def test_a_command_gets_its_declared_reply():
     succeeded = set()
     kinds = [kind for kind in DECLARATIONS if kind not in (c.Calls, c.CallObjects)]
     for seed in range(10):
-        dice = Random(seed)
+        rng = Random(seed)
         database = database_at(c.COMMAND_VERSION)
         for _ in range(200):
-            command = random_command(dice) if dice.getrandbits(1) else example(dice.choice(kinds), dice)
+            command = random_command(rng) if rng.getrandbits(1) else example(rng.choice(kinds), rng)
             if not isinstance(reply := database.do(command), c.Failure):
                 assert isinstance(reply, DECLARATIONS[type(command)].reply), command
                 succeeded.add(type(command))

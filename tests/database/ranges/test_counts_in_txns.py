@@ -18,22 +18,22 @@ pytestmark = pytest.mark.medium
 def test_a_count_equals_the_number_of_listed_keys(seed, monkeypatch):
     monkeypatch.setattr(key_counts, "BLOCK_KEYS", 4)
     monkeypatch.setattr(key_counts, "MIN_BLOCK_KEYS", 2)
-    world, dice, replies = World(), Random(seed), []
+    world, rng, replies = World(), Random(seed), []
     world.raise_version()
     world.group.observers.append(lambda entry, outcome: replies.extend(map(c.decode_reply, outcome.replies[0])))
 
     def key():
-        return b"%02d" % dice.randrange(80)
+        return b"%02d" % rng.randrange(80)
 
     def write():
-        return dice.choices([c.Put(key()), c.DeleteRange(key()), c.DeleteRange(key(), key())], [30, 10, 1])[0]
+        return rng.choices([c.Put(key()), c.DeleteRange(key()), c.DeleteRange(key(), key())], [30, 10, 1])[0]
 
     def txn():
-        span = key(), dice.choice([key(), b"\0"])
+        span = key(), rng.choice([key(), b"\0"])
         return c.Txn((), (write(), write(), c.Range(*span, count_only=True), c.Range(*span), write()))
 
     for _ in range(150):
-        world.engine.apply_together([Request(c.encode(dice.choice([write, txn])())) for _ in range(5)])
+        world.engine.apply_together([Request(c.encode(rng.choice([write, txn])())) for _ in range(5)])
         assert world.group.query(c.Range(b"0", b"\0", count_only=True)).count == len(
             world.group.query(c.Range(b"0", b"\0")).kvs
         )

@@ -47,14 +47,14 @@ class Keys:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_counts_and_pages_equal_those_of_a_scan_although_changes_are_written_late(seed):
-    dice, keys, last = Random(seed), Keys(), {}
+    rng, keys, last = Random(seed), Keys(), {}
     for now in range(30, 600):
-        key, start, end = (b"%02d" % dice.randrange(60) for _ in range(3))
-        last[key] = max(last.get(key, 0) + 1, now - dice.randrange(20))
+        key, start, end = (b"%02d" % rng.randrange(60) for _ in range(3))
+        last[key] = max(last.get(key, 0) + 1, now - rng.randrange(20))
         keys.toggle(key, last[key])
         keys.indexes.note_compaction(compacted := max(now // 100 * 100 - 50, 1))
-        end, revision = dice.choice((end, b"\0")), dice.choice((now, now // 10 * 10, dice.randint(compacted, now)))
-        query = Range(start, end, dice.choice((0, 1, 9)), revision, dice.randrange(3), count_only=dice.random() < 0.3)
+        end, revision = rng.choice((end, b"\0")), rng.choice((now, now // 10 * 10, rng.randint(compacted, now)))
+        query = Range(start, end, rng.choice((0, 1, 9)), revision, rng.randrange(3), count_only=rng.random() < 0.3)
         assert keys.read(query) == read_range(keys.table, query, 1000, 0)
 
 
@@ -72,15 +72,15 @@ def test_the_blocks_of_deleted_keys_do_not_pile_up(is_one_range):
 
 
 def test_waiters_and_items_equal_those_of_a_scan():
-    dice, keys, last = Random(0), Keys(), {}
+    rng, keys, last = Random(0), Keys(), {}
     names = [b"q/%d-0123abcd%s" % (number, end) for number in range(20) for end in (b"", b"x", b"/1-0123abcd")]
     for now in range(30, 600):
-        key = dice.choice([*names, b"q", b"q0"])
-        last[key] = max(last.get(key, 0) + 1, now - dice.randrange(5))
+        key = rng.choice([*names, b"q", b"q0"])
+        last[key] = max(last.get(key, 0) + 1, now - rng.randrange(5))
         keys.toggle(key, last[key])
-        at = now - dice.randrange(4)
-        bounds = {f"{end}_create_revision": dice.choice((0, now - dice.randrange(60))) for end in ("min", "max")}
-        query = Range(b"q/", b"q0", dice.choice((1, 2, 20)), at, dice.randrange(3), SortTarget.CREATE, **bounds)
+        at = now - rng.randrange(4)
+        bounds = {f"{end}_create_revision": rng.choice((0, now - rng.randrange(60))) for end in ("min", "max")}
+        query = Range(b"q/", b"q0", rng.choice((1, 2, 20)), at, rng.randrange(3), SortTarget.CREATE, **bounds)
         assert keys.read(query, 40) == read_range(keys.table, query, 1000, 0)
         existing = {pair.key for pair in read_range(keys.table, Range(b"q/", b"q0", revision=at), 1000, 0).kvs}
         items = keys.read(Range(b"q/0", b"q/:", revision=at, count_only=True), counting=Counting.ITEMS)

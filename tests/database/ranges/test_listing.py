@@ -35,22 +35,22 @@ def expected_response(pairs, query):
 
 @pytest.mark.parametrize("counting", [Counting.FIRST, Counting.LAST])
 def test_random_queries_also_with_pages_from_older_nodes(counting):
-    dice, table, states = Random(0), MemoryStore(lambda callback: None).table(b"g"), {}
+    rng, table, states = Random(0), MemoryStore(lambda callback: None).table(b"g"), {}
     for revision in range(2, NEWEST + 1):
-        mvcc.put(table, Put(key := dice.choice(KEYS), dice.choice(KEYS)), revision, 0)
-        if (deleted := dice.choice(KEYS)) != key and revision % 2:
+        mvcc.put(table, Put(key := rng.choice(KEYS), rng.choice(KEYS)), revision, 0)
+        if (deleted := rng.choice(KEYS)) != key and revision % 2:
             mvcc.delete_range(table, DeleteRange(deleted), revision, 1)
         states[revision] = list(map(mvcc.decode_pair, mvcc.current_rows(table, b"0", b"z")))
     for _ in range(1000):
-        revision, end = dice.choice([NEWEST, dice.randint(2, NEWEST)]), dice.choice([b"", *[b"\0"] * 20, *KEYS])
-        order = dice.randrange(3), dice.choice([0, dice.randrange(5)])
-        options = dice.random() < 0.3, dice.random() < 0.1, dice.choice([0, 0, revision - 20])
-        query = Range(dice.choice(KEYS[:25]), end, dice.randrange(6), revision, *order, *options)
+        revision, end = rng.choice([NEWEST, rng.randint(2, NEWEST)]), rng.choice([b"", *[b"\0"] * 20, *KEYS])
+        order = rng.randrange(3), rng.choice([0, rng.randrange(5)])
+        options = rng.random() < 0.3, rng.random() < 0.1, rng.choice([0, 0, revision - 20])
+        query = Range(rng.choice(KEYS[:25]), end, rng.randrange(6), revision, *order, *options)
         listing = Listing(query, NEWEST, counting, packs=True)
         while not listing.is_complete:
-            if is_older := dice.random() < 0.2:
+            if is_older := rng.random() < 0.2:
                 listing.read_forwards()
-            reader = PageReader(table, NEWEST, max_rows=dice.choice([1, 3, 1000]))
+            reader = PageReader(table, NEWEST, max_rows=rng.choice([1, 3, 1000]))
             listing.add(reader.read(listing.unread, revision, listing.backwards, listing.packs and not is_older))
         list(listing.pack(PACKER.header(NEWEST)))
         assert listing.response == expected_response(states[revision], query), query

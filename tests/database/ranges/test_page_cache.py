@@ -47,24 +47,24 @@ def listed(store, query, cache_bytes=1 << 20, max_rows=100, counting=Counting.FI
 @pytest.mark.medium
 @pytest.mark.parametrize("cache_bytes", [3_000, 1 << 20])
 def test_random_lists_between_random_writes(store, cache_bytes):
-    dice, names = Random(cache_bytes), [*KEYS, b"c" * 200]
+    rng, names = Random(cache_bytes), [*KEYS, b"c" * 200]
     for _ in range(800):
-        key, status = dice.choice(names), ask(store, c.ReadStatus())
+        key, status = rng.choice(names), ask(store, c.ReadStatus())
         weights = {
-            c.Put(key, dice.randbytes(dice.choice([0, 5, 200, 20_000])), dice.choice([0, 0, 7])): 20,
+            c.Put(key, rng.randbytes(rng.choice([0, 5, 200, 20_000])), rng.choice([0, 0, 7])): 20,
             c.DeleteRange(key): 3,
-            c.DeleteRange(key, dice.choice(names)): 3,
+            c.DeleteRange(key, rng.choice(names)): 3,
             c.LeaseGrant(7, 60): 3,
             c.LeaseRevoke(7): 1,
             c.Sweep(): 10,
             c.Compact(status.revision - 4): 1,
         }
-        store.do(*dice.choices(list(weights), list(weights.values())))
+        store.do(*rng.choices(list(weights), list(weights.values())))
         for _ in range(4):
-            end, limit = dice.choice([b"\0", dice.choice(names)]), dice.choice([0, dice.randrange(8)])
-            revision = dice.choice([0, status.revision - dice.randrange(4)])
-            query = c.Range(dice.choice(names[:8]), end, limit, revision, keys_only=dice.random() < 0.3)
-            options = dice.choice([1, 3, 100]), dice.choice([Counting.FIRST, Counting.NEVER])
+            end, limit = rng.choice([b"\0", rng.choice(names)]), rng.choice([0, rng.randrange(8)])
+            revision = rng.choice([0, status.revision - rng.randrange(4)])
+            query = c.Range(rng.choice(names[:8]), end, limit, revision, keys_only=rng.random() < 0.3)
+            options = rng.choice([1, 3, 100]), rng.choice([Counting.FIRST, Counting.NEVER])
             assert listed(store, query, cache_bytes, *options) == listed(store, query, 0, *options), query
 
 

@@ -50,18 +50,18 @@ def test_an_empty_range_is_refused(key, range_end):
 
 def test_the_index_finds_all_ranges_that_contain_a_key(monkeypatch):
     monkeypatch.setattr(watch_index, "MAX_BLOCK_RANGES", 4)
-    dice = Random(1)
+    rng = Random(1)
     index, intervals = WatchIndex(), set()
 
     def some_key() -> bytes:
-        return bytes(dice.choices(b"\0ab\xff", k=dice.randrange(4)))
+        return bytes(rng.choices(b"\0ab\xff", k=rng.randrange(4)))
 
     for _ in range(1500):
         start = some_key()
-        interval = Interval(start, dice.choice((None, start + b"\0", start + b"b", some_key())))
+        interval = Interval(start, rng.choice((None, start + b"\0", start + b"b", some_key())))
         if interval.stop is not None and interval.stop <= start:
             continue
-        if interval in intervals and dice.randrange(2):
+        if interval in intervals and rng.randrange(2):
             index.remove(index.get_or_add(interval))
             intervals.remove(interval)
         else:
@@ -318,9 +318,9 @@ class Storm:
     """Random operations on a watched database, with the events that each watcher has received."""
 
     def __init__(self, seed: int, held: int) -> None:
-        self.dice = Random(seed)
-        self.db = WatchedDatabase(self.dice.choice((1, 3, 20)), held, self.dice.choice((100, 1 << 20)))
-        self.sinks = [RecordingSink(self.dice.choice((0, 2, 1 << 30))) for _ in range(3)]
+        self.rng = Random(seed)
+        self.db = WatchedDatabase(self.rng.choice((1, 3, 20)), held, self.rng.choice((100, 1 << 20)))
+        self.sinks = [RecordingSink(self.rng.choice((0, 2, 1 << 30))) for _ in range(3)]
         self.watchers: list[RecordedWatcher] = []
         self.live: list[RecordedWatcher] = []
         self.on: dict[RecordingSink, list[RecordedWatcher]] = {sink: [] for sink in self.sinks}
@@ -343,30 +343,30 @@ class Storm:
         assert self.db.watchers.pending_bytes == 0
 
     def step(self) -> None:
-        dice, db = self.dice, self.db
-        draw = dice.randrange(100)
-        key, other = dice.choice(self.keys[1:]), dice.choice(self.keys)
+        rng, db = self.rng, self.db
+        draw = rng.randrange(100)
+        key, other = rng.choice(self.keys[1:]), rng.choice(self.keys)
         if draw < 25:
-            puts = [put(dice.choice(self.keys[1:]), b"%d" % number) for number in range(dice.choice((1, 1, 8)))]
+            puts = [put(rng.choice(self.keys[1:]), b"%d" % number) for number in range(rng.choice((1, 1, 8)))]
             db.submit(*(requests.Request(c.encode(each)) for each in puts))
         elif draw < 32:
             db.do(c.DeleteRange(key, other))
         elif draw < 40:
-            keys = dice.sample(self.keys[1:], 3)
+            keys = rng.sample(self.keys[1:], 3)
             db.do(c.Txn(success=(put(keys[0]), put(keys[1]), c.DeleteRange(keys[2]))))
         elif draw < 43:
-            revision = dice.randrange(max(1, self.compacted), db.revision + 1)
+            revision = rng.randrange(max(1, self.compacted), db.revision + 1)
             if isinstance(db.do(c.Compact(revision)), c.CompactDone):
                 self.compacted = revision
         elif draw < 60:
-            self.begin(dice.choice(self.keys), other)
+            self.begin(rng.choice(self.keys), other)
         elif draw < 68 and self.live:
-            watcher = self.live.pop(dice.randrange(len(self.live)))
+            watcher = self.live.pop(rng.randrange(len(self.live)))
             self.on[watcher.sink].remove(watcher)
             db.watchers.remove(watcher)
         elif draw < 74:
-            sink = dice.choice(self.sinks)
-            sink.room = dice.choice((1, 3, 1 << 30))
+            sink = rng.choice(self.sinks)
+            sink.room = rng.choice((1, 3, 1 << 30))
             db.watchers.resume(sink)
         elif draw < 77 and not db.is_paused:
             db.is_paused = True
@@ -375,14 +375,14 @@ class Storm:
         elif draw < 86 and self.live:
             self.ask()
         elif not db.is_paused:
-            db.turn(dice.choice((1, 5, 50)))
+            db.turn(rng.choice((1, 5, 50)))
 
     def begin(self, key: bytes, range_end: bytes) -> None:
-        dice, db = self.dice, self.db
-        start = dice.choice((0, 0, dice.randrange(1, db.revision + 5), db.watchers.revision + 1))
-        request = Request(key, range_end, start, dice.randrange(4) > 0, dice.randrange(4) > 0, dice.randrange(2) > 0)
+        rng, db = self.rng, self.db
+        start = rng.choice((0, 0, rng.randrange(1, db.revision + 5), db.watchers.revision + 1))
+        request = Request(key, range_end, start, rng.randrange(4) > 0, rng.randrange(4) > 0, rng.randrange(2) > 0)
         try:
-            watcher = db.watch(request, dice.choice(self.sinks))
+            watcher = db.watch(request, rng.choice(self.sinks))
         except EmptyRangeError:
             return
         watcher.record.name = f"watch {len(self.watchers)}"
@@ -391,7 +391,7 @@ class Storm:
         self.on[watcher.sink].append(watcher)
 
     def ask(self) -> None:
-        sink = self.dice.choice(self.sinks)
+        sink = self.rng.choice(self.sinks)
         for watcher in [watcher for watcher in self.on[sink] if watcher.ended]:
             self.on[sink].remove(watcher)
             self.live.remove(watcher)

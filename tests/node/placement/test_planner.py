@@ -30,7 +30,7 @@ class Catalog:
     def __init__(self, zones, size=1):
         self.table = TrackedTable(MemoryStore(lambda done: done()).table(b"t"))
         self.contact, self.capacity, self.zones, self.size = {}, {}, {}, size
-        self.sick = frozenset()
+        self.degraded = frozenset()
         self.join(zones)
 
     def join(self, zones, machine=0):
@@ -62,7 +62,7 @@ class Catalog:
             free_bytes = max(self.capacity.get(node.id, 1 << 50) - size, 0)
             views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, free_bytes)
         usage = {group: GroupUsage(each.leader, self.size) for group, each in placements.groups.items()}
-        return Overview(views, keyspaces.known(self.table.table), placements, usage, sick=self.sick)
+        return Overview(views, keyspaces.known(self.table.table), placements, usage, degraded=self.degraded)
 
     def plan(self):
         commands = plan(self.overview())
@@ -95,7 +95,7 @@ def test_new_keyspaces_are_even_in_different_zones_and_on_few_sets_of_nodes():
 def test_a_sick_node_gets_only_what_no_other_node_can_take():
     catalog = Catalog("aaa").create(6)
     catalog.join("aa")
-    catalog.sick = frozenset({4})
+    catalog.degraded = frozenset({4})
     catalog.settle()
     catalog.create(2, name="other")
     assert not catalog.counts[4] and catalog.counts[5]
@@ -105,7 +105,7 @@ def test_a_sick_node_gets_only_what_no_other_node_can_take():
     catalog.contact[2] = Contact.DEAD
     catalog.settle()
     assert catalog.counts[4] == 8 and all(each.leader != 4 for each in catalog.groups)
-    catalog.sick = frozenset()
+    catalog.degraded = frozenset()
     catalog.settle()
     assert any(each.leader == 4 for each in catalog.groups)
 
@@ -352,12 +352,12 @@ def test_a_group_that_depends_on_one_zone_is_a_problem_while_it_could_use_anothe
     catalog.contact = dict.fromkeys((1, 4), Contact.DEAD)
     catalog.settle()
     assert [each.what for each in problems(catalog.overview())] == ["these data nodes are dead: n1, n4"]
-    catalog.sick = frozenset({4})
+    catalog.degraded = frozenset({4})
     assert [each.what for each in problems(catalog.overview())] == [
         "these data nodes are dead: n1",
         "these data nodes have stalled: n4",
     ]
-    catalog.sick = frozenset()
+    catalog.degraded = frozenset()
     catalog.contact.clear()
     catalog.plan()
     assert [each.what for each in problems(catalog.overview())] == [

@@ -37,7 +37,7 @@ def with_groups(nodes, splits, data_nodes=()):
 @pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
 def test_groups_end_while_keys_history_and_watches_stay(seed):
     places = ((4, 2, 3), (1, 5, 6), (2, 3, 1), (5, 6, 4), (3, 4, 5), (6, 1, 2))
-    cluster, dice = with_groups(places, KEYS[1:], (4, 5, 6)), Random(seed)
+    cluster, rng = with_groups(places, KEYS[1:], (4, 5, 6)), Random(seed)
     catalog, watches = cluster.nodes[1].default, []
 
     def watch(node, first_key):
@@ -60,9 +60,9 @@ def test_groups_end_while_keys_history_and_watches_stay(seed):
     while len(catalog.query(c.ListKeyspaces())[0].groups) > 4:
         assert len(written) < 60, "the groups are still there"
         watch(1, KEYS[len(written) % 6])
-        cluster.restart(dice.choice((2, 3, 4)))
-        cluster.wait(dice.randint(8, 14))
-        written.append((key := dice.choice(KEYS), cluster.put(1, key, b"later").revision))
+        cluster.restart(rng.choice((2, 3, 4)))
+        cluster.wait(rng.randint(8, 14))
+        written.append((key := rng.choice(KEYS), cluster.put(1, key, b"later").revision))
     cluster.until(lambda: all(max(node.host.groups) <= 5 for node in cluster.nodes.values()))
 
     for number in (2, 3, 4):

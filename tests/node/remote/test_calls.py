@@ -47,8 +47,8 @@ class Clock:
 class Pair:
     """Node 1 calls node 2. `delays` returns the milliseconds after which each copy of a frame arrives."""
 
-    def __init__(self, dice, delays=lambda: [1], answer=lambda request: request):
-        self.clock, self.dice, self.delays, self.answer = Clock(), dice, delays, answer
+    def __init__(self, rng, delays=lambda: [1], answer=lambda request: request):
+        self.clock, self.rng, self.delays, self.answer = Clock(), rng, delays, answer
         self.hosts, self.ends, self.served, self.answers, self.sizes = {}, {}, Counter(), {}, []
         self.start(1)
         self.start(2)
@@ -58,7 +58,7 @@ class Pair:
             self.hosts[node].stopped = True
         network, store = SimpleNamespace(send=partial(self.send, node)), MemoryStore(self.clock.call_soon)
         self.hosts[node] = HostCore(
-            self.clock, ManualDisk(), store, network, self.dice, {}, NodeMetrics(), FlushPolicy(), 0, print, print
+            self.clock, ManualDisk(), store, network, self.rng, {}, NodeMetrics(), FlushPolicy(), 0, print, print
         )
         self.ends[node] = PeerCalls(self.hosts[node], lambda node: None)
         self.ends[node].servers[7] = self.serve
@@ -82,13 +82,13 @@ class Pair:
 @pytest.mark.medium
 @pytest.mark.parametrize("restarted", [(2,), (1, 2)])
 def test_a_call_is_carried_out_at_most_once_whatever_happens_to_frames_and_nodes(restarted):
-    dice = random.Random(1)
-    pair = Pair(dice, lambda: [dice.choice([1, 1, 2, 5, 30, 1500]) for _ in range(dice.choice([0, 1, 1, 1, 2, 3]))])
+    rng = random.Random(1)
+    pair = Pair(rng, lambda: [rng.choice([1, 1, 2, 5, 30, 1500]) for _ in range(rng.choice([0, 1, 1, 1, 2, 3]))])
     for number in range(3000):
         pair.after(5 * number, partial(pair.call, b"%d" % number))
     for _ in range(30):
-        pair.after(dice.randrange(15_000), partial(pair.start, dice.choice(restarted)))
-        pair.after(dice.randrange(15_000), lambda: pair.ends[1].link_down(2))
+        pair.after(rng.randrange(15_000), partial(pair.start, rng.choice(restarted)))
+        pair.after(rng.randrange(15_000), lambda: pair.ends[1].link_down(2))
     pair.clock.run()
     assert set(pair.served.values()) == {1}
     ends = Counter()

@@ -74,27 +74,25 @@ class Watches:
 def test_moves_and_lagging_replicas_neither_lose_nor_repeat_an_event(cluster, monkeypatch, node, page_bytes, intervals):
     monkeypatch.setattr(sources, "MAX_PAGE_BYTES", page_bytes)
     monkeypatch.setattr(feed, "MAX_INTERVALS", intervals)
-    dice, watches, coordinator = random.Random(page_bytes), Watches(cluster, node), cluster.at(4).coordinator
+    rng, watches, coordinator = random.Random(page_bytes), Watches(cluster, node), cluster.at(4).coordinator
     first, values, expected, found = cluster.at(5).revision + 1, dict.fromkeys((b"a", b"k", b"x"), b"0"), [], []
     if node == 5:
         cluster.replace(MIDDLE, 5, 1, 4)
     for number in range(60):
         if number % 10 == 0:
-            start = dice.choice([b"a", b"k", b"x"])
+            start = rng.choice([b"a", b"k", b"x"])
             found.append((start, watches.watch(start, b"z", first)))
-            owned = dice.choice(cluster.run(4, coordinator.snapshot()).ranges)
+            owned = rng.choice(cluster.run(4, coordinator.snapshot()).ranges)
             with suppress(Refused):
-                cluster.run(4, coordinator.change_ranges(BeginMove(owned.start, owned.epoch, dice.choice([*NODES]))))
+                cluster.run(4, coordinator.change_ranges(BeginMove(owned.start, owned.epoch, rng.choice([*NODES]))))
         if node == 3 and number % 7 == 0:  # It has all replicas. One of them lags, or none.
-            cluster.frames.deaf_groups[3] = {dice.choice([LEDGER, MIDDLE, 0] if number < 50 else [0])}
-        new = {
-            key: None if values[key] and dice.random() < 0.3 else b"%d" % number for key in dice.sample([*values], 2)
-        }
+            cluster.frames.deaf_groups[3] = {rng.choice([LEDGER, MIDDLE, 0] if number < 50 else [0])}
+        new = {key: None if values[key] and rng.random() < 0.3 else b"%d" % number for key in rng.sample([*values], 2)}
         writes = tuple(c.DeleteRange(key) if value is None else c.Put(key, value) for key, value in new.items())
         revision = cluster.run(4, coordinator.execute(c.Txn((), writes))).revision
         expected += [(revision, key, values[key], new[key]) for key in new]
         values |= new
-        cluster.pause(dice.choice([0, 0, 300]))
+        cluster.pause(rng.choice([0, 0, 300]))
     cluster.wait(2)
     assert sum(len(each.owners) - 1 for each in cluster.at(1).ledger.last_snapshot().ranges) >= 2
     for start, events in found:

@@ -3,7 +3,7 @@
 Some syncs are tested elsewhere. The real disk keeps the order of writes, so `wal.removal`, `wal.recovery` and
 `wal.recovery.name` need a disk that reorders them: tests/simulation/cluster/test_disk.py. `identity.name` is always
 followed by another sync of the same directory. The second copy of the hard state matters only if the log is damaged,
-too: tests/simulation/judges/test_the_world_finds_bugs.py.
+too: tests/simulation/oracles/test_the_world_finds_bugs.py.
 """
 
 from __future__ import annotations

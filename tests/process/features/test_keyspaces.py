@@ -226,9 +226,9 @@ def test_transfers_go_on_after_a_kill_and_a_watch_shows_each_one_whole(cluster: 
         with client.transaction() as t:
             for account in accounts:
                 t.put(account, "0")
-        dice = random.Random(1)
+        rng = random.Random(1)
         with ThreadPoolExecutor(4) as threads:
-            done = [threads.submit(transfer, *dice.sample(accounts, 2)) for _ in range(40)]
+            done = [threads.submit(transfer, *rng.sample(accounts, 2)) for _ in range(40)]
             assert main(["keyspace", "move", "orders", "m", "2", "--endpoints", first]) == 0
             cluster.nodes[0].kill()
             for each in done:

@@ -21,7 +21,7 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Members, Request, to_sign
 from ostraka.model.signing import domain
 from ostraka.server.audit.calls import error_for
-from ostraka.server.monitoring.denials import LASTING_TIME
+from ostraka.server.monitoring.denials import PERSISTENCE_TIME
 from ostraka.translation import refusals
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.keys import NodeKey
@@ -351,7 +351,7 @@ def test_the_servers_log_cuts_the_entries_of_an_index_too(world, caplog):
     world.member.slow_call_time = 0
     for _ in range(2):
         world.send("KV/Range", ann, key=b"users/@index/token/SECRET", range_end=b"users/@index/token/SECRETz")
-        world.clock.time += LASTING_TIME
+        world.clock.time += PERSISTENCE_TIME
     world.member.denials.take()
     shown = [each for each in caplog.messages if "['users/@index/token/'..., 'users/@index/token/'...)" in each]
     assert {each.split()[0] for each in shown} == {"slow", "permission"} and "SECRET" not in caplog.text

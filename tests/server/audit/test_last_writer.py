@@ -35,31 +35,31 @@ def rows_of(client):
     return client.collection("rows", Row, key="id", indexes=["city", "size"], values="exact")
 
 
-def change_something(client, dice):
-    keys = dice.sample(KEYS, dice.choice((2, 14)))
-    match dice.randrange(8):
+def change_something(client, rng):
+    keys = rng.sample(KEYS, rng.choice((2, 14)))
+    match rng.randrange(8):
         case 0:
             client.put(keys[0], "")
         case 1:
             client.delete(keys[0])
         case 2:
-            client.delete(prefix=dice.choice(FOLDERS))
+            client.delete(prefix=rng.choice(FOLDERS))
         case 3:
             client.txn().then(*[Put(key, "") for key in keys]).commit()
         case 4 | 5:
             with client.transaction() as transaction:
-                if dice.random() < 0.3:
-                    transaction.delete(prefix=dice.choice(FOLDERS))
+                if rng.random() < 0.3:
+                    transaction.delete(prefix=rng.choice(FOLDERS))
                 for key in keys:
-                    if dice.random() < 0.3:
+                    if rng.random() < 0.3:
                         transaction.delete(key)
                     else:
                         transaction.put(key, "")
         case 6:
-            numbers = dice.sample(range(ROWS), ROWS // 2)
-            rows_of(client).put_many([Row(f"{each:0200}", dice.choice("ab"), dice.randrange(3)) for each in numbers])
+            numbers = rng.sample(range(ROWS), ROWS // 2)
+            rows_of(client).put_many([Row(f"{each:0200}", rng.choice("ab"), rng.randrange(3)) for each in numbers])
         case 7:
-            rows_of(client).delete_many(index="city", prefix=dice.choice("ab"))
+            rows_of(client).delete_many(index="city", prefix=rng.choice("ab"))
 
 
 def rotate(path):
@@ -72,7 +72,7 @@ def rotate(path):
 @pytest.mark.parametrize("seed", with_long_searches(range(10), *range(2, 10)))
 def test_after_random_changes_the_search_names_the_last_writer_of_every_key(tmp_path, seed):
     """A watch tells the truth. Each user calls another node, and the nodes' clocks differ."""
-    dice, keyspace, logs = Random(seed), ("default", "orders")[seed % 2], tmp_path / "logs"
+    rng, keyspace, logs = Random(seed), ("default", "orders")[seed % 2], tmp_path / "logs"
     with virtual_cluster(tmp_path / "cluster", seed) as cluster:
         nodes = [cluster.add("--bcrypt-cost=4") for _ in USERS]
         for node in nodes:
@@ -95,8 +95,8 @@ def test_after_random_changes_the_search_names_the_last_writer_of_every_key(tmp_
         writers = {}  # By revision.
         first = last = clients["ann"].get_prefix("none").revision
         for step in range(60):
-            user = dice.choice(USERS)
-            change_something(clients[user], dice)
+            user = rng.choice(USERS)
+            change_something(clients[user], rng)
             before, last = last, clients[user].get_prefix("none").revision
             writers |= dict.fromkeys(range(before + 1, last + 1), user)
             if step == 45:

@@ -67,9 +67,9 @@ def test_binary_keys_are_in_hex_and_long_ones_are_marked():
 @pytest.mark.parametrize("text", ["x", *HOSTILE])
 @pytest.mark.parametrize("outcome", ["executed", "unknown", "not executed"])
 def test_many_keys_continue_on_further_lines_unless_the_call_was_not_executed(text, outcome):
-    dice = Random(text)
+    rng = Random(text)
     for name in ("", text * 5000):
-        keys = [key_fields((text * dice.randrange(1, 500)).encode()) for _ in range(40)]
+        keys = [key_fields((text * rng.randrange(1, 500)).encode()) for _ in range(40)]
         keys = [{"op": "delete", "end": each["key"], **each} for each in keys]
         line = line_with(name, keys)
         line.outcome = outcome

@@ -160,31 +160,31 @@ class Stream:
     """Random requests, valid and invalid."""
 
     def __init__(self) -> None:
-        self.dice = Random(1)
+        self.rng = Random(1)
         self.revision = 1
 
     def key(self) -> str:
-        return coded(self.dice.choice(["aaa", "aab", "aabbaa", "zzz", "\0\0\0", "ab\0", *[""][: self.unlikely()]]))
+        return coded(self.rng.choice(["aaa", "aab", "aabbaa", "zzz", "\0\0\0", "ab\0", *[""][: self.unlikely()]]))
 
     def number(self, below: int) -> int | str:
-        number = self.dice.randrange(-1, below)
-        return self.dice.choice([number, str(number)])
+        number = self.rng.randrange(-1, below)
+        return self.rng.choice([number, str(number)])
 
     def some(self, **fields: Any) -> dict[str, Any]:
         """A random selection of these fields, each under one of its names."""
         found = {}
         for name, value in fields.items():
-            if self.dice.randrange(3) == 0:
+            if self.rng.randrange(3) == 0:
                 camel = re.sub("_(.)", lambda match: match[1].upper(), name)
-                found[self.dice.choice([name, camel])] = value
+                found[self.rng.choice([name, camel])] = value
         return found
 
     def range(self) -> dict[str, Any]:
         revisions = {name: self.number(self.revision + 9) for name in ("min_mod_revision", "max_create_revision")}
         return {"key": self.key(), **self.some(
             range_end=self.key(), limit=self.number(4), revision=self.number(self.revision + 9),
-            sort_order=self.dice.choice(["NONE", "ASCEND", 2, "DOWN"]), sort_target=self.dice.choice(["KEY", "MOD", 2]),
-            serializable=self.dice.choice([True, False, None]), keys_only=True, count_only=True, **revisions,
+            sort_order=self.rng.choice(["NONE", "ASCEND", 2, "DOWN"]), sort_target=self.rng.choice(["KEY", "MOD", 2]),
+            serializable=self.rng.choice([True, False, None]), keys_only=True, count_only=True, **revisions,
         )}  # fmt: skip
 
     def put(self) -> dict[str, Any]:
@@ -195,27 +195,27 @@ class Stream:
 
     def txn(self, depth: int = 0) -> dict[str, Any]:
         return self.some(
-            compare=[self.compare() for _ in range(self.dice.randrange(3))],
-            success=[self.operation(depth) for _ in range(self.dice.randrange(3))],
-            failure=[self.operation(depth) for _ in range(self.dice.randrange(3))],
+            compare=[self.compare() for _ in range(self.rng.randrange(3))],
+            success=[self.operation(depth) for _ in range(self.rng.randrange(3))],
+            failure=[self.operation(depth) for _ in range(self.rng.randrange(3))],
         )
 
     def compare(self) -> dict[str, Any]:
-        target = self.dice.randrange(5)
+        target = self.rng.randrange(5)
         field = ("version", "create_revision", "mod_revision", "value", "lease")[target]
         value = self.key() if field == "value" else self.number(self.revision + 1)
-        named = self.dice.choice(
+        named = self.rng.choice(
             [["VERSION", "CREATE", "MOD", "VALUE", "LEASE"][target], target, *["NAME"][: self.unlikely()]]
         )
-        result = self.some(result=self.dice.choice(["LESS", "GREATER", 3]))
+        result = self.some(result=self.rng.choice(["LESS", "GREATER", 3]))
         return {"key": self.key(), "target": named, field: value, **result}
 
     def unlikely(self) -> bool:
-        return self.dice.randrange(10) == 0
+        return self.rng.randrange(10) == 0
 
     def operation(self, depth: int) -> dict[str, Any]:
         kinds = ["range", "put", "delete_range", *(["txn"] if depth < 3 else [])]
-        match self.dice.choice(kinds):
+        match self.rng.choice(kinds):
             case "range":
                 return {"request_range": self.range()}
             case "put":
@@ -226,7 +226,7 @@ class Stream:
                 return {"request_txn": self.txn(depth + 1)}
 
     def any(self) -> tuple[str, str]:
-        match self.dice.randrange(20):
+        match self.rng.randrange(20):
             case 0:
                 ask = "kv/compaction", {"revision": self.number(self.revision + 3), **self.some(physical=True)}
             case 1 | 2 | 3 | 4 | 5:
@@ -238,12 +238,12 @@ class Stream:
             case _:
                 ask = "kv/txn", self.txn()
         text = json.dumps(ask[1])
-        return ask[0], self.damaged(text) if self.dice.randrange(6) == 0 else text
+        return ask[0], self.damaged(text) if self.rng.randrange(6) == 0 else text
 
     def damaged(self, text: str) -> str:
         """The text cut off, or with an extra character. Skipped if a comparison lost its target: etcd accepts that."""
-        at = self.dice.randrange(len(text) + 1)
-        sign = self.dice.choice(["", "x", "{", "[", ","])
+        at = self.rng.randrange(len(text) + 1)
+        sign = self.rng.choice(["", "x", "{", "[", ","])
         found = text[:at] + (sign + text[at:] if sign else "")
         return found if not sign or found.count('"target":') == text.count('"target":') else text
 

@@ -81,12 +81,12 @@ def test_the_request_in_a_message_of_run_is_found():
     ],
 )
 def test_damaged_requests_never_give_another_command(parse, kind, translate, ask):
-    dice, whole, parsed = Random(1), ask.SerializeToString(), 0
+    rng, whole, parsed = Random(1), ask.SerializeToString(), 0
     for _ in range(2000):
         message = bytearray(whole)
-        for _ in range(dice.randint(1, 3)):
-            message[dice.randrange(len(message))] = dice.choice((dice.randrange(256), dice.randrange(12)))
-        message = bytes(message[: dice.choice((len(message), dice.randrange(len(message)) + 1))])
+        for _ in range(rng.randint(1, 3)):
+            message[rng.randrange(len(message))] = rng.choice((rng.randrange(256), rng.randrange(12)))
+        message = bytes(message[: rng.choice((len(message), rng.randrange(len(message)) + 1))])
         command = parse(message)
         if command is not None:
             parsed += 1

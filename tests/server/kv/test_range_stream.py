@@ -180,7 +180,7 @@ def long_values(world: World) -> int:
 @pytest.mark.parametrize("seed", range(5))
 def test_a_slow_reader_gets_one_revision_with_limited_memory(world, seed):
     """The keys change while the reader gets the parts one by one."""
-    revision, dice = long_values(world), Random(seed)
+    revision, rng = long_values(world), Random(seed)
     stream = asked(world, all_keys())
     stream.call.pause()
     world.engine.decide()
@@ -189,8 +189,8 @@ def test_a_slow_reader_gets_one_revision_with_limited_memory(world, seed):
     assert 0 < call.unsent < 3 * CLIENT_BYTES_PER_TURN
     assert not world.clock.soon, "no work is done until the client reads"
     while stream.outcome is None:
-        number = dice.randrange(KEYS)
-        propose(world, dice.choice((Put(b"k%05d" % number, b"new"), DeleteRange(b"k%05d" % number), Put(b"ka", b""))))
+        number = rng.randrange(KEYS)
+        propose(world, rng.choice((Put(b"k%05d" % number, b"new"), DeleteRange(b"k%05d" % number), Put(b"ka", b""))))
         world.engine.decide()
         stream.call.resume()
         world.deliver()

@@ -21,7 +21,7 @@ from ostraka.errors import PermissionDenied
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members, Request, to_sign
 from ostraka.model.signing import domain
-from ostraka.server.monitoring.denials import KEEP_TIME, LASTING_TIME, LOG_INTERVAL, MAX_LOGGED
+from ostraka.server.monitoring.denials import KEEP_TIME, LOG_INTERVAL, MAX_LOGGED, PERSISTENCE_TIME
 from ostraka.server.monitoring.records import MAX_DENIALS, SAMPLE_SECONDS
 from ostraka.transport.keys import NodeKey
 from tests.server.scripted import CLUSTER, ME, World
@@ -72,7 +72,7 @@ def send(world, path, fields, keyspace="", token=None):
 
 def repeat(world, *arguments, **options):
     send(world, *arguments, **options)
-    world.clock.time += LASTING_TIME
+    world.clock.time += PERSISTENCE_TIME
     send(world, *arguments, **options)
 
 
@@ -186,7 +186,7 @@ def test_a_flood_is_bounded_and_hides_no_other_user(world, caplog):
         for number in range(2 * MAX_DENIALS):
             send(world, PUT, SECRET, f"k{number}")
         send(world, PUT, SECRET, token=log_in(world, name))
-        world.clock.time += LASTING_TIME
+        world.clock.time += PERSISTENCE_TIME
     users = [each.user for each in denials(world)]
     assert len(users) == MAX_DENIALS and "bob\\n" + "b" * 75 + "..." in users
     assert len(lines(caplog)) == MAX_LOGGED + 1 and "were not listed" in lines(caplog)[-1]
@@ -273,7 +273,7 @@ def test_a_signed_denial_names_the_owner_of_the_key():
 
     session = execute(OpenSession(1)).client
     execute(c.Put(b"x"), session, 1)
-    world.clock.time += LASTING_TIME
+    world.clock.time += PERSISTENCE_TIME
     execute(CommandBatch((c.encode(c.LeaseGrant(1, 60)), c.encode(c.Put(b"y")))), session, 2)
     [denial] = world.member.denials.take()
     assert (denial.user, denial.method, denial.keys, denial.count) == ("ann", "Signed/Put", "'y'", 2)

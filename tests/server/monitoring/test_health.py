@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.services import SICK
+from ostraka.api.services import DEGRADED
 from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND
@@ -94,9 +94,9 @@ def test_a_stalled_node_refuses_calls_and_ends_those_that_wait():
 
 def test_a_node_in_quarantine_says_so_to_the_probes_of_clients():
     world, path = World(), "/etcdserverpb.Cluster/MemberList"
-    assert SICK not in world.call(path, etcd.MemberListRequest())[0].trailers
+    assert DEGRADED not in world.call(path, etcd.MemberListRequest())[0].trailers
     world.host.health.avoid(world.member.id, 0)
-    assert SICK in world.call(path, etcd.MemberListRequest())[0].trailers
+    assert DEGRADED in world.call(path, etcd.MemberListRequest())[0].trailers
 
 
 @pytest.mark.parametrize("path", ["/livez", "/readyz", "/health"])

@@ -45,9 +45,9 @@ def test_histograms_have_the_buckets_of_etcd_and_of_earlier_releases(name, bound
 
 
 def test_a_histogram_counts_each_duration_in_its_bucket():
-    dice, histogram, expected = random.Random(1), Histogram(), [0] * len(BUCKET_BOUNDS)
+    rng, histogram, expected = random.Random(1), Histogram(), [0] * len(BUCKET_BOUNDS)
     for _ in range(2000):
-        seconds = dice.choice([0.0, -1.0, 1000.0, dice.choice(BUCKET_BOUNDS[:3]), dice.random() / 2000])
+        seconds = rng.choice([0.0, -1.0, 1000.0, rng.choice(BUCKET_BOUNDS[:3]), rng.random() / 2000])
         histogram.observe(seconds, 2)
         expected[bisect_left(BUCKET_BOUNDS, seconds)] += 2
     assert histogram.counts == expected
@@ -84,14 +84,14 @@ def test_each_kind_of_range_is_measured_once():
 @pytest.mark.medium
 def test_keys_are_counted_while_they_change(monkeypatch):
     monkeypatch.setattr("ostraka.server.tasks.key_count.KEYS_PER_STEP", 1)
-    world, dice = World(), random.Random(2)
+    world, rng = World(), random.Random(2)
     keys = {b"%d" % number for number in range(0, 100, 2)}
     for key in sorted(keys):
         world.decided(PUT, etcd.PutRequest(key=key))
     registry, seen = registry_of(world), []
     for step in range(200):
-        key = b"%d" % dice.randrange(100)
-        if dice.random() < 0.6:
+        key = b"%d" % rng.randrange(100)
+        if rng.random() < 0.6:
             world.decided(PUT, etcd.PutRequest(key=key))
             keys.add(key)
         else:

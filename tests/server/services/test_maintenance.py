@@ -53,15 +53,15 @@ def test_the_same_history_has_the_same_hash_and_another_one_another():
 @pytest.mark.parametrize("seed", range(5))
 def test_a_compaction_at_a_revision_does_not_change_its_hash(seed):
     """Its reply also names the same compaction as before, which etcd's tests compare, too."""
-    dice, world, seen = random.Random(seed), World(), set()
+    rng, world, seen = random.Random(seed), World(), set()
     world.group.propose(Request(encode(ClusterVersion(COMMAND_VERSION))), lambda reply, error: None)
     for _ in range(3):
         for _ in range(30):
-            key = b"%d" % dice.randrange(5)
-            world.decided(PUT, etcd.PutRequest(key=key, value=dice.randbytes(3)))
-            if dice.random() < 0.3:
+            key = b"%d" % rng.randrange(5)
+            world.decided(PUT, etcd.PutRequest(key=key, value=rng.randbytes(3)))
+            if rng.random() < 0.3:
                 world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=key))
-        revision = hash_kv(world).hash_revision - dice.randrange(5)
+        revision = hash_kv(world).hash_revision - rng.randrange(5)
         before = hash_kv(world, revision)
         settled(world, COMPACT, etcd.CompactionRequest(revision=revision))
         assert hash_kv(world, revision) == before and before.hash not in seen

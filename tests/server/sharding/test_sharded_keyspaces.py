@@ -59,41 +59,41 @@ ROLE = "/etcdserverpb.Auth/RoleGet"
 # ---- KV --------------------------------------------------------------------------------------------------------------
 
 
-def operations(dice, count):
+def operations(rng, count):
     """Random requests to KV. Some are invalid."""
 
     def key():
-        return dice.choice([b"a", b"b", b"l", b"m", b"x", b"z"])
+        return rng.choice([b"a", b"b", b"l", b"m", b"x", b"z"])
 
     def put():
         return etcd.PutRequest(
             key=key(),
-            value=b"%d" % dice.randrange(9),
-            prev_kv=dice.random() < 0.5,
-            ignore_value=dice.random() < 0.1,
+            value=b"%d" % rng.randrange(9),
+            prev_kv=rng.random() < 0.5,
+            ignore_value=rng.random() < 0.1,
         )
 
     def span():
         start = key()
-        return {"key": start, "range_end": dice.choice([b"", b"", b"\0", b"n", start + b"\0"])}
+        return {"key": start, "range_end": rng.choice([b"", b"", b"\0", b"n", start + b"\0"])}
 
     def read():
-        sort = {"sort_order": dice.randrange(3), "sort_target": dice.choice(["KEY", "VALUE", "VERSION"])}
-        return etcd.RangeRequest(**span(), **sort, limit=dice.randrange(3), count_only=dice.random() < 0.1)
+        sort = {"sort_order": rng.randrange(3), "sort_target": rng.choice(["KEY", "VALUE", "VERSION"])}
+        return etcd.RangeRequest(**span(), **sort, limit=rng.randrange(3), count_only=rng.random() < 0.1)
 
     def delete():
-        return etcd.DeleteRangeRequest(**span(), prev_kv=dice.random() < 0.5)
+        return etcd.DeleteRangeRequest(**span(), prev_kv=rng.random() < 0.5)
 
     def txn():
         def branch():
-            chosen = [dice.choice([("put", put), ("range", read), ("delete_range", delete)]) for _ in range(2)]
+            chosen = [rng.choice([("put", put), ("range", read), ("delete_range", delete)]) for _ in range(2)]
             return [{f"request_{name}": make()} for name, make in chosen]
 
-        compare = {"key": key(), "target": "VALUE", "result": dice.randrange(4), "value": b"4"}
+        compare = {"key": key(), "target": "VALUE", "result": rng.randrange(4), "value": b"4"}
         return etcd.TxnRequest(compare=[compare], success=branch(), failure=branch())
 
     for _ in range(count):
-        yield dice.choice([(PUT, put), (PUT, put), (RANGE, read), (DELETE, delete), (TXN, txn), (TXN, txn)])
+        yield rng.choice([(PUT, put), (PUT, put), (RANGE, read), (DELETE, delete), (TXN, txn), (TXN, txn)])
 
 
 def without_term(answer):

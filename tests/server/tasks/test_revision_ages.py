@@ -41,13 +41,13 @@ def test_a_clock_counts_only_as_far_as_it_was_ahead_both_at_the_start_and_now(at
 
 
 def test_one_jump_costs_at_most_half_of_the_period():
-    dice = Random(0)
+    rng = Random(0)
     for _ in range(500):
-        true = sorted(dice.sample(range(3 * PERIOD), 30))
+        true = sorted(rng.sample(range(3 * PERIOD), 30))
         stamps = [0]
         for number in range(29):
-            stamps.append(stamps[-1] + dice.choice([0, true[number + 1] - true[number]]))
-        jump, since = dice.choice([0, 5, -5, YEAR, -YEAR]), dice.choice(true)
+            stamps.append(stamps[-1] + rng.choice([0, true[number + 1] - true[number]]))
+        jump, since = rng.choice([0, 5, -5, YEAR, -YEAR]), rng.choice(true)
         times = [each + jump * (each >= since) for each in true]
         ages = recalled(stamps, times)
         old = max(ages.measured(30, 0), ages.estimated(0, times[-1]))

@@ -169,7 +169,7 @@ class RecordsLost(Exception):
 
 
 def run_process(
-    disk: SimulatedDisk, computer: FakeComputer, dice: Random, known: int, reuses: bool = False
+    disk: SimulatedDisk, computer: FakeComputer, rng: Random, known: int, reuses: bool = False
 ) -> tuple[int, int]:
     """Run one process that uses the log until it crashes.
 
@@ -187,15 +187,15 @@ def run_process(
         known = max(known, upto) if error is None else known
 
     try:
-        computer.effects_until_crash = dice.randrange(1, 80)
+        computer.effects_until_crash = rng.randrange(1, 80)
         while True:
             written += 1
-            wal.append(1, bytes([written % 251]) * dice.randrange(1500), written)
-            if dice.getrandbits(1):
+            wal.append(1, bytes([written % 251]) * rng.randrange(1500), written)
+            if rng.getrandbits(1):
                 wal.sync(lambda sequence, error, upto=written: errors(upto, sequence, error))
-            if computer.waiting and dice.getrandbits(1):
+            if computer.waiting and rng.getrandbits(1):
                 computer.waiting.pop(0)()
-            if written > 8 and dice.getrandbits(2) == 0:
+            if written > 8 and rng.getrandbits(2) == 0:
                 wal.release(1, min(known, written - 8))
             if reuses:  # Without a sync in flight, segments are removed, and the next one overwrites a removed file.
                 computer.settle()
@@ -208,15 +208,15 @@ def run_processes(seed: int, count: int = 8, failing: int = 0, reuses: bool = Fa
 
     Returns the number of torn tails that were cut, and that of torn writes over the content of a deleted segment.
     """
-    dice = Random(f"wal {seed}")
+    rng = Random(f"wal {seed}")
     computer, disk = disk_with(torn=True, seed=seed)
     disk.faults.failing_permille = failing
     known = torn = 0
     for _ in range(count):
         # Some processes crash while they start.
-        computer.effects_until_crash = dice.randrange(1, 40) if dice.getrandbits(2) == 0 else 0
+        computer.effects_until_crash = rng.randrange(1, 40) if rng.getrandbits(2) == 0 else 0
         try:
-            known, cut = run_process(disk, computer, dice, known, reuses)
+            known, cut = run_process(disk, computer, rng, known, reuses)
             torn += cut > 0
         except (Crashed, OSError):
             pass

@@ -45,7 +45,7 @@ def test_all_groups_of_a_dead_node_have_new_leaders_within_150_ms(engine, nodes)
 @pytest.mark.parametrize("fault", CONNECTION_FAULTS[1:])
 def test_a_fault_of_connections_causes_no_needless_election(engine, fault):
     world = start(engine, nodes=3, faults=[])
-    injector = fault(3, world.dice("the fault"))
+    injector = fault(3, world.rng("the fault"))
     for _ in range(15):
         injector.inject(world)
         world.run_until(lambda: False, 400 * MILLISECOND)

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from ostraka.database import commands as c
 from ostraka.database.execution.context import Context
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.judges import replay
-from ostraka.simulation.judges.judge import Judge
-from ostraka.simulation.judges.reference import plain
+from ostraka.simulation.oracles import replay
+from ostraka.simulation.oracles.oracle import Oracle
+from ostraka.simulation.oracles.reference import plain
 from ostraka.simulation.workloads import watches
 from tests.database.deletions.large_deletions import finish, use_small_steps
 from tests.database.dict_table import DictTable
@@ -33,7 +33,7 @@ def seen(monkeypatch):
     use_small_steps(monkeypatch, rows_per_step=1)
     monkeypatch.setattr(Context, "may_hide_keys", lambda self: True)  # Short runs end before version 12.
     counts, last = Counter(), {}
-    applied, are_same, check = Judge.applied, replay._are_same_changes, watches.check
+    applied, are_same, check = Oracle.applied, replay._are_same_changes, watches.check
 
     def note(judge, node, entry, outcome):
         last.update(table=judge._world.members[node].group.table, deletions=outcome.deletions)
@@ -60,7 +60,7 @@ def seen(monkeypatch):
                 watch.responses[at] = replace(response, events=tuple(events))
         return check(watch, history, **options)
 
-    monkeypatch.setattr(Judge, "applied", note)
+    monkeypatch.setattr(Oracle, "applied", note)
     monkeypatch.setattr(replay, "plain", completed)
     monkeypatch.setattr(replay, "_are_same_changes", same_without_hidden)
     monkeypatch.setattr(watches, "check", check_in_key_order)

@@ -33,7 +33,7 @@ from ostraka.simulation.faults.faults import (
     Partitions,
     Pauses,
 )
-from ostraka.simulation.judges.raft import RaftJudge
+from ostraka.simulation.oracles.raft import RaftOracle
 from tests.seeds import long_search, until_enough, until_seen, with_long_searches
 from tests.simulation.mutations import Patch, rewrite
 
@@ -49,7 +49,7 @@ def only_leases_protect(monkeypatch: Patch) -> None:
 
 def set_lease_duration(patch: Patch, milliseconds: int) -> None:
     """Set the duration of the leader leases of every cluster."""
-    patch.setattr(settings, "draw_lease", lambda dice: milliseconds * MILLISECOND)
+    patch.setattr(settings, "draw_lease", lambda rng: milliseconds * MILLISECOND)
 
 
 def first_failure(most: int, *kinds: type[Fault], consensus: Consensus = RAFT) -> str:
@@ -205,7 +205,7 @@ def test_the_history_shows_that_a_leader_does_not_wait(monkeypatch: Patch) -> No
     """The history of the clients shows stale reads, even if the judge does not check the leases."""
     set_lease_duration(monkeypatch, 600)
     never_waits(monkeypatch)
-    monkeypatch.setattr(RaftJudge, "_check_leases", lambda judge, node, replica: None)
+    monkeypatch.setattr(RaftOracle, "_check_leases", lambda judge, node, replica: None)
     assert "not linearizable" in first_failure(30, Partitions)
 
 

@@ -36,7 +36,7 @@ class LongWork(Fault):
         """
         self.epoch = world.epoch
         assert self.epoch > 0 or world.consensus is PBFT, "there is no leader yet"
-        slowest = world.nodes[roll(self._dice, len(world.nodes))]
+        slowest = world.nodes[roll(self._rng, len(world.nodes))]
         for node in world.nodes:
             group = world.members[node].group
             assert group is not None

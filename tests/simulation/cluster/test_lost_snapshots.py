@@ -34,7 +34,7 @@ class LostSnapshot(Fault):
 
     def begin(self, world: World) -> None:
         links = [(a, b) for a in world.nodes for b in world.nodes if a != b and VICTIM in (a, b)]
-        world.at(roll(self._dice, 100 * MILLISECOND), lambda: world.network.cut(links))
+        world.at(roll(self._rng, 100 * MILLISECOND), lambda: world.network.cut(links))
         world.at(700 * MILLISECOND, world.network.heal)
         note = world.note
 
@@ -43,12 +43,12 @@ class LostSnapshot(Fault):
             if text.startswith(f"n{VICTIM} installed the snapshot") and not self.ended:
                 world.note = note
                 world.members[VICTIM].disk.stall()
-                self.soon(world, self.restart if roll(self._dice, 2) else self.lose_table)
+                self.soon(world, self.restart if roll(self._rng, 2) else self.lose_table)
 
         world.note = watch
 
     def soon(self, world: World, action) -> None:
-        world.at(world.now + roll(self._dice, 60 * MILLISECOND), lambda: action(world))
+        world.at(world.now + roll(self._rng, 60 * MILLISECOND), lambda: action(world))
 
     def restart(self, world: World) -> None:
         world.crash(VICTIM)

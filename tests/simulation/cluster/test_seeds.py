@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.judges.judge import ENGINE_JUDGES
+from ostraka.simulation.oracles.oracle import ENGINE_ORACLES
 from tests.seeds import until_seen, with_long_searches
 from tests.simulation.sweeps import SEEDS
 
@@ -55,7 +55,7 @@ def test_nothing_acknowledged_is_lost(first: int, record_property: Callable[[str
     assert end - first < CHUNK or all(counts[what] for what in MUST_SEE), f"too little happened: {seen}; {counts}"
 
 
-OTHER_ENGINES = [name for name in ENGINE_JUDGES if name != "raft"]
+OTHER_ENGINES = [name for name in ENGINE_ORACLES if name != "raft"]
 OTHERS_MUST_SEE = (
     "a snapshot install",
     "an election under load",

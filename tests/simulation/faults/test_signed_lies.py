@@ -9,10 +9,10 @@ import pytest
 from ostraka.consensus.pbft import PBFT
 from ostraka.model.ids import MILLISECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
+from ostraka.simulation.faults.byzantine_nodes import Censors, Rollbacks, Twins, byzantine_nodes_of
 from ostraka.simulation.faults.faults import Crashes, Fault, Partitions
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.signed_lies import SignedLies
-from ostraka.simulation.faults.traitors import Censors, Rollbacks, Twins, traitors_of
 from tests.seeds import with_long_searches
 from tests.simulation.sweeps import SEEDS
 
@@ -44,7 +44,9 @@ def test_f_traitors_are_tolerated(nodes: int, kinds: tuple[type[Fault], ...], se
     """No acknowledged write is lost, honest members agree, and all of them serve clients after the faults."""
     world = run(0, nodes, *kinds)
     assert world.counts[seen]
-    assert len({abs(traitor) for traitor in world.traitors}) == ((nodes - 1) // 3 if kinds != (FaultyClients,) else 0)
+    assert len({abs(traitor) for traitor in world.byzantine_nodes}) == (
+        (nodes - 1) // 3 if kinds != (FaultyClients,) else 0
+    )
 
 
 @pytest.mark.parametrize("first", range(0, MORE, CHUNK))
@@ -68,14 +70,14 @@ class TooManyTraitors(Fault):
     name = "f + 1 members are traitors"
 
     def begin(self, world: World) -> None:
-        traitors_of(world)
-        world.make_traitor(world.nodes[0])
+        byzantine_nodes_of(world)
+        world.make_byzantine(world.nodes[0])
         one, other = world.nodes
-        for traitor in sorted(world.traitors):
+        for traitor in sorted(world.byzantine_nodes):
             world.add_twin(traitor)
         sides = (
-            {one, *[node for node in world.traitors if node > 0]},
-            {other, *[-node for node in world.traitors if node > 0]},
+            {one, *[node for node in world.byzantine_nodes if node > 0]},
+            {other, *[-node for node in world.byzantine_nodes if node > 0]},
         )
         world.network.cut(
             [(a, b) for sources, targets in (sides, sides[::-1]) for a in sorted(sources) for b in sorted(targets)]

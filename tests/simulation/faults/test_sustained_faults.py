@@ -8,7 +8,6 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from ostraka.simulation.oracles.service import ServiceOracle
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import Put, encode
@@ -19,6 +18,7 @@ from ostraka.node.health import Condition
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.faults.sustained import SickDisk
+from ostraka.simulation.oracles.service import ServiceOracle
 
 pytestmark = pytest.mark.slow
 

@@ -56,7 +56,7 @@ def test_a_burst_of_new_entries_leaves_room_for_heartbeats(consensus):
     world = ThinLinks(consensus)
     world.narrow(world.links_of(*world.nodes), MB, 20)
     queues = []
-    world.judge.on_turn.append(lambda _: queues.append(max(world.network._busy_until.values(), default=0) - world.now))
+    world.oracle.on_turn.append(lambda _: queues.append(max(world.network._busy_until.values(), default=0) - world.now))
     world.write_at_once(world.leader, 4 * MB)
     world.judge_catching_up(seconds=1, most_bytes=4.5 * MB)
     assert max(queues) < 1.5 * SECOND

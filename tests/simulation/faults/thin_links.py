@@ -18,7 +18,7 @@ from ostraka.simulation.cluster.world import World
 MB = 1_000_000
 
 
-def no_clients(world, dice):
+def no_clients(world, rng):
     ignored = dict.fromkeys(("serve", "begin", "died", "applied", "under_way"), lambda *arguments: ())
     return SimpleNamespace(served={}, **ignored)
 
@@ -75,7 +75,7 @@ class ThinLinks(World):
 
     def judge_catching_up(self, seconds, most_bytes):
         """The follower must have all entries after this time, without an election, and with so much traffic."""
-        group, epoch, length = self.members[self.follower].group, self.epoch, self.judge.length
+        group, epoch, length = self.members[self.follower].group, self.epoch, self.oracle.length
         self.network.heal()
         has_caught_up = self.run_until(lambda: group.applied >= length, int(seconds * SECOND))
         self.run_for(SECOND)

@@ -38,8 +38,8 @@ class Recipe(Programs):
 
     results_after_faults = 1
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.results = 0
         self.held = {}  # The locks and other things that each program has acquired, by its number.
         self.resource = Resource()
@@ -67,7 +67,7 @@ class Recipe(Programs):
         """Use what a program owns for some time. The resource refuses a former owner."""
         accepted = (resource or self.resource).write(owned.token)
         assert accepted or owned.lost.is_set()
-        await asyncio.sleep(self.dice.random() / 8)
+        await asyncio.sleep(self.rng.random() / 8)
         if (resource or self.resource).write(owned.token):
             assert (resource or self.resource).highest_token == owned.token
 
@@ -106,21 +106,21 @@ class Electing(Recipe):
 class ReadingAndWriting(Recipe):
     async def program(self, client, number):
         lock = AsyncReadWriteLock(client, "table", ttl=TTL)
-        if self.dice.getrandbits(1):
+        if self.rng.getrandbits(1):
             async with lock.write() as held:
                 self.acquired(number, held)
                 await self.use(number, held)
         else:
             async with lock.read() as held:
                 self.acquired(number, held, excludes=lambda other: b"/write/" in other.key)
-                await asyncio.sleep(self.dice.random() / 8)
+                await asyncio.sleep(self.rng.random() / 8)
 
 
 class SharingSlots(Recipe):
     processes = 4
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.slots = [Resource(), Resource()]
 
     async def program(self, client, number):
@@ -137,10 +137,10 @@ class WaitingAtBarrier(Recipe):
         if number == 1:
             await barrier.close()
             self.closed_at = loop.time()
-            await asyncio.sleep(self.dice.random() / 5)
+            await asyncio.sleep(self.rng.random() / 5)
             self.closed_at = None
             await barrier.open()
-            await asyncio.sleep(self.dice.random() / 8)
+            await asyncio.sleep(self.rng.random() / 8)
         else:
             began = loop.time()
             await barrier.wait()
@@ -150,8 +150,8 @@ class WaitingAtBarrier(Recipe):
 
 
 class MeetingTwice(Recipe):
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.arrived = {}  # The programs on their way into a round, with the time until which they may count.
 
     async def program(self, client, number):
@@ -163,7 +163,7 @@ class MeetingTwice(Recipe):
             assert sum(until > loop.time() for until in self.arrived.values()) == 3, f"{number} has entered alone"
             self.held[number] = barrier
             self.results += 1
-            await asyncio.sleep(self.dice.random() / 15)
+            await asyncio.sleep(self.rng.random() / 15)
             mates = [other for other in self.held.values() if other._opened == barrier._opened]
             del self.held[number]
             await barrier.leave()
@@ -176,8 +176,8 @@ class MeetingTwice(Recipe):
 class Queueing(Recipe):
     processes = 4
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.added = set()
         self.number = 0
 
@@ -189,10 +189,10 @@ class Queueing(Recipe):
                     job = b"%d" % self.number
                     await queue.put(job)
                     self.added.add(job)
-                    await asyncio.sleep(self.dice.random() / 8)
+                    await asyncio.sleep(self.rng.random() / 8)
                     continue
                 async with queue.take() as item:
-                    await asyncio.sleep(self.dice.random() / 15)
+                    await asyncio.sleep(self.rng.random() / 15)
                     await item.done(Put(b"results/" + item.value))
                     self.results += 1
 
@@ -218,7 +218,7 @@ class Counting(Recipe):
                 began = False
                 self.results += 1
                 assert value <= self.results + self.unknown + self.processes
-                await asyncio.sleep(self.dice.random() / 10)
+                await asyncio.sleep(self.rng.random() / 10)
         finally:
             self.unknown += began
 
@@ -236,7 +236,7 @@ class Configuring(Recipe):
             value = await AsyncCounter(client, "app/count").add()
             if value % 10 == 0:
                 await client.compact((await client.get("app/count")).mod_revision)
-            await asyncio.sleep(self.dice.random() / 8)
+            await asyncio.sleep(self.rng.random() / 8)
             return
 
         def on_change(change):
@@ -248,7 +248,7 @@ class Configuring(Recipe):
                 raise ValueError("a callback that raises must not end the updates")
 
         async with AsyncConfiguration(client, "app/", on_change) as settings:
-            await settings.lost.wait(self.dice.random() * 5)
+            await settings.lost.wait(self.rng.random() * 5)
             latest = await client.get("app/count")
             while latest is not None and int(settings.get("count", 0)) < int(latest.value):
                 await asyncio.sleep(0.01)
@@ -264,7 +264,7 @@ class Registering(Recipe):
                     await asyncio.sleep(0.01)
                     if registration.lost.is_set():
                         raise Lost(registration.lost.reason)
-                await asyncio.sleep(self.dice.random() / 10)
+                await asyncio.sleep(self.rng.random() / 10)
             while registration.key in web.pairs:
                 await asyncio.sleep(0.01)
 
@@ -287,8 +287,8 @@ class SharingLease(Recipe):
 class Ordering(Recipe):
     """Sagas pay and ship. A run that was not executed has paid nothing, and each write happens once."""
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.saga, self.number, self.paid, self.refused = Saga("order", ttl=TTL), 0, set(), set()
 
         @self.saga.step
@@ -302,7 +302,7 @@ class Ordering(Recipe):
 
         @self.saga.step
         async def ship(step):
-            await asyncio.sleep(self.dice.random() / 8)
+            await asyncio.sleep(self.rng.random() / 8)
             if step.data % 3 == 0:
                 raise Impossible("sold out")
 

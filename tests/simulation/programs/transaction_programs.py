@@ -20,8 +20,8 @@ from .recipe_programs import Committing
 class Paying(Committing):
     """Each snapshot has all money. A payment is counted once, and its error tells the truth."""
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.names = (b"paid/%d" % number for number in itertools.count())
         self.paid, self.refused = set(), set()
 
@@ -29,13 +29,13 @@ class Paying(Committing):
         while True:
             name = next(self.names)
             try:
-                await client.transactional(self.pay)(name, self.dice.getrandbits(2))
+                await client.transactional(self.pay)(name, self.rng.getrandbits(2))
             except NotExecuted:
                 self.refused.add(name)
                 raise
             self.paid.add(name)
             self.results += 1
-            await asyncio.sleep(self.dice.random() / 20)
+            await asyncio.sleep(self.rng.random() / 20)
 
     async def pay(self, t, name, amount):
         await t.add(name, 1)
@@ -44,7 +44,7 @@ class Paying(Committing):
             assert sum(money.values()) == 0, money
             await asyncio.sleep(0.01)
             for change in (amount, -amount):
-                key = b"money/%d" % self.dice.getrandbits(2)
+                key = b"money/%d" % self.rng.getrandbits(2)
                 money[key] = money.get(key, 0) + change
                 await (t.put(key, str(money[key])) if money[key] else t.delete(key))
 
@@ -66,17 +66,17 @@ class User:
 class Indexing(Committing):
     """Program 1 builds and drops an index, which the others don't know. Each state in the log is checked."""
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.state = {}
 
     async def program(self, client, number):
         declared = [unique("email"), "city"] if number == 1 else [unique("email")]
-        users, bits = client.collection("users", User, key="id", indexes=declared), self.dice.getrandbits
+        users, bits = client.collection("users", User, key="id", indexes=declared), self.rng.getrandbits
         for _ in range(4):
             with contextlib.suppress(AlreadyExists):
                 await (users.put(User(bits(3), str(bits(1)), str(bits(3)))) if bits(2) else users.delete(bits(3)))
-            await asyncio.sleep(self.dice.random() / 20)
+            await asyncio.sleep(self.rng.random() / 20)
         if number == 1:
             async with client.transaction() as t:
                 found = await users.within(t).find(city="0")
@@ -94,15 +94,15 @@ class Indexing(Committing):
 class Inserting(Indexing):
     """The other programs use `insert` and `delete_many`. An insert adds its row once, and its error tells the truth."""
 
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
         self.numbers = itertools.count(100)
         self.added, self.refused = set(), set()
 
     async def program(self, client, number):
         if number == 1:
             return await super().program(client, number)
-        users, bits = client.collection("users", User, key="id", indexes=[unique("email")]), self.dice.getrandbits
+        users, bits = client.collection("users", User, key="id", indexes=[unique("email")]), self.rng.getrandbits
         while True:
             user = User(next(self.numbers), str(bits(1)), f"new{bits(5):02}")
             try:
@@ -114,7 +114,7 @@ class Inserting(Indexing):
             except NotExecuted:
                 self.refused.add(user.id)
                 raise
-            await asyncio.sleep(self.dice.random() / 20)
+            await asyncio.sleep(self.rng.random() / 20)
 
     def applied(self, outcome):
         super().applied(outcome)

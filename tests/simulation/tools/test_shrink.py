@@ -20,8 +20,8 @@ pytestmark = pytest.mark.medium
 class FailsAtSecondPause(Registers):
     """A workload whose check fails at the second pause of a process."""
 
-    def __init__(self, world: World, dice: object) -> None:
-        super().__init__(world, world.dice("workload"), 4, 2, 100, 2_000_000)
+    def __init__(self, world: World, rng: object) -> None:
+        super().__init__(world, world.rng("workload"), 4, 2, 100, 2_000_000)
 
     def applied(self, outcome: Outcome) -> None:
         super().applied(outcome)
@@ -55,8 +55,8 @@ def test_only_necessary_parts_remain(monkeypatch: pytest.MonkeyPatch, tmp_path: 
 class FailsAtSecondPut(Registers):
     """A workload whose check fails at the second put."""
 
-    def __init__(self, world: World, dice: object) -> None:
-        super().__init__(world, world.dice("workload"), 1, 2, 100, 2_000_000)
+    def __init__(self, world: World, rng: object) -> None:
+        super().__init__(world, world.rng("workload"), 1, 2, 100, 2_000_000)
 
     def applied(self, outcome: Outcome) -> None:
         super().applied(outcome)

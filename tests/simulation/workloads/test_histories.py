@@ -14,7 +14,7 @@ from ostraka.database import txn
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Partitions
-from ostraka.simulation.judges.replay import Replay
+from ostraka.simulation.oracles.replay import Replay
 from ostraka.simulation.workloads.histories import HISTORIES
 from tests.seeds import until_enough
 
@@ -57,8 +57,8 @@ BUGS = {
 def test_the_checker_finds_a_mutant(workload: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Replay, "entry", lambda replay, entry, outcome: outcome)
     monkeypatch.setattr(Replay, "read", lambda *_: None)
-    monkeypatch.setattr("ostraka.simulation.judges.judge.is_same_outcome", lambda *_: True)
-    monkeypatch.setattr("ostraka.simulation.judges.judge.Judge.compare_tables", lambda judge: None)
+    monkeypatch.setattr("ostraka.simulation.oracles.oracle.is_same_outcome", lambda *_: True)
+    monkeypatch.setattr("ostraka.simulation.oracles.oracle.Oracle.compare_tables", lambda judge: None)
     BUGS[workload](monkeypatch)
     with pytest.raises(SeedFailed, match=r"failures: |lost|the total is|not strictly"):
         for seed in range(10):

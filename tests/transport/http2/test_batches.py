@@ -87,15 +87,15 @@ def test_replies_beyond_the_window_wait() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_batches_change_no_reply(seed: int) -> None:
-    dice = random.Random(seed)
-    contents = [dice.choice([b"", b"alone", b"x" * dice.choice([1, 100, 30_000])]) for _ in range(30)]
+    rng = random.Random(seed)
+    contents = [rng.choice([b"", b"alone", b"x" * rng.choice([1, 100, 30_000])]) for _ in range(30)]
     outcomes = []
     for method in ("Echo", "Read"):
-        pipe = Pipe(dice.choice([50, 1000, 1 << 30]))
+        pipe = Pipe(rng.choice([50, 1000, 1 << 30]))
         Batches(pipe)
         for content in contents:
             pipe.unary(method, content)
-            if dice.random() < 0.3:
+            if rng.random() < 0.3:
                 pipe.settle()
         pipe.settle()
         outcomes.append(sorted((each.status, each.body) for each in pipe.outcomes))

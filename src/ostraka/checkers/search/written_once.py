@@ -32,7 +32,7 @@ HOLDS: Final[Reason] = ("", ())  # The history is linearizable.
 _CALLED: Final = attrgetter("called")
 
 
-def judge_written_once(history: Sequence[Operation], model: Model) -> Reason | None:
+def check_written_once(history: Sequence[Operation], model: Model) -> Reason | None:
     """Judge the history of one object in O(n log n) time. Returns None if the history needs a search."""
     inner = model.model if isinstance(model, Independent) else model
     if type(inner) in (Register, CasRegister, Cell):

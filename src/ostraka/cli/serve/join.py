@@ -119,7 +119,7 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
                 return await _attempt(client, config)
             except OstrakaError as error:
                 problem = f"--join: {error}{_advice(error, cert)}"
-                if _is_lasting(error):
+                if _is_persistent(error):
                     raise ConfigurationError(problem) from error
                 if waiting := await waiting_findings(client):
                     # After the loss of all disks, the members may wait for hours. Their restore needs this node.
@@ -144,7 +144,7 @@ async def _attempt(client: AsyncClient, config: ServerConfig) -> bootstrap.JoinI
     return replace(joined, node=node)
 
 
-def _is_lasting(error: OstrakaError) -> bool:
+def _is_persistent(error: OstrakaError) -> bool:
     if isinstance(error, TlsError):  # A member that founds its cluster closes the connections that it had before.
         return CLOSED_IN_HANDSHAKE not in str(error)
     return not is_temporary(error)

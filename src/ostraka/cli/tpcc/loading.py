@@ -13,13 +13,13 @@ from ostraka.cli.tpcc.tables import (
     DISTRICTS,
     PREFIX,
     Customer,
-    Dice,
     District,
     Item,
     Order,
     OrderLine,
     Paid,
     Payment,
+    Rng,
     Row,
     Sizes,
     Stock,
@@ -71,27 +71,27 @@ async def load(client: AsyncClient, sizes: Sizes) -> int:
 
 
 def _rows(sizes: Sizes) -> Iterator[tuple[str, Row]]:
-    dice = Dice("initial data", sizes)
+    rng = Rng("initial data", sizes)
     for item in range(1, sizes.items + 1):
-        yield item_key(item), Item(dice.between(100, 10_000), dice.text(26, 50))
+        yield item_key(item), Item(rng.between(100, 10_000), rng.text(26, 50))
     for warehouse in range(1, sizes.warehouses + 1):
         paid = 1000 * sizes.customers
-        yield warehouse_key(warehouse, "warehouse"), Warehouse(dice.between(0, 2000))
+        yield warehouse_key(warehouse, "warehouse"), Warehouse(rng.between(0, 2000))
         yield warehouse_key(warehouse, "paid", 0), Paid(DISTRICTS * paid)
         for item in range(1, sizes.items + 1):
-            yield warehouse_key(warehouse, "stock", item), Stock(dice.between(10, 100), dice.text(26, 50))
+            yield warehouse_key(warehouse, "stock", item), Stock(rng.between(10, 100), rng.text(26, 50))
         for district in range(1, DISTRICTS + 1):
-            row = District(dice.between(0, 2000), sizes.customers + 1)
+            row = District(rng.between(0, 2000), sizes.customers + 1)
             yield warehouse_key(warehouse, "district", district), row
             yield warehouse_key(warehouse, "paid", district), Paid(paid)
-            yield from _customers(dice, sizes, warehouse, district)
-            yield from _orders(dice, sizes, warehouse, district)
+            yield from _customers(rng, sizes, warehouse, district)
+            yield from _orders(rng, sizes, warehouse, district)
 
 
-def _customers(dice: Dice, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
+def _customers(rng: Rng, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
     for customer in range(1, sizes.customers + 1):
-        name = last_name(customer - 1) if customer <= 1000 else dice.name()
-        row = Customer(name, not dice.one_in(10), dice.between(0, 5000), data=dice.text(300, 500))
+        name = last_name(customer - 1) if customer <= 1000 else rng.name()
+        row = Customer(name, not rng.one_in(10), rng.between(0, 5000), data=rng.text(300, 500))
         yield warehouse_key(warehouse, "customer", district, customer), row
         yield name_key(warehouse, district, name) + f"{customer:08}", Row()
         yield warehouse_key(warehouse, "payment", district, customer, 0), Payment(warehouse, district, 1000)
@@ -102,19 +102,19 @@ def name_key(warehouse: int, district: int, name: str) -> str:
     return f"{warehouse_key(warehouse, 'name', district)}{name}/"
 
 
-def _orders(dice: Dice, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
+def _orders(rng: Rng, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
     """One order for each customer, in a random order of customers. The last 30 % are not delivered yet."""
     customers = list(range(1, sizes.customers + 1))
-    dice.random.shuffle(customers)
+    rng.random.shuffle(customers)
     for order, customer in enumerate(customers, 1):
         delivered = order <= sizes.customers * 7 // 10
-        lines = dice.between(5, 15)
-        row = Order(customer, lines, dice.between(1, 10) if delivered else 0)
+        lines = rng.between(5, 15)
+        row = Order(customer, lines, rng.between(1, 10) if delivered else 0)
         yield warehouse_key(warehouse, "order", district, order), row
         yield warehouse_key(warehouse, "customer_order", district, customer, order), Row()
         if not delivered:
             yield warehouse_key(warehouse, "new_order", district, order), Row()
         for number in range(1, lines + 1):
-            amount = 0 if delivered else dice.between(1, 999_999)
-            line = OrderLine(dice.between(1, sizes.items), warehouse, 5, amount, delivered)
+            amount = 0 if delivered else rng.between(1, 999_999)
+            line = OrderLine(rng.between(1, sizes.items), warehouse, 5, amount, delivered)
             yield warehouse_key(warehouse, "line", district, order, number), line

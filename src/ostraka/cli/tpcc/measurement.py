@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.cli.tpcc.tables import Dice, Sizes
+from ostraka.cli.tpcc.tables import Rng, Sizes
 from ostraka.cli.tpcc.transactions import UnknownItem, delivery, new_order, order_status, payment, stock_level
 from ostraka.client import AsyncClient, AsyncTransaction
 from ostraka.errors import OstrakaError
@@ -49,9 +49,9 @@ async def run_clients(client: AsyncClient, sizes: Sizes, clients: int, seconds: 
     end = time.monotonic() + seconds
 
     async def run(number: int) -> None:
-        dice = Dice(f"client {number}", sizes)
+        rng = Rng(f"client {number}", sizes)
         home = number % sizes.warehouses + 1
-        for transaction in _mixed(dice):
+        for transaction in _mixed(rng):
             begin = time.monotonic()
             if begin >= end:
                 return
@@ -61,7 +61,7 @@ async def run_clients(client: AsyncClient, sizes: Sizes, clients: int, seconds: 
                 t: AsyncTransaction, transaction: Any = transaction, measured: Measured = measured
             ) -> None:
                 measured.attempts += 1
-                await transaction(t, dice, sizes, home)
+                await transaction(t, rng, sizes, home)
 
             try:
                 await client.transactional(attempt)()
@@ -78,9 +78,9 @@ async def run_clients(client: AsyncClient, sizes: Sizes, clients: int, seconds: 
     return results
 
 
-def _mixed(dice: Dice) -> Iterator[Callable[..., Awaitable[object]]]:
+def _mixed(rng: Rng) -> Iterator[Callable[..., Awaitable[object]]]:
     """An endless random sequence of transactions. Each hundred of them has the shares of `MIX`."""
     deck = [transaction for transaction, share in MIX.items() for _ in range(share)]
     while True:
-        dice.random.shuffle(deck)
+        rng.random.shuffle(deck)
         yield from deck

@@ -9,13 +9,13 @@ from ostraka.cli.tpcc.loading import name_key
 from ostraka.cli.tpcc.tables import (
     DISTRICTS,
     Customer,
-    Dice,
     District,
     Item,
     Order,
     OrderLine,
     Paid,
     Payment,
+    Rng,
     Row,
     Sizes,
     Stock,
@@ -44,14 +44,14 @@ class Line(NamedTuple):
     quantity: int
 
 
-async def new_order(t: AsyncTransaction, dice: Dice, sizes: Sizes, home: int) -> None:
+async def new_order(t: AsyncTransaction, rng: Rng, sizes: Sizes, home: int) -> None:
     """Order 5 to 15 items. One item in a hundred comes from another warehouse. One order in a hundred fails."""
-    district, customer = dice.between(1, DISTRICTS), dice.customer()
+    district, customer = rng.between(1, DISTRICTS), rng.customer()
     lines = [
-        Line(dice.item(), _other_warehouse(dice, sizes, home) if dice.one_in(100) else home, dice.between(1, 10))
-        for _ in range(dice.between(5, 15))
+        Line(rng.item(), _other_warehouse(rng, sizes, home) if rng.one_in(100) else home, rng.between(1, 10))
+        for _ in range(rng.between(5, 15))
     ]
-    if dice.one_in(100):
+    if rng.one_in(100):
         lines[-1] = Line(0, home, 1)
     lines = list({(line.item, line.warehouse): line for line in lines}.values())  # Each item once.
     district_key = warehouse_key(home, "district", district)
@@ -85,15 +85,15 @@ async def _add_line(t: AsyncTransaction, home: int, district: int, order: int, n
     await t.put(warehouse_key(home, "line", district, order, number), encode(row))
 
 
-async def payment(t: AsyncTransaction, dice: Dice, sizes: Sizes, home: int) -> None:
+async def payment(t: AsyncTransaction, rng: Rng, sizes: Sizes, home: int) -> None:
     """Record a customer's payment. 15 % of the customers belong to another warehouse."""
-    district, amount = dice.between(1, DISTRICTS), dice.between(100, 500_000)
-    of = _other_warehouse(dice, sizes, home) if dice.between(1, 100) <= 15 else home
-    of_district = district if of == home else dice.between(1, DISTRICTS)
+    district, amount = rng.between(1, DISTRICTS), rng.between(100, 500_000)
+    of = _other_warehouse(rng, sizes, home) if rng.between(1, 100) <= 15 else home
+    of_district = district if of == home else rng.between(1, DISTRICTS)
     for receiver in (0, district):  # 0: the whole warehouse.
         paid = await read(t, warehouse_key(home, "paid", receiver), Paid)
         await t.put(warehouse_key(home, "paid", receiver), encode(Paid(paid.amount + amount)))
-    number = await _find_customer(t, dice, of, of_district)
+    number = await _find_customer(t, rng, of, of_district)
     key = warehouse_key(of, "customer", of_district, number)
     customer = await read(t, key, Customer)
     customer.balance -= amount
@@ -102,16 +102,16 @@ async def payment(t: AsyncTransaction, dice: Dice, sizes: Sizes, home: int) -> N
     if not customer.good_credit:
         customer.data = f"{number} {of_district} {of} {district} {home} {amount} {customer.data}"[:MAX_DATA]
     await t.put(key, encode(customer))
-    record = warehouse_key(of, "payment", of_district, number, dice.random.getrandbits(26))
+    record = warehouse_key(of, "payment", of_district, number, rng.random.getrandbits(26))
     while await t.get(record) is not None:
-        record = warehouse_key(of, "payment", of_district, number, dice.random.getrandbits(26))
+        record = warehouse_key(of, "payment", of_district, number, rng.random.getrandbits(26))
     await t.put(record, encode(Payment(home, district, amount)))
 
 
-async def order_status(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int) -> None:
+async def order_status(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> None:
     """Read a customer's last order."""
-    district = dice.between(1, DISTRICTS)
-    customer = await _find_customer(t, dice, home, district)
+    district = rng.between(1, DISTRICTS)
+    customer = await _find_customer(t, rng, home, district)
     await read(t, warehouse_key(home, "customer", district, customer), Customer)
     orders = await t.get_prefix(warehouse_key(home, "customer_order", district, customer), keys_only=True)
     order = last_number(orders.kvs[-1].key)
@@ -120,9 +120,9 @@ async def order_status(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int
     assert len(lines.kvs) == row.lines, f"order {order} has {len(lines.kvs)} lines, not {row.lines}"
 
 
-async def delivery(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int) -> None:
+async def delivery(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> None:
     """Deliver the oldest new order of one district. Each district has a transaction of its own. (Clause 2.7.1.2)"""
-    district = dice.between(1, DISTRICTS)
+    district = rng.between(1, DISTRICTS)
     oldest = await t.get_prefix(warehouse_key(home, "new_order", district), limit=1, keys_only=True)
     if not oldest.kvs:
         return
@@ -130,7 +130,7 @@ async def delivery(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int) ->
     await t.delete(oldest.kvs[0].key)
     order_key = warehouse_key(home, "order", district, order)
     row = await read(t, order_key, Order)
-    row.carrier = dice.between(1, 10)
+    row.carrier = rng.between(1, 10)
     await t.put(order_key, encode(row))
     amount = 0
     for pair in (await t.get_prefix(warehouse_key(home, "line", district, order))).kvs:
@@ -145,9 +145,9 @@ async def delivery(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int) ->
     await t.put(customer_key, encode(customer))
 
 
-async def stock_level(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int) -> int:
+async def stock_level(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> int:
     """Count the items of a district's last 20 orders whose stock is low."""
-    district, threshold = dice.between(1, DISTRICTS), dice.between(10, 20)
+    district, threshold = rng.between(1, DISTRICTS), rng.between(10, 20)
     following = (await read(t, warehouse_key(home, "district", district), District)).next_order
     first, end = (warehouse_key(home, "line", district, order) for order in (max(following - 20, 0), following))
     items = {decode(pair.value, OrderLine).item for pair in (await t.range(first, end)).kvs}
@@ -155,15 +155,15 @@ async def stock_level(t: AsyncTransaction, dice: Dice, _sizes: Sizes, home: int)
     return sum(stock.quantity < threshold for stock in stocks)
 
 
-def _other_warehouse(dice: Dice, sizes: Sizes, home: int) -> int:
+def _other_warehouse(rng: Rng, sizes: Sizes, home: int) -> int:
     """Another warehouse; the same if there is only one."""
     others = [warehouse for warehouse in range(1, sizes.warehouses + 1) if warehouse != home]
-    return dice.choose(others or [home])
+    return rng.choose(others or [home])
 
 
-async def _find_customer(t: AsyncTransaction, dice: Dice, warehouse: int, district: int) -> int:
+async def _find_customer(t: AsyncTransaction, rng: Rng, warehouse: int, district: int) -> int:
     """The number of a random customer. 60 % are found by last name: the middle one of all customers with this name."""
-    if dice.between(1, 100) > 60:
-        return dice.customer()
-    found = await t.get_prefix(name_key(warehouse, district, dice.name()), keys_only=True)
+    if rng.between(1, 100) > 60:
+        return rng.customer()
+    found = await t.get_prefix(name_key(warehouse, district, rng.name()), keys_only=True)
     return last_number(found.kvs[len(found.kvs) // 2].key)

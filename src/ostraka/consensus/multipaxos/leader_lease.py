@@ -8,7 +8,7 @@ Departs:  no clock is compared with another. An acceptor remembers the end of th
           from values accepted there, and reports it with its promise. So a new leader knows how long to wait, even if
           it lacks a part of the log.
 Evidence: tests/consensus/multipaxos/test_leader_lease.py, tests/stories/test_leases.py,
-          simulation/judges/multipaxos.py (`_look_at_leases`), tests/simulation/cluster/test_leases.py.
+          simulation/oracles/multipaxos.py (`_look_at_leases`), tests/simulation/cluster/test_leases.py.
 
 Assumption: no member's monotonic clock runs more than 1 + ρ times as fast as another's, over any span.
 

@@ -22,7 +22,7 @@ from ostraka.consensus.shared.replica import BaseReplica
 from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.effects import Record
 from ostraka.model.engine import Settings
-from ostraka.model.ids import Dice, Duration, Instant, NodeId, SaveToken, roll
+from ostraka.model.ids import Duration, Instant, NodeId, Rng, SaveToken, roll
 from ostraka.model.requests import Members, SnapshotMeta
 
 NONVOTER_TIMEOUT_FACTOR: Final = 4
@@ -62,13 +62,13 @@ class Replica(BaseReplica):
         self,
         node: NodeId,
         settings: Settings,
-        dice: Dice,
+        rng: Rng,
         applied: SnapshotMeta,
         hard: HardState,
         log: Log,
         now: Instant,
     ) -> None:
-        super().__init__(node, settings, dice, applied, now)
+        super().__init__(node, settings, rng, applied, now)
         self.leases = Leases(hard.lease, until=now + outlasting(hard.lease, settings.clock_drift))
 
         # Persistent state, saved as records.
@@ -140,7 +140,7 @@ class Replica(BaseReplica):
         if not self.decides:
             timeout *= NONVOTER_TIMEOUT_FACTOR
         knows = self.recovery is None and any(members.voters for _, members in self.schedule)
-        self.campaign_at = self.now + timeout + roll(self.dice, timeout) if knows else None
+        self.campaign_at = self.now + timeout + roll(self.rng, timeout) if knows else None
 
     def become(self, role: Role, leader: NodeId) -> None:
         """Change the role. Requests forwarded to the old leader are reported as lost."""

@@ -39,14 +39,14 @@ from ostraka.consensus.shared import log_recovery
 from ostraka.errors import Corruption, MissingEntries
 from ostraka.model.effects import Record
 from ostraka.model.engine import Settings, Sign
-from ostraka.model.ids import Dice, Instant, NodeId
+from ostraka.model.ids import Instant, NodeId, Rng
 from ostraka.model.requests import SnapshotMeta
 
 
 def restore(
     own_id: NodeId,
     settings: Settings,
-    dice: Dice,
+    rng: Rng,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,
@@ -71,7 +71,7 @@ def restore(
                 "was chosen: the entries between are missing"
             )
     hard = HardState(hard.promised, hard.schedule or ((0, applied.members),), chosen, hard.lease)
-    replica = MultiPaxosEngine(own_id, settings, dice, applied, hard, log, now)
+    replica = MultiPaxosEngine(own_id, settings, rng, applied, hard, log, now)
     membership.take_effect(replica)
     if recovering_log:
         log_recovery.begin(replica)

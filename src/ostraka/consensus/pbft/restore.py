@@ -41,14 +41,14 @@ from ostraka.consensus.pbft.roles import Primary
 from ostraka.errors import Corruption
 from ostraka.model.effects import Record, TakeSnapshot
 from ostraka.model.engine import Settings, Sign
-from ostraka.model.ids import Dice, Index, Instant, NodeId
+from ostraka.model.ids import Index, Instant, NodeId, Rng
 from ostraka.model.requests import SnapshotMeta
 
 
 def restore(
     own_id: NodeId,
     settings: Settings,
-    rng: Dice,
+    rng: Rng,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,

@@ -78,10 +78,10 @@ class Clock:
         """Forget the lower limit of time stamps, because cluster time did not advance between the views."""
         self.least = None
 
-    def stood_still(self, lasting: Duration) -> None:
+    def stood_still(self, duration: Duration) -> None:
         """Reduce the lower limit of time stamps after a stall of this process, because proposals were handled late."""
         if self.least is not None:
-            self.least = (self.least[0] - lasting, self.least[1])
+            self.least = (self.least[0] - duration, self.least[1])
 
     def saw(self, stamp: ClusterTime, now: Instant) -> None:
         """Update the estimate after an accepted proposal."""

@@ -62,7 +62,7 @@ def check_timeouts(replica: Replica) -> None:
         time_oldest_request(replica)
         suspects = replica.now >= min(deadlines(replica))
         suspects = suspects or replica.delays.is_slow or replica.delays.withholds or reconfiguration.is_overdue(replica)
-        suspects = suspects or has_sick_primary(replica)
+        suspects = suspects or has_degraded_primary(replica)
         # A passive backup sees no proposal wait for its vote, and without it the others may be too few to leave.
         suspects = suspects or (checkpoint.is_passive(replica) and len(suspecting(replica)) > 1)
         if suspects and not replica.suspects:
@@ -95,7 +95,7 @@ def measure_delays(replica: Replica) -> None:
         delays.shared = own.numbers
 
 
-def has_sick_primary(replica: Replica) -> bool:
+def has_degraded_primary(replica: Replica) -> bool:
     """True if the node avoids the primary. If it avoids more than f members, the next one may be no better."""
     avoided, configuration = replica.settings.avoided, replica.configuration
     return bool(avoided) and configuration.primary(replica.view) in avoided and not configuration.weak(set(avoided))
@@ -156,15 +156,15 @@ def deadlines(replica: Replica) -> list[Instant]:
 
 def on_stood_still(replica: Replica, event: StoodStill) -> None:
     """Extend all timeouts by the duration of a stall of this process."""
-    lasting = event.lasting
-    replica.clock.stood_still(lasting)
-    replica.last_contact += lasting
-    replica.reports.heard = {node: heard + lasting for node, heard in replica.reports.heard.items()}
-    replica.expected_requests.since += lasting
+    duration = event.lasting
+    replica.clock.stood_still(duration)
+    replica.last_contact += duration
+    replica.reports.heard = {node: heard + duration for node, heard in replica.reports.heard.items()}
+    replica.expected_requests.since += duration
     if isinstance(replica.role, Changing) and replica.role.until is not None:
-        replica.role.until += lasting
+        replica.role.until += duration
     for waiting in replica.own_requests.open.values():
-        waiting.expires += lasting
+        waiting.expires += duration
 
 
 # Changing the view.

@@ -7,7 +7,7 @@ Departs:  no clock is compared with another: where the paper writes the time int
           replica knows the longest lease that an entry of its log can give. A leader that transfers leadership gives
           up its lease, so that the target need not wait. A no-op renews a lease only while there are reads.
 Evidence: tests/consensus/raft/test_leader_lease.py, tests/stories/test_leases.py, tests/stories/raft/lease.story,
-          simulation/judges/raft.py (`_look_at_leases`), tests/simulation/cluster/test_leases.py
+          simulation/oracles/raft.py (`_look_at_leases`), tests/simulation/cluster/test_leases.py
           (with clocks beyond the bound).
 
 A leader holds a lease for Δ after it proposed the last committed entry of its own term. A new leader commits nothing

@@ -17,7 +17,7 @@ from ostraka.consensus.raft.roles import NAMES, Follower, Leader, Progress, Role
 from ostraka.consensus.shared.replica import BaseReplica
 from ostraka.model.effects import MembersActive, Record
 from ostraka.model.engine import Settings
-from ostraka.model.ids import Dice, Duration, Index, Instant, NodeId, Position, roll
+from ostraka.model.ids import Duration, Index, Instant, NodeId, Position, Rng, roll
 from ostraka.model.requests import Entry, Members, SnapshotMeta
 
 
@@ -38,9 +38,9 @@ class Replica(BaseReplica):
     """
 
     def __init__(
-        self, own_id: NodeId, settings: Settings, dice: Dice, applied: SnapshotMeta, log: Log, now: Instant
+        self, own_id: NodeId, settings: Settings, rng: Rng, applied: SnapshotMeta, log: Log, now: Instant
     ) -> None:
-        super().__init__(own_id, settings, dice, applied, now)
+        super().__init__(own_id, settings, rng, applied, now)
 
         # Persistent state, saved as records.
         self.term: Term = 0
@@ -93,7 +93,7 @@ class Replica(BaseReplica):
         self.connected = None
         self.failover = None
         timeout = self.settings.election_timeout
-        self.campaign_at = self.now + timeout + roll(self.dice, timeout) if self.may_campaign() else None
+        self.campaign_at = self.now + timeout + roll(self.rng, timeout) if self.may_campaign() else None
 
     def become(self, role: Role, leader: NodeId, term: Term | None = None) -> None:
         """Change the role, and the term if one is given. Requests forwarded to the old leader are reported as lost."""

@@ -46,14 +46,14 @@ from ostraka.consensus.shared import log_recovery
 from ostraka.errors import Corruption, MissingEntries
 from ostraka.model.effects import Record
 from ostraka.model.engine import Settings, Sign
-from ostraka.model.ids import ORIGIN, Dice, Instant, NodeId, Position
+from ostraka.model.ids import ORIGIN, Instant, NodeId, Position, Rng
 from ostraka.model.requests import Entry, SnapshotMeta
 
 
 def restore(
     own_id: NodeId,
     settings: Settings,
-    dice: Dice,
+    rng: Rng,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,
@@ -68,7 +68,7 @@ def restore(
         if not (recovering_log or was_recovering_log(records)):
             raise
         log, dropped = Log(applied.position, applied.stamp), True
-    replica = RaftEngine(own_id, settings, dice, applied, log, now)
+    replica = RaftEngine(own_id, settings, rng, applied, log, now)
     replica.term = max(term, log.last.epoch)
     replica.voted_for = voted_for if replica.term == term else None
     replica.leases.longest = next((record.lease for record in reversed(records) if isinstance(record, HardState)), 0)

@@ -20,9 +20,9 @@ def outlasting(lease: Duration, drift: int) -> Duration:
     return lease + -(-lease * drift // MILLION)
 
 
-def with_slower_members(lasting: Duration, election_timeout: Duration) -> Duration:
-    """Return the time by which to extend timeouts after this member was busy for the time `lasting`.
+def with_slower_members(duration: Duration, election_timeout: Duration) -> Duration:
+    """Return the time by which to extend timeouts after this member was busy for the time `duration`.
 
     The other members may be busy with the same work, and may need longer.
     """
-    return lasting + min(SLOWDOWN_FACTOR * lasting, MAX_EXTRA_TIMEOUTS * election_timeout)
+    return duration + min(SLOWDOWN_FACTOR * duration, MAX_EXTRA_TIMEOUTS * election_timeout)

@@ -37,5 +37,5 @@ def on_link_up(replica: BaseReplica, peer: NodeId, elects: Quorum) -> None:
     if elects(replica.connected):
         replica.connected = None
         delay = replica.settings.election_timeout // DELAYS_PER_TIMEOUT
-        begin = replica.now + delay * (1 if replica.settings.priority else 2) + roll(replica.dice, delay)
+        begin = replica.now + delay * (1 if replica.settings.priority else 2) + roll(replica.rng, delay)
         replica.campaign_at = min(replica.campaign_at, begin)

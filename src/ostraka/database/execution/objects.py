@@ -99,8 +99,8 @@ def _call_with_pbft(context: Context, calls: bytes) -> Reply:
     try:
         return commands.CallsDone(context.application.execute(calls))
     except methods.UnknownMethods as error:
-        members, liars = methods.announced(context.table), context.consent.max_faulty()
-        if error.signatures and all(methods.owners(members, each) > liars for each in error.signatures):
+        members, max_faulty = methods.announced(context.table), context.consent.max_faulty()
+        if error.signatures and all(methods.owners(members, each) > max_faulty for each in error.signatures):
             raise  # Correct members execute them. A refusal would change this member's certified state for ever.
         return error_messages.UNKNOWN_COMMAND
 

@@ -47,7 +47,9 @@ def counted_parts(fingerprint: Fingerprint, excluded: tuple[str, ...]) -> tuple[
     return tuple([(part, parts[part]) for part in sorted(set(parts) - set(excluded))])
 
 
-def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> tuple[str, ...]:
+def edited_parts(
+    new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, max_faulty: int
+) -> tuple[str, ...]:
     """The parts in which a member has ever left a value that it had in common with other correct members.
 
     A new member may replace an old one, so it leaves the values of a majority. `members` includes it.
@@ -58,11 +60,11 @@ def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], membe
     if earlier is None:
         shared = [item for item, count in owners.items() if 2 * count > members]
     else:
-        shared = [item for item in earlier.fingerprint.parts.items() if owners[item] > liars]
+        shared = [item for item in earlier.fingerprint.parts.items() if owners[item] > max_faulty]
     edited = {part for part, value in shared if own.get(part) != value}.union(earlier.edited if earlier else ())
     for part in own.keys() - earlier.fingerprint.parts.keys() if earlier else ():
         # A deploy may begin to use a member's name. But new logic with three values was corrected twice on its way.
-        if own[part].startswith(LOGIC) and len([each for each in others if part not in each]) > liars:
+        if own[part].startswith(LOGIC) and len([each for each in others if part not in each]) > max_faulty:
             edited.add(part)
     # This member may get a removed part back with another value, so a part is forgotten only when no member has it.
     return tuple(sorted(edited & set(own).union(*others)))
@@ -71,9 +73,9 @@ def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], membe
 class CodeChoice:
     """The announcements of the members whose word counts."""
 
-    def __init__(self, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> None:
+    def __init__(self, announced: Mapping[int, AnnounceCode], members: int, max_faulty: int) -> None:
         self._members: Final = members
-        self._max_faulty: Final = liars
+        self._max_faulty: Final = max_faulty
         self._announced: Final = [each for each in announced.values() if each.fingerprint.name]
         self._running: Final = [each for each in self._announced if not each.is_leaving]
         self._edited: Final = {part for each in self._announced for part in each.edited}

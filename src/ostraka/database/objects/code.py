@@ -107,20 +107,20 @@ class Codes:
         """The members whose word counts. PBFT does not limit the number of faulty learners."""
         return list(Consent(self._tracked).members.voters) if self._byzantine else member_ids(self._tracked.table)
 
-    def liars(self) -> int:
+    def max_faulty(self) -> int:
         return Consent(self._tracked).max_faulty() if self._byzantine else 0
 
     def has_quorum(self) -> bool:
         """True if enough members have announced their codes to choose the first active one."""
-        return 2 * len(self.counted()) > len(self.voters()) + self.liars()
+        return 2 * len(self.counted()) > len(self.voters()) + self.max_faulty()
 
     def choice(self) -> CodeChoice:
-        return CodeChoice(self.counted(), len(self.voters()), self.liars())
+        return CodeChoice(self.counted(), len(self.voters()), self.max_faulty())
 
     def transfer(self, active: ActiveCode) -> ObjectTransfer:
         # An ordinary checkpoint keeps the later calls in the journal, so it need not have them.
         return ObjectTransfer(
-            self.rows, self.voters(), self.liars(), 0 if active.is_saving else active.needed_position()
+            self.rows, self.voters(), self.max_faulty(), 0 if active.is_saving else active.needed_position()
         )
 
     def is_current(self, active: ActiveCode, own: AnnounceCode) -> bool:
@@ -156,7 +156,7 @@ class Codes:
         fingerprints = [each.fingerprint for each in self.counted().values() if each.fingerprint.former_name]
         matching = [each for each in fingerprints if version_of(each, code.excluded) == code]
         found = Counter([counted_parts(each, code.excluded) for each in matching]).most_common(1)
-        if found and found[0][1] > self.liars():
+        if found and found[0][1] > self.max_faulty():
             self.rows.put(_ACTIVE_PARTS, encode(dict(found[0][0])))
         elif self.rows.get(_ACTIVE_PARTS) is not None:
             self.rows.delete(_ACTIVE_PARTS)
@@ -190,9 +190,11 @@ class Codes:
         if has_values:
             command = msgspec.structs.replace(command, fingerprint=command.fingerprint.swapped())
         announced, members, own = self.counted(), len({command.member, *self.voters()}), command.fingerprint
-        edited = edited_parts(command, announced, members, self.liars())
+        edited = edited_parts(command, announced, members, self.max_faulty())
         if has_values:
-            own = msgspec.structs.replace(own, agreed=tuple(agreed_values(command, announced, members, self.liars())))
+            own = msgspec.structs.replace(
+                own, agreed=tuple(agreed_values(command, announced, members, self.max_faulty()))
+            )
         fingerprint = own if has_values else (own.name, own.parts, own.methods)  # Older members store only these.
         row = encode(msgspec.structs.replace(command, fingerprint=fingerprint, edited=edited))
         self._tracked.put(_key_of(command.member), row)
@@ -223,8 +225,8 @@ class Codes:
 
         Otherwise their calls would depend on a minority, or on no member at all.
         """
-        witnesses = [each for each in self.counted().values() if each.is_unstorable]
-        if active.next_code in (None, active.code) or len(witnesses) <= self.liars():
+        reporters = [each for each in self.counted().values() if each.is_unstorable]
+        if active.next_code in (None, active.code) or len(reporters) <= self.max_faulty():
             return False
         is_deploy = any(member not in active.runs for member in active.former)
         return not is_deploy or not self.choice().is_run(active.code)

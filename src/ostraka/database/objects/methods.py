@@ -75,10 +75,10 @@ def owners(members: dict[int, Methods], signature: Signature) -> int:
     return len([each for each in members.values() if each.present.get(signature[0]) == signature[1]])
 
 
-def is_missing(members: dict[int, Methods], signature: Signature, liars: int) -> bool:
+def is_missing(members: dict[int, Methods], signature: Signature, max_faulty: int) -> bool:
     """True if calls of a method must be refused. Liars can delay a new method, but can't withdraw an old one."""
-    witnesses = [each for each in members.values() if each.lasting.get(signature[0]) != signature[1]]
-    return len(witnesses) > liars and owners(members, signature) < len(members)
+    reporters = [each for each in members.values() if each.lasting.get(signature[0]) != signature[1]]
+    return len(reporters) > max_faulty and owners(members, signature) < len(members)
 
 
 def signatures_in(calls: bytes) -> frozenset[Signature]:

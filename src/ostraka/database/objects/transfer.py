@@ -34,13 +34,13 @@ def hash_of(part: bytes) -> bytes:
 class ObjectTransfer:
     """The present transfer, as the table has it when this object is made."""
 
-    def __init__(self, rows: ObjectRows, voters: list[int], liars: int, position: int) -> None:
+    def __init__(self, rows: ObjectRows, voters: list[int], max_faulty: int, position: int) -> None:
         """`position`: offers of an older state don't count."""
         row = rows.get(_PROGRESS)
         self._progress: Final = _Progress() if row is None else _decode(row)
         self._rows: Final = rows
         self._voters: Final = voters
-        self._liars: Final = liars
+        self._max_faulty: Final = max_faulty
         self._position: Final = position
 
     def offers(self) -> list[OfferObjects]:
@@ -49,7 +49,7 @@ class ObjectTransfer:
 
     def is_confirmed(self, offer: OfferObjects) -> bool:
         equal = [each for each in self.offers() if each.hashes == offer.hashes and each.position == offer.position]
-        return len(equal) > self._liars
+        return len(equal) > self._max_faulty
 
     def missing(self, offer: OfferObjects) -> list[int]:
         """The numbers of the parts that have not arrived."""
@@ -87,7 +87,7 @@ class ObjectTransfer:
         if not self.has_voted(member):
             self._progress.votes.append(member)
             self._save()
-        return len([each for each in self._progress.votes if each in self._voters]) > self._liars
+        return len([each for each in self._progress.votes if each in self._voters]) > self._max_faulty
 
     def delete(self) -> None:
         self._rows.delete_all(_PROGRESS)

@@ -19,7 +19,7 @@ Agreement = tuple[str, str]  # The name of a value, and its digest. An empty dig
 
 
 def agreed_values(
-    new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int
+    new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, max_faulty: int
 ) -> list[Agreement]:
     """The agreements after an announcement. Each announcement repeats them, so they outlast a member."""
     others = [each.fingerprint for each in announced.values() if each.member != new.member]
@@ -28,7 +28,7 @@ def agreed_values(
     agreed = {item for each in announced.values() for item in each.fingerprint.agreed}
     agreed.update([item for item, count in owners.items() if count >= max(2, members // 2 + 1)])
     if new.member in announced:
-        agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, liars))
+        agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, max_faulty))
     used = {name for name, _ in owners}
     return sorted([(name, digest) for name, digest in agreed if name in used and _is_held((name, digest), current)])
 
@@ -44,14 +44,14 @@ def _is_held(agreement: Agreement, members: list[Fingerprint]) -> bool:
     return any(each.values.get(name, "") == digest for each in members)
 
 
-def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], liars: int) -> list[Agreement]:
+def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], max_faulty: int) -> list[Agreement]:
     """The agreements that a member reveals by changing a value that it had in common with its peers.
 
     A majority may never have announced the value. Suppose that only two of five members have announced their code,
     both with a limit of 10, and one restarts with 20. Without an agreement on 10, the limit could later be excluded
     like a member's name, and members with different limits would execute calls side by side.
 
-    `earlier` and `new` are this member's announcements. `liars` is f with PBFT, and otherwise 0.
+    `earlier` and `new` are this member's announcements. `max_faulty` is f with PBFT, and otherwise 0.
     """
     peers = [each for each in others if each.parts == earlier.parts]  # They have this member's earlier source.
     has_same_source = new.parts == earlier.parts
@@ -64,30 +64,32 @@ def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprin
         differing = len(peers) - agreeing
         if before:
             # Faulty peers could repeat this member's name, to make it look common. So a correct one must have it, too.
-            was_common = differing == 0 and agreeing > liars
+            was_common = differing == 0 and agreeing > max_faulty
         else:
             # The value is new, like a variable that is set for the first time, and the agreement is on its absence.
             # That needs the same source: an edit may begin to use the member's name, which all have lacked before.
             # And f peers must have the value already. Otherwise faulty members alone could invent a value that a later
             # deploy uses, and so keep it from being excluded.
-            was_common = has_same_source and agreeing > 0 and differing >= liars
+            was_common = has_same_source and agreeing > 0 and differing >= max_faulty
         if was_common:
             left.append((name, before))
     return left
 
 
 def own_values(
-    programs: Collection[list[Fingerprint]], excluded: Collection[str], members: int, liars: int
+    programs: Collection[list[Fingerprint]], excluded: Collection[str], members: int, max_faulty: int
 ) -> list[str]:
     """The values that are excluded. `programs`: the members, grouped by their source. `excluded`: the present ones."""
     everyone = [member for program in programs for member in program]
     names = sorted({name for each in everyone for name in each.values} - agreed_names(everyone))
-    return [name for name in names if name in excluded or any(_differs(name, it, members, liars) for it in programs)]
+    return [
+        name for name in names if name in excluded or any(_differs(name, it, members, max_faulty) for it in programs)
+    ]
 
 
-def _differs(name: str, program: list[Fingerprint], members: int, liars: int) -> bool:
+def _differs(name: str, program: list[Fingerprint], members: int, max_faulty: int) -> bool:
     """Two forms may be a canary's value and its correction, until the last member shows that none has a majority."""
     forms = Counter([each.values.get(name) for each in program])
     if len(program) < members:
-        return len(forms) > max(2, liars + 1)
-    return len(program) - max(forms.values()) > liars
+        return len(forms) > max(2, max_faulty + 1)
+    return len(program) - max(forms.values()) > max_faulty

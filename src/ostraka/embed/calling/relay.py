@@ -110,7 +110,7 @@ class Relay:
             return
         question = self._waiting[reply.question]
         question.answers[reply.member] = reply.results
-        if list(question.answers.values()).count(reply.results) > self._deploys.liars:
+        if list(question.answers.values()).count(reply.results) > self._deploys.max_faulty:
             del self._waiting[reply.question]
             self._trusted_until = self._host.clock.now() + MAX_SILENCE
             question.answered(reply.results)

@@ -92,7 +92,7 @@ class Checkpointer:
         pending, transfer = self._context.objects.confirmed.pending, self._context.transfer()
         self._offer = self._offer or Offer(self._context.member, active.step, 0, pending.encoded if pending else b"")
         offers = transfer.offers()
-        if len(offers) > 2 * self._context.liars and not any(map(transfer.is_confirmed, offers)):
+        if len(offers) > 2 * self._context.max_faulty and not any(map(transfer.is_confirmed, offers)):
             self._context.host.report("objects checkpoint", _DISAGREEMENT)
             if pending is None or self._context.objects.journal.size > 2 * pending.replaced.size:
                 yield from self._ask_for_checkpoint(active)

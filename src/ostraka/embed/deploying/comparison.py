@@ -144,7 +144,7 @@ class ObjectComparison:
         for removed in self._differences.keys() - set(members.everyone()):
             del self._differences[removed]
         problem = None
-        if len(self._differences) > self._group.max_liars(len(members.voters)):
+        if len(self._differences) > self._group.max_faulty(len(members.voters)):
             others = ", ".join(sorted(map(self._host.timeline.name, self._differences)))
             problem = Problem(f"{min(self._differences.values())} has another value here than on {others}", _ADVICE)
         elif isinstance(failure := self._deploys.objects.executor.failure, Diverged):

@@ -28,8 +28,8 @@ class DeployContext:
         return cast("ReplicatedObjects", self.group.query(ReadApplication()))
 
     @property
-    def liars(self) -> int:
-        return self.group.max_liars(len(self.group.meta.members.voters))
+    def max_faulty(self) -> int:
+        return self.group.max_faulty(len(self.group.meta.members.voters))
 
     def reachable(self) -> set[int]:
         """This member, and those to which it has a link."""

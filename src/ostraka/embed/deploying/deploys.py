@@ -102,8 +102,8 @@ class Deploys:
         return self._code is not None or self._is_quorum(self.objects.codes.announcements())
 
     @property
-    def liars(self) -> int:
-        return self._context.liars
+    def max_faulty(self) -> int:
+        return self._context.max_faulty
 
     def blocker(self) -> str:
         """The reason why calls wait, with the way out; "" if it is not the code."""
@@ -114,16 +114,16 @@ class Deploys:
             return "the members are changing to another code"
         if self.is_on and not self.knows_codes():
             return "most members have not announced their code: start them with ostraka.Node"
-        needs_code = active is None or len(active.runs) <= self.liars
+        needs_code = active is None or len(active.runs) <= self.max_faulty
         if needs_code and self.is_on and self.objects.codes.choice().first() is None:
             return "too few members run the same code: give them the same classes, or the same Node(…, code=…)"
         if active is not None and self._misses_leaver(active):
             return "a member has stopped, and the others lack a quorum or its code: start it again"
         if self._code is None or self.objects.executes:
             return ""
-        if self.liars:
+        if self.max_faulty:
             return (
-                f"no {self.liars + 1} members with the active code {self._code.name} have given the same answer in "
+                f"no {self.max_faulty + 1} members with the active code {self._code.name} have given the same answer in "
                 "time: they are busy or down, or this is a read whose result differs between processes"
             )
         return f"no member with the active code {self._code.name} answers: start one, or finish the deploy"
@@ -148,13 +148,13 @@ class Deploys:
 
     def _lacks_runners(self, active: ActiveCode) -> bool:
         """True if too few of PBFT's members would have the state after a call to confirm it for the next code."""
-        return 0 < len(active.runs) <= self.liars
+        return 0 < len(active.runs) <= self.max_faulty
 
     def _misses_leaver(self, active: ActiveCode) -> bool:
         """True if calls need a member that stops. A call after its stop would outdate the state that it leaves."""
         if active.staying is None:
             return False
-        return not self._is_quorum(active.staying) or len(active.runs.keys() & active.staying) <= self.liars
+        return not self._is_quorum(active.staying) or len(active.runs.keys() & active.staying) <= self.max_faulty
 
     def _age_of_stop(self, active: ActiveCode) -> Duration:
         now = self._host.clock.now()
@@ -164,7 +164,7 @@ class Deploys:
 
     def _is_quorum(self, members: Iterable[int]) -> bool:
         voters = self._group.meta.members.voters
-        return 2 * len(set(members).intersection(voters)) > len(voters) + self.liars
+        return 2 * len(set(members).intersection(voters)) > len(voters) + self.max_faulty
 
     def give_up_objects(self, reason: Diverged) -> None:
         """Pass all calls to the other members, and ask for their objects."""

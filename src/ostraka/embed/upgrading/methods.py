@@ -45,8 +45,8 @@ class CommonMethods:
         members = {} if self._deploys.is_on else methods.announced(self._group.table)
         if methods.are_same(members):
             return set()
-        liars = self._deploys.liars
-        return {key for key, count in self._own.items() if methods.is_missing(members, (key, count), liars)}
+        max_faulty = self._deploys.max_faulty
+        return {key for key, count in self._own.items() if methods.is_missing(members, (key, count), max_faulty)}
 
     def _round(self) -> Waits[None]:
         if self._deploys.is_on:

@@ -109,7 +109,7 @@ class MemberStates:
         log = [cell for _, slot in replica.log.after(replica.log.base) if (cell := _pbft_cell(replica, slot, needed))]
         facts = {"view": str(replica.view), "executed up to": str(replica.executed)}
         role = "primary" if role == "leader" else "backup"
-        return Actor(f"n{node}", role, facts, log=tuple(log), lies=node in self._world.traitors)
+        return Actor(f"n{node}", role, facts, log=tuple(log), lies=node in self._world.byzantine_nodes)
 
     def _tally(self, name: str, node: NodeId, role: str, epoch: int | Ballot) -> Tally | None:
         if role not in ("candidate", "leader"):

@@ -80,7 +80,7 @@ def problems(overview: Overview) -> Iterator[Finding]:
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
         advice = f"{_CHECK} {name}; if its disk is lost, `ostraka bucket ring --drop {node:x}` restores them"
-        state = "has stalled" if node in overview.sick else "is dead"
+        state = "has stalled" if node in overview.degraded else "is dead"
         yield Finding("replicas", f"copies of buckets are missing, since {name} {state}", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
@@ -89,10 +89,10 @@ def problems(overview: Overview) -> Iterator[Finding]:
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
         yield Finding("placement", what, "check its disk, and that it reaches the peer URLs of all other nodes")
     gone = [node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member]
-    if dead := [node for node in gone if node not in overview.sick]:
+    if dead := [node for node in gone if node not in overview.degraded]:
         advice = "start them, or run `ostraka node remove` for each; until then, an upgrade can't end"
         yield Finding("down", f"these data nodes are dead: {overview.names(dead)}", advice)
-    if stalled := [node for node in gone if node in overview.sick]:
+    if stalled := [node for node in gone if node in overview.degraded]:
         advice = "check their disks and processes; until they recover, an upgrade can't end"
         yield Finding("down", f"these data nodes have stalled: {overview.names(stalled)}", advice)
 

@@ -94,7 +94,7 @@ class Overview(msgspec.Struct, frozen=True):
     buckets: tuple[Bucket, ...] = ()
     ring: Ring = NO_RING
     forked: frozenset[NodeId] = frozenset()  # The nodes with another lineage, also removed ones.
-    sick: frozenset[NodeId] = frozenset()  # See `NodeHealth.avoided`. They get only what no other node can take.
+    degraded: frozenset[NodeId] = frozenset()  # See `NodeHealth.avoided`. They get only what no other node can take.
 
     @property
     def has_data_nodes(self) -> bool:

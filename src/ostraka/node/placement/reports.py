@@ -119,8 +119,8 @@ class Reports:
             if report.leader and report.leader not in nodes and self._last[report.leader][0] < long_ago:
                 usage[group] = GroupUsage(size=report.size)  # A removed member has led the group, and has stopped.
         forked = frozenset(forked_nodes(self._catalog.table))
-        ring, sick = known.ring or NO_RING, self._host.health.avoided
-        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, ring, forked, sick)
+        ring, degraded = known.ring or NO_RING, self._host.health.avoided
+        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, ring, forked, degraded)
         if overview.is_cut_off:
             self._cut_off_at = self._host.clock.now()
         return overview

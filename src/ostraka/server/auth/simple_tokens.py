@@ -71,7 +71,7 @@ class SimpleTokens:
         return Caller(token.user, state.revision)
 
     def new_letters(self) -> str:
-        """The random part of a new token. `Host.dice` is not used, since clients see some of its numbers."""
+        """The random part of a new token. `Host.rng` is not used, since clients see some of its numbers."""
         return "".join([self._secrets.choice(ascii_letters) for _ in range(LETTERS)])
 
     def created(self, text: str) -> None:

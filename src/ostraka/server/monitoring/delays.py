@@ -14,7 +14,7 @@ from ostraka.model.ids import Duration, Instant
 
 MIN_DELAY: Final = MAX_FSYNC_DURATION
 """The shortest delay that counts as a sickness, in the unit of `Delays`."""
-SICK_FACTOR: Final = 5
+DEGRADED_FACTOR: Final = 5
 """The factor from which a delay counts as much longer than another."""
 BUSY_SHARE: Final = 1 / 6
 """The part of a core from which a late process counts as busy, not sick.
@@ -67,7 +67,9 @@ class Delays:
     def of_disk(self) -> Duration:
         """The proven delay of the disk. A late loop also notices the end of a sync late, which proves nothing."""
         delay = self._lasting(lambda each: each.disk, *self._proven)
-        return delay if delay and delay > SICK_FACTOR * self._lasting(lambda each: each.loop, *self._admitted) else 0
+        return (
+            delay if delay and delay > DEGRADED_FACTOR * self._lasting(lambda each: each.loop, *self._admitted) else 0
+        )
 
     def admitted(self) -> Duration:
         """The delay with which other nodes compare theirs. It has any cause."""

@@ -1,7 +1,7 @@
 """The health check: a node measures its delays, compares them with those of its peers, and acts on the result.
 
 Follows:  Huang et al., "Gray Failure" (HotOS '17): a node is judged by its delays, and not by whether it answers.
-Evidence: tests/simulation/faults/test_lasting_faults.py. Reasons: docs/decisions/0061.
+Evidence: tests/simulation/faults/test_sustained_faults.py. Reasons: docs/decisions/0061.
 
 A node whose delay lasts asks its peers whether they are much faster. It is sick only if its groups have quorums of such
 peers. Their regular reports would not do: when all disks hang at once, the last report of each peer still looks well.
@@ -21,7 +21,7 @@ from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.health import Condition
 from ostraka.node.metrics import Histogram
-from ostraka.server.monitoring.delays import BUSY_SHARE, SICK_FACTOR, Delays, Reading
+from ostraka.server.monitoring.delays import BUSY_SHARE, DEGRADED_FACTOR, Delays, Reading
 from ostraka.server.monitoring.peers import Peers
 from ostraka.server.monitoring.records import Answer, Question, Report
 from ostraka.server.monitoring.status import own_health
@@ -127,7 +127,7 @@ class HealthCheck:
         now = self._host.clock.now()
         if report.question is not None and self._due is not None:
             # This process may have been paused together with the one that asks, and have had no tick since.
-            is_faster = SICK_FACTOR * max(self._delays.admitted(), now - self._due) < report.question.delay
+            is_faster = DEGRADED_FACTOR * max(self._delays.admitted(), now - self._due) < report.question.delay
             self._peers.send_to({peer}, Report(answer=Answer(report.question.asked_at, is_faster)))
         if report.answer is not None and report.answer.asked_at in self._asked:
             self._answers[peer] = max(report.answer, self._answers.get(peer, report.answer))

@@ -118,7 +118,7 @@ class NodeCollector(Collector):
         yield _gauge("ostraka_last_backup_seconds", "Time of the last regular backup.", counts.last_backup)
         yield _counter("ostraka_flushes", "Flushes of the table.", counts.flushes)
         yield _gauge("ostraka_term", "The engine's epoch.", self.member.term)
-        may_lie = group.max_liars(len(group.meta.members.voters))
+        may_lie = group.max_faulty(len(group.meta.members.voters))
         yield _gauge("ostraka_members_that_may_lie", "Faulty voters that the cluster tolerates.", may_lie)
         yield _gauge("ostraka_clock_seconds", "This machine's clock: seconds since 1970.", time.time())
         for name, label, value in (

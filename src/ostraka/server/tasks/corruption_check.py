@@ -173,9 +173,7 @@ class CorruptionCheck:
                 raise self._repair(reason)
             else:
                 with suppress(OstrakaError):
-                    has_permit = (yield proposal(default, BeginRepair(own, host.dice.getrandbits(63)))) == encode(
-                        Done()
-                    )
+                    has_permit = (yield proposal(default, BeginRepair(own, host.rng.getrandbits(63)))) == encode(Done())
             yield Pause(0 if has_permit else SECOND)
 
     def _end_repair(self) -> Waits[None]:

@@ -205,7 +205,7 @@ class MemberDirectory(CatalogDirectory):
         blank = status.epoch == 0 and status.last == birth.index and not status.recovering_log
         if blank and own_id in first and len(first) > 1:
             enough = self._group.quorum(first) if self._group.byzantine else phases(first, settings.phase2_quorum)[0]
-            self.probation = Probation(own_id, enough, checks=self._group.max_liars(len(first)) + 1)
+            self.probation = Probation(own_id, enough, checks=self._group.max_faulty(len(first)) + 1)
 
     def check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
         """Compare a member's disk with the registered one, by a linearizable read."""

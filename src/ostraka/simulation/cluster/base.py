@@ -73,9 +73,11 @@ class BaseCluster(ABC):
         self.nodes = list(config.members.voters)  # Ids of all members except traitors.
         self.data_node_ids: Final[list[NodeId]] = []  # Without those that were removed or destroyed.
         self.destroyed: Final[set[NodeId]] = set()  # Ids of nodes whose disks are lost.
-        self.traitors: Final[set[NodeId]] = set()  # Ids of Byzantine nodes and their twins: see `traitors`.
+        self.byzantine_nodes: Final[set[NodeId]] = (
+            set()
+        )  # Ids of Byzantine nodes and their twins: see `byzantine_nodes`.
         self.members: Final[dict[NodeId, SimulatedMember]] = {}  # Also the data nodes.
-        self.network = SimulatedNetwork(self, self.dice("network"))
+        self.network = SimulatedNetwork(self, self.rng("network"))
 
     @property
     def all_nodes(self) -> list[NodeId]:
@@ -92,9 +94,9 @@ class BaseCluster(ABC):
         """The nodes that the workload's clients call. Only calls of the Python client can be forwarded."""
         return self.all_nodes if getattr(self.workload, "uses_data_nodes", False) else self.nodes
 
-    def dice(self, concern: str) -> Random:
+    def rng(self, concern: str) -> Random:
         """Create a random source for one purpose. Draws from it do not affect the other random sources."""
-        return dice_of(self.seed, concern)
+        return rng_of(self.seed, concern)
 
     # The event queue.
 
@@ -197,7 +199,7 @@ class BaseCluster(ABC):
         """Remove a node from the cluster. It never returns."""
         if node in self.data_node_ids:
             self.data_node_ids.remove(node)
-        elif node not in self.traitors:
+        elif node not in self.byzantine_nodes:
             self.nodes.remove(node)
         self.workload.served.pop(node, None)
 
@@ -210,6 +212,6 @@ class BaseCluster(ABC):
         """Start a process on this node, unless one is running."""
 
 
-def dice_of(seed: int, concern: str) -> Random:
-    """See `BaseCluster.dice`."""
+def rng_of(seed: int, concern: str) -> Random:
+    """See `BaseCluster.rng`."""
     return Random(f"{seed}:{concern}")

@@ -46,7 +46,7 @@ class Service(Protocol):
 class ClientProcess:
     """A process that runs one coroutine. It can be paused, cut off from members, and killed."""
 
-    def __init__(self, queue: EventQueue, dice: Random, service_of: Callable[[NodeId], Service | None]) -> None:
+    def __init__(self, queue: EventQueue, rng: Random, service_of: Callable[[NodeId], Service | None]) -> None:
         """`service_of`: the port for clients of a member; None: the member is down."""
         self.queue: Final = queue
         self.clock_drift = 0  # In parts per million.
@@ -63,8 +63,8 @@ class ClientProcess:
             "gethostname": lambda: "simulated",
             "getpid": lambda: 1,
             "is_valid_signature": lambda *claim: is_valid(claim),
-            "random": dice,
-            "secrets": _Secrets(dice),
+            "random": rng,
+            "secrets": _Secrets(rng),
             "time": _Time(queue),
         }
         self._busy_until: Instant = 0
@@ -300,9 +300,9 @@ class _Socket:
 class _Secrets:
     """Replaces the module `secrets`, and `secrets` of `ostraka.client.connections.calls`."""
 
-    def __init__(self, dice: Random) -> None:
-        self.randbits: Final = dice.getrandbits
-        self.getrandbits: Final = dice.getrandbits
+    def __init__(self, rng: Random) -> None:
+        self.randbits: Final = rng.getrandbits
+        self.getrandbits: Final = rng.getrandbits
 
     def token_bytes(self, size: int) -> bytes:
         return self.randbits(8 * size).to_bytes(size)

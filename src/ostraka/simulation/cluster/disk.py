@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
+from ostraka.model.ids import MILLISECOND, Duration, Rng, roll
 from ostraka.storage.disk import Done, Failed, Loaded
 
 SECTOR: Final = 512  # Size of a disk sector in bytes.
@@ -89,10 +89,10 @@ class Inode:
 class SimulatedDisk:
     """The disk of one simulated computer. It survives crashes. Implements `storage.disk.Disk`."""
 
-    def __init__(self, computer: DiskOwner, dice: Dice) -> None:
+    def __init__(self, computer: DiskOwner, rng: Rng) -> None:
         self.faults: Final = DiskFaults()
         self._computer: Final = computer
-        self._dice: Final = dice
+        self._rng: Final = rng
         self._names: dict[str, Inode] = {}  # Files by name, as the running process sees them.
         self._durable_names: dict[str, Inode] = {}
         # Operations of earlier processes that are only in the kernel's cache.
@@ -118,7 +118,7 @@ class SimulatedDisk:
 
     def load(self, name: str, offset: int, size: int, done: Loaded) -> None:
         self._computer.effect(f"load {name} {offset}")
-        self._computer.after(READ_TIME + roll(self._dice, READ_TIME), partial(self._load, name, offset, size, done))
+        self._computer.after(READ_TIME + roll(self._rng, READ_TIME), partial(self._load, name, offset, size, done))
 
     def _load(self, name: str, offset: int, size: int, done: Loaded) -> None:
         try:
@@ -234,9 +234,9 @@ class SimulatedDisk:
     def perform(self, job: Callable[[], None], done: Done) -> None:
         """Run `job` after the duration of a sync, and pass its error to `done`. A crash cancels the job."""
         faults = self.faults
-        delay = faults.added_latency + faults.latency + roll(self._dice, faults.latency)
-        if faults.stall_permille and roll(self._dice, 1000) < faults.stall_permille:
-            delay += roll(self._dice, faults.stall)
+        delay = faults.added_latency + faults.latency + roll(self._rng, faults.latency)
+        if faults.stall_permille and roll(self._rng, 1000) < faults.stall_permille:
+            delay += roll(self._rng, faults.stall)
             self._computer.count("a stalled sync")
         if self._stalled is not None:
             self._stalled.append(partial(self._computer.after, delay, partial(self._finish, job, done)))
@@ -263,7 +263,7 @@ class SimulatedDisk:
             self._computer.count("a write to a full disk")
             return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         permille = self.faults.failing_permille
-        if permille and roll(self._dice, 1000) < permille:
+        if permille and roll(self._rng, 1000) < permille:
             self._computer.count("a failed sync")
             return OSError(errno.EIO, os.strerror(errno.EIO))
         return None
@@ -277,16 +277,16 @@ class SimulatedDisk:
         if self._stalled is not None:
             self._stalled = []  # The disk is still stalled when the next process starts.
         survived = self._cached_operations + self._pending
-        if not self._sync_failed or self._dice.getrandbits(1):
+        if not self._sync_failed or self._rng.getrandbits(1):
             if not self.faults.torn:
                 survived = []
-            survived = [operation for operation in survived if self._dice.getrandbits(1)]
+            survived = [operation for operation in survived if self._rng.getrandbits(1)]
         self._names = dict(self._durable_names)
         for operation in survived:
             operation(self._names)
         self._pending.clear()
         self._cached_operations = survived
-        if self._dice.getrandbits(1):
+        if self._rng.getrandbits(1):
             self._durable_names = dict(self._names)
             self._cached_operations = []
         found = [names[name] for names in (self._durable_names, self._names) for name in sorted(names)]
@@ -298,16 +298,16 @@ class SimulatedDisk:
     def _crash(self, inode: Inode) -> None:
         if not inode.pending and inode.content == inode.durable:
             return
-        if inode.sync_failed and self._dice.getrandbits(1):
+        if inode.sync_failed and self._rng.getrandbits(1):
             self._computer.count("a cache with unwritten data of a failed sync")
             inode.pending.clear()
             return
         inode.sync_failed = False
         inode.content = self._torn(inode) if self.faults.torn else inode.durable
-        if self.faults.torn and len(inode.content) < inode.size and self._dice.getrandbits(1):
-            zeros_end = min(inode.size, -(-len(inode.content) // SECTOR) * SECTOR + SECTOR * roll(self._dice, 8))
+        if self.faults.torn and len(inode.content) < inode.size and self._rng.getrandbits(1):
+            zeros_end = min(inode.size, -(-len(inode.content) // SECTOR) * SECTOR + SECTOR * roll(self._rng, 8))
             inode.content += bytes(max(0, zeros_end - len(inode.content)))
-        if self._dice.getrandbits(1):
+        if self._rng.getrandbits(1):
             inode.durable = inode.content
         inode.pending.clear()
 
@@ -318,15 +318,15 @@ class SimulatedDisk:
             self._computer.count("a torn write over old content")
         old, new = inode.durable, inode.content[: inode.end] + bytes(inode.pending) + inode.content[end:]
         # Style 0: no new sector was written; 1: all of them; 2: the first ones; 3: a random subset.
-        style = (0, 1, 2, 2, 2, 3, 3, 3)[roll(self._dice, 8)]
+        style = (0, 1, 2, 2, 2, 3, 3, 3)[roll(self._rng, 8)]
         if style < 2:
             return (old, new)[style]
         image = bytearray(old)
         changed = [at for at in range(0, len(new), SECTOR) if old[at : at + SECTOR] != new[at : at + SECTOR]]
         if style == 2:
-            changed = changed[: roll(self._dice, len(changed) + 1)]
+            changed = changed[: roll(self._rng, len(changed) + 1)]
         for start in changed:
-            if style == 2 or self._dice.getrandbits(1):
+            if style == 2 or self._rng.getrandbits(1):
                 sector = new[start : start + SECTOR]
                 image.extend(bytes(max(0, start + len(sector) - len(image))))
                 image[start : start + len(sector)] = sector

@@ -148,7 +148,7 @@ class MemberChurn:
         world, rng = self._world, self._rng
         members = self.members
         node = members.everyone()[roll(rng, len(members.everyone()))]
-        min_voters = max(MIN_MEMBERS, 3 * len({abs(traitor) for traitor in world.traitors}) + 1)
+        min_voters = max(MIN_MEMBERS, 3 * len({abs(byzantine_node) for byzantine_node in world.byzantine_nodes}) + 1)
         change: tuple[Any, ...]  # Its class and arguments.
         match choice := roll(rng, 5):
             case 0 if members.learners:

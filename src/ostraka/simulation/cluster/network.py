@@ -2,7 +2,7 @@
 
 Implements `PeerNetwork` for each node. As with TCP under TLS, a receiver knows the true sender of each
 frame, and no bytes are altered. The network guarantees nothing else. A traitor and its twin share one identity: see
-`traitors`.
+`byzantine_nodes`.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from enum import StrEnum
 from typing import Final
 
 from ostraka.errors import Corruption
-from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.model.ids import NodeId, Rng, roll
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.disk import SECTOR, SimulatedDisk
 from ostraka.storage.log import hard_state
@@ -88,40 +88,40 @@ class DamageLimits:
 Location = tuple[str, int]
 """A file name, and an offset in the file."""
 
-DamageFunction = Callable[[SimulatedDisk, Damage, Dice], str]
+DamageFunction = Callable[[SimulatedDisk, Damage, Rng], str]
 """A function that damages a log or the second copy of a hard state. Returns a text with the location; "": no damage."""
 
 
-def flip_a_bit(disk: SimulatedDisk, damage: Damage, dice: Dice) -> str:
+def flip_a_bit(disk: SimulatedDisk, damage: Damage, rng: Rng) -> str:
     """Simulate bit rot: flip one bit."""
-    location = _draw_location(disk, damage, dice)
+    location = _draw_location(disk, damage, rng)
     if location is None:
         return ""
-    disk.flip_bits(*location, 1 << roll(dice, 8))
+    disk.flip_bits(*location, 1 << roll(rng, 8))
     return f"{location[0]}, offset {location[1]}"
 
 
-def make_sector_unreadable(disk: SimulatedDisk, damage: Damage, dice: Dice) -> str:
+def make_sector_unreadable(disk: SimulatedDisk, damage: Damage, rng: Rng) -> str:
     """Simulate a latent sector error: the sector is unreadable, and the disk reports this only when it is read."""
-    location = _draw_location(disk, damage, dice)
+    location = _draw_location(disk, damage, rng)
     if location is None:
         return ""
     disk.make_unreadable(*location)
     return f"{location[0]}, offset {location[1]}: unreadable"
 
 
-def misdirect_a_write(disk: SimulatedDisk, damage: Damage, dice: Dice) -> str:
+def misdirect_a_write(disk: SimulatedDisk, damage: Damage, rng: Rng) -> str:
     """Simulate a misdirected write: a sector of the log overwrites another place.
 
     If that place is in the log, too, the sector's own place then has zeros.
     """
-    source, target = _draw_location(disk, Damage.LOG, dice, SECTOR), _draw_location(disk, damage, dice, SECTOR)
+    source, target = _draw_location(disk, Damage.LOG, rng, SECTOR), _draw_location(disk, damage, rng, SECTOR)
     if source is None or target is None or not disk.misdirect(source, target, clear_source=damage is Damage.LOG):
         return ""
     return f"{target[0]}, offset {target[1]}: overwritten with {source[0]}, offset {source[1]}"
 
 
-def _draw_location(disk: SimulatedDisk, damage: Damage, dice: Dice, grain: int = 1) -> Location | None:
+def _draw_location(disk: SimulatedDisk, damage: Damage, rng: Rng, grain: int = 1) -> Location | None:
     """Draw a random location that has `grain` durable bytes. Returns None if there is none.
 
     The last batch of the log is excluded, because a member can't distinguish damage there from a torn write.
@@ -130,8 +130,8 @@ def _draw_location(disk: SimulatedDisk, damage: Damage, dice: Dice, grain: int =
     if not names or hard_state.FILE not in disk.durable_names(hard_state.FILE):
         return None  # The member has not started yet.
     if damage is Damage.COPY:
-        return hard_state.FILE, roll(dice, len(disk.durable(hard_state.FILE))) // grain * grain
-    name = names[roll(dice, len(names))]
+        return hard_state.FILE, roll(rng, len(disk.durable(hard_state.FILE))) // grain * grain
+    name = names[roll(rng, len(names))]
     content = disk.durable(name)
     end = len(content)
     if name == names[-1]:
@@ -140,4 +140,4 @@ def _draw_location(disk: SimulatedDisk, damage: Damage, dice: Dice, grain: int =
             end = batches[-1][0].offset if batches else HEADER_SIZE
         except Corruption:
             return None  # The last segment is damaged already.
-    return (name, roll(dice, end // grain) * grain) if end >= grain else None
+    return (name, roll(rng, end // grain) * grain) if end >= grain else None

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 
 NUMBERS: Final = (0, 0, 0, 1, 1, 1, 2, 3, 4, -1, 2**31, 2**32, 2**63 - 1, -(2**63), 2**63, 2**64 - 1)
 FLOATS: Final = (0.0, 1.0, -1.0, 1e308, float("inf"), float("nan"))
@@ -19,24 +19,24 @@ MAX_DEPTH: Final = 5
 _type_info: Final = cache(inspect.type_info)
 
 
-def arbitrary(declared: Any, dice: Dice) -> Any:
+def arbitrary(declared: Any, rng: Rng) -> Any:
     """A value of this type. Its numbers and lengths may exceed their declared bounds."""
-    return _value(_type_info(declared), dice, 0)
+    return _value(_type_info(declared), rng, 0)
 
 
-def _value(kind: inspect.Type, dice: Dice, depth: int) -> Any:
+def _value(kind: inspect.Type, rng: Rng, depth: int) -> Any:
     def one_of(choices: Sequence[Any]) -> Any:
-        return choices[roll(dice, len(choices))]
+        return choices[roll(rng, len(choices))]
 
     def part(of: inspect.Type) -> Any:
-        return _value(of, dice, depth + 1)
+        return _value(of, rng, depth + 1)
 
-    items = range(roll(dice, 3) if depth < MAX_DEPTH else 0)
+    items = range(roll(rng, 3) if depth < MAX_DEPTH else 0)
     match kind:
         case inspect.StructType() | inspect.NamedTupleType():
             return kind.cls(**{field.name: part(field.type) for field in kind.fields})
         case inspect.UnionType():
-            return _value(one_of(kind.types), dice, depth)
+            return _value(one_of(kind.types), rng, depth)
         case inspect.CollectionType():
             return tuple([part(kind.item_type) for _ in items])
         case inspect.TupleType():

@@ -7,7 +7,7 @@ from typing import Final
 
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.commands import ListMembers
-from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Dice, Epoch, GroupId, Index, NodeId, roll
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Epoch, GroupId, Index, NodeId, Rng, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.member import Image
@@ -33,14 +33,14 @@ class BitRot(RecurringFault):
         In half of the cases the member then crashes and reads it again.
         """
         node = self._pick(world.all_nodes)
-        damage = Damage.COPY if roll(self._dice, 4) == 0 else Damage.LOG
+        damage = Damage.COPY if roll(self._rng, 4) == 0 else Damage.LOG
         if world.members[node].has_lost_its_disk or not world.damage_limits.allows(node, damage):
             return
-        if where := self.apply_damage(world.members[node].disk, damage, self._dice):
+        if where := self.apply_damage(world.members[node].disk, damage, self._rng):
             world.note(f"n{node}: damage in {where}")
             world.counts[f"{self.name}: {damage}"] += 1
             world.damage_limits.record(node, damage)
-            if self._dice.getrandbits(1):
+            if self._rng.getrandbits(1):
                 world.crash(node)
 
 
@@ -83,7 +83,7 @@ class LastCopies(RecurringFault):
         others = [node for node in world.nodes if node != leader]
         if not leader or len(others) < 2:
             return
-        offset = roll(self._dice, len(others))
+        offset = roll(self._rng, len(others))
         others = others[offset:] + others[:offset]
         laggards, holders = others[: len(others) // 2], others[len(others) // 2 :]
         self._isolate(world, laggards)
@@ -99,7 +99,7 @@ class LastCopies(RecurringFault):
         for node in holders:
             if world.members[node].has_lost_its_disk or not world.damage_limits.allows(node, Damage.LOG):
                 continue
-            if where := flip_a_bit(world.members[node].disk, Damage.LOG, self._dice):
+            if where := flip_a_bit(world.members[node].disk, Damage.LOG, self._rng):
                 world.note(f"n{node}: damage in {where}")
                 world.counts["a last copy on the leader"] += 1
                 world.damage_limits.record(node, Damage.LOG)
@@ -173,7 +173,7 @@ class OlderDisks(RecurringFault):
     name = "a disk goes back to an older copy"
     mean_interval = SECOND
 
-    def __init__(self, strength: int, rng: Dice) -> None:
+    def __init__(self, strength: int, rng: Rng) -> None:
         super().__init__(strength, rng)
         self._images: Final[dict[NodeId, Image]] = {}
 
@@ -184,7 +184,7 @@ class OlderDisks(RecurringFault):
             return
         copied = [] if world.scenario.data_nodes else [each for each in allowed if each in self._images]
         node = copied[0] if copied else self._pick(allowed)
-        if node in self._images and roll(self._dice, 3):
+        if node in self._images and roll(self._rng, 3):
             self._restore_when_safe(world, node, 50)
         elif node not in limits.damaged or limits.damaged[node] is Damage.OLDER:
             world.crash(node)
@@ -204,7 +204,7 @@ class OlderDisks(RecurringFault):
         world.note(f"n{node}: its disk goes back to an older copy")
         world.damage_limits.record(node, Damage.OLDER)
         world.crash(node)
-        world.judge.forget_promises(node)
+        world.oracle.forget_promises(node)
         world.members[node].restore(self._images[node])
 
 
@@ -213,7 +213,7 @@ def _are_level(world: Simulation, node: NodeId) -> bool:
     own = _progress(world.members[node].host)
     if own is None or not world.scenario.data_nodes:
         return own is not None and all(_progress(world.members[each].host) == own for each in world.nodes)
-    placed = [each for each in world.judge.placement.newest.groups.values() if node in each.nodes]
+    placed = [each for each in world.oracle.placement.newest.groups.values() if node in each.nodes]
     holders = [(each.group, other) for each in placed for other in each.nodes]
     holders += [(DEFAULT_GROUP, other) for other in world.nodes if node in world.nodes]
     for number, other in holders:

@@ -10,7 +10,7 @@ from ostraka.database.access.signed_commands import CommandBatch
 from ostraka.database.commands import Command, encode
 from ostraka.database.error_messages import USER_EMPTY
 from ostraka.database.execution.signed import commands_in, decode_signed
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign
 from ostraka.node.group import Group
@@ -18,22 +18,22 @@ from ostraka.simulation.faults.arbitrary import arbitrary
 from ostraka.transport.http2.server import ServerCall
 
 
-def answer_falsely(group: Group, dice: Dice, call: ServerCall, message: bytes) -> None:
+def answer_falsely(group: Group, rng: Rng, call: ServerCall, message: bytes) -> None:
     """Refuse a signed request or invent its result, whether or not it is executed."""
     request = msgspec.msgpack.decode(etcd.SignedRequest.FromString(message).request, type=Request)
-    if roll(dice, 2):
+    if roll(rng, 2):
         group.propose(request, lambda reply, error: None)
-    if roll(dice, 4):
-        reply = _false_reply(decode_signed(request.payload), dice)
+    if roll(rng, 4):
+        reply = _false_reply(decode_signed(request.payload), rng)
         call.reply(_signed(group, reply, reply_to_sign(request, reply)))
     else:
         call.fail(USER_EMPTY.code, USER_EMPTY.message)
 
 
-def _false_reply(command: Command | None, dice: Dice) -> bytes:
+def _false_reply(command: Command | None, rng: Rng) -> bytes:
     if isinstance(command, CommandBatch):
-        return encode(commands.BatchDone(tuple([_false_reply(each, dice) for each in commands_in(command)])))
-    return encode(arbitrary(commands.PutDone, dice) if isinstance(command, commands.Put) else USER_EMPTY)
+        return encode(commands.BatchDone(tuple([_false_reply(each, rng) for each in commands_in(command)])))
+    return encode(arbitrary(commands.PutDone, rng) if isinstance(command, commands.Put) else USER_EMPTY)
 
 
 def _signed(group: Group, reply: bytes, statement: bytes) -> bytes:

@@ -13,7 +13,7 @@ import msgspec
 
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Dice, NodeId, roll
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, NodeId, Rng, roll
 from ostraka.model.requests import Request, claim_of, to_sign
 from ostraka.model.signing import domain
 from ostraka.simulation.cluster.keys import key_of, sign_as
@@ -30,27 +30,27 @@ class FaultyClients(RecurringFault):
     name = "a client breaks the protocol"
     mean_interval = 60 * MILLISECOND
 
-    def __init__(self, strength: int, dice: Dice) -> None:
-        super().__init__(strength, dice)
+    def __init__(self, strength: int, rng: Rng) -> None:
+        super().__init__(strength, rng)
         self._session = 0
         self._sent = 0
 
     def inject(self, world: Simulation) -> None:
-        dice = self._dice
-        number = 1 + roll(dice, 8)
+        rng = self._rng
+        number = 1 + roll(rng, 8)
         for node in world.nodes:
-            if world.members[node].group is None or roll(dice, 3) == 0:
+            if world.members[node].group is None or roll(rng, 3) == 0:
                 continue
             self._sent += 1
             if not self._session:
-                request = Request(commands.encode(commands.RegisterSession(dice.getrandbits(32))))
-            elif roll(dice, 8) == 0:  # Clients may not send this command, only members.
+                request = Request(commands.encode(commands.RegisterSession(rng.getrandbits(32))))
+            elif roll(rng, 8) == 0:  # Clients may not send this command, only members.
                 member = commands.MemberInfo(world.nodes[0], "x", (), ())
                 request = Request(commands.encode(commands.Publish(member, 7)), self._session, number)
             else:
                 put = commands.Put(b"faulty", b"faulty %d" % self._sent)
-                request = Request(commands.encode(put), self._session, number, roll(dice, number))
-            signer = CLIENT_ID + (roll(dice, 4) == 0)
+                request = Request(commands.encode(put), self._session, number, roll(rng, number))
+            signer = CLIENT_ID + (roll(rng, 4) == 0)
             signature = key_of(CLIENT_ID) + sign_as(signer, domain(CLUSTER, DEFAULT_GROUP) + to_sign(request))
             signed = msgspec.structs.replace(request, signature=signature)
             world.counts["a faulty client's request"] += 1

@@ -23,9 +23,9 @@ from ostraka.server.monitoring.records import Report
 from ostraka.simulation.cluster.member import SimulatedMember
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.arbitrary import arbitrary
+from ostraka.simulation.faults.byzantine_nodes import byzantine_nodes_of
 from ostraka.simulation.faults.false_replies import FalseWatch, answer_falsely
 from ostraka.simulation.faults.faults import Fault, RecurringFault
-from ostraka.simulation.faults.traitors import byzantine_nodes_of
 from ostraka.transport.peers import wire
 
 _OF_CLIENTS: Final = (*get_args(commands.ClientCommand), commands.LeaseRenew, commands.Calls)
@@ -40,16 +40,16 @@ class NodeAttack(RecurringFault):
     def begin(self, world: Simulation) -> None:
         if not self.occurrences:
             byzantine_nodes_of(world)
-            world.judge.on_turn.append(partial(_check_running, world))
+            world.oracle.on_turn.append(partial(_check_running, world))
         super().begin(world)
 
     def inject(self, world: Simulation) -> None:
-        for member in [world.members[node] for node in sorted(world.traitors)]:
+        for member in [world.members[node] for node in sorted(world.byzantine_nodes)]:
             if member.group is not None:
                 world.counts[self.name] += 1
                 member.post(partial(self.attack, world, member, member.group))
 
-    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+    def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
         raise NotImplementedError
 
 
@@ -65,7 +65,7 @@ class FalseFrames(NodeAttack):
 
     name = "a member sends arbitrary frames"
 
-    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+    def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
         kinds: tuple[Any, ...] = wire.AnyFrame, wire.AnyFrame, wire.ConsensusMessage, wire.Report
         for kind in kinds:
             frame = arbitrary(kind, self._rng)
@@ -76,7 +76,7 @@ class FalseFrames(NodeAttack):
                 fields["content"] = encode(arbitrary(Report, self._rng))
             data = wire.encode(msgspec.structs.replace(frame, **fields))
             for node in world.nodes:
-                world.network.transmit_unaltered((traitor.node, node), data)
+                world.network.transmit_unaltered((byzantine_node.node, node), data)
 
 
 class FalseHandshakes(NodeAttack):
@@ -84,16 +84,16 @@ class FalseHandshakes(NodeAttack):
 
     name = "a member lies in its handshakes"
 
-    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+    def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
         victim = world.members[self._pick(world.nodes)]
         if victim.group is None or (gate := victim.endpoint.gate) is None:
             return
-        victim.endpoint.refused_by(traitor.endpoint, ("", "another disk is registered")[roll(self._rng, 2)])
+        victim.endpoint.refused_by(byzantine_node.endpoint, ("", "another disk is registered")[roll(self._rng, 2)])
         greeting = arbitrary(wire.Greeting, self._rng)
 
         def greet(rejection: wire.Rejection) -> None:
-            gate.rejection(traitor.id, traitor.disk_id, greeting)
-            gate.refused(traitor.id, greeting, rejection)
+            gate.rejection(byzantine_node.id, byzantine_node.disk_id, greeting)
+            gate.refused(byzantine_node.id, greeting, rejection)
 
         victim.post(partial(greet, arbitrary(wire.Rejection, self._rng)))
 
@@ -103,7 +103,7 @@ class FalseCommands(NodeAttack):
 
     name = "a member submits arbitrary commands"
 
-    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+    def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
         for _ in range(8 * _is_upgraded(group)):
             command = arbitrary(commands.AnyCommand, self._rng)
             if not isinstance(command, _OF_CLIENTS):
@@ -115,10 +115,10 @@ class FalseClocks(NodeAttack):
 
     name = "a member's clock runs away"
 
-    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+    def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
         if _is_upgraded(group):
             step = world.config.settings.election_timeout
-            traitor.computer.jump(roll(self._rng, step) if roll(self._rng, 50) else 11 * SECOND)
+            byzantine_node.computer.jump(roll(self._rng, step) if roll(self._rng, 50) else 11 * SECOND)
             leases = group.query(ListLeases()).ids
             submit(group, commands.LeaseExpire(leases))
             submit(group, commands.LeasesOver(leases, 1 << 62))
@@ -129,9 +129,9 @@ class FalseReplies(NodeAttack):
 
     name = "a member signs false replies"
 
-    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
-        assert traitor.server is not None, "its process runs"
-        routes = traitor.server.router.routes
+    def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
+        assert byzantine_node.server is not None, "its process runs"
+        routes = byzantine_node.server.router.routes
         routes[SIGNED_EXECUTE].unary = partial(answer_falsely, group, self._rng)
         routes[SIGNED_WATCH].stream = partial(FalseWatch, group)
 

@@ -14,7 +14,7 @@ class Flapping(RecurringFault):
     mean_interval = 100 * MILLISECOND
 
     def inject(self, world: Simulation) -> None:
-        links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and roll(self._dice, 4) == 0]
+        links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and roll(self._rng, 4) == 0]
         world.network.cut(links)
         world.at(world.now + self._between(5 * MILLISECOND, 80 * MILLISECOND), partial(world.network.heal, links))
 
@@ -25,9 +25,7 @@ class SlowLinks(Fault):
     def begin(self, world: Simulation) -> None:
         longest = (3, 15, 60)[self.strength - 1] * MILLISECOND
         pairs = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b]
-        world.network.faults.link_delays = {
-            link: roll(self._dice, longest) for link in pairs if roll(self._dice, 3) == 0
-        }
+        world.network.faults.link_delays = {link: roll(self._rng, longest) for link in pairs if roll(self._rng, 3) == 0}
 
     def end(self, world: Simulation) -> None:
         world.network.faults.link_delays = {}
@@ -40,7 +38,7 @@ class Lags(RecurringFault):
     def inject(self, world: Simulation) -> None:
         """Delay all frames to a follower, or those from one member, until the next occurrence."""
         node = self._pick([each for each in world.all_nodes if not world.leads(each)] or world.all_nodes)
-        senders = world.all_nodes if roll(self._dice, 3) else [self._pick(world.all_nodes)]
+        senders = world.all_nodes if roll(self._rng, 3) else [self._pick(world.all_nodes)]
         lag = self._between(20 * MILLISECOND, 300 * MILLISECOND)
         world.network.faults.lags = {(sender, node): lag for sender in senders}
 
@@ -56,7 +54,7 @@ class DelayedRequests(Fault):
         world.network.faults.request_delay = self._delay
 
     def _delay(self) -> Duration:
-        is_delayed = not self.ended and roll(self._dice, 100) < (2, 6, 15)[self.strength - 1] and self.occurs()
+        is_delayed = not self.ended and roll(self._rng, 100) < (2, 6, 15)[self.strength - 1] and self.occurs()
         return self._between(0, 2 * SECOND) if is_delayed else 0
 
 
@@ -85,7 +83,7 @@ class ClosedPorts(Fault):
     name = "the port of a dead process refuses connections"
 
     def begin(self, world: Simulation) -> None:
-        world.network.faults.closes_port = lambda: roll(self._dice, 3) < self.strength and self.occurs()
+        world.network.faults.closes_port = lambda: roll(self._rng, 3) < self.strength and self.occurs()
 
 
 class ConnectionFault(RecurringFault):
@@ -95,7 +93,7 @@ class ConnectionFault(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         leaders = [node for node in world.all_nodes if world.leads(node)]
-        node = self._pick(leaders if leaders and roll(self._dice, 3) else world.all_nodes)
+        node = self._pick(leaders if leaders and roll(self._rng, 3) else world.all_nodes)
         if peers := [peer for peer in world.all_nodes if peer != node]:
             self.disconnect(world, node, peers)
 

@@ -19,7 +19,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.features import Feature
-from ostraka.model.ids import MILLISECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId, Rng, roll
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -37,7 +37,7 @@ class NodeChanges(RecurringFault):
     name = "nodes join, drain and die"
     mean_interval = 750 * MILLISECOND
 
-    def __init__(self, strength: int, rng: Dice) -> None:
+    def __init__(self, strength: int, rng: Rng) -> None:
         super().__init__(strength, rng)
         self._zone_index: Final = roll(rng, 1000)
         self._zone_loss = 2 + roll(rng, 6)  # From this occurrence on, each tries to lose the zone. 0: it was lost.
@@ -52,7 +52,7 @@ class NodeChanges(RecurringFault):
         data_nodes = [each for each in zone if each in world.data_nodes.ids]
         if zone and zones[1:] and 0 < self._zone_loss <= self.occurrences:
             self._lose_zone(world, catalog, zone)
-        match roll(self._dice, 5):
+        match roll(self._rng, 5):
             case 0 | 1 if len(world.data_nodes.ids) < world.scenario.data_nodes + MAX_JOINED:
                 world.counts["a data node that joined"] += 1
                 world.add_data_node()
@@ -82,8 +82,8 @@ class NodeChanges(RecurringFault):
         due = world.now + self._between(0, 3 * REPAIR_AFTER)  # So the cluster's own repair is often first.
         for node in nodes:
             world.destroy(node)
-            if node in world.nodes or catalog.query(ListBuckets()).ring or roll(self._dice, 2):
-                Replacement(world, self._dice, node, OPERATOR_INTERVAL).begin(due)
+            if node in world.nodes or catalog.query(ListBuckets()).ring or roll(self._rng, 2):
+                Replacement(world, self._rng, node, OPERATOR_INTERVAL).begin(due)
         return True
 
     def _change_state(self, world: Simulation, catalog: Group) -> None:
@@ -95,7 +95,7 @@ class NodeChanges(RecurringFault):
         command = SetNodeState(self._pick(living), NodeState.DRAINING, active)
         for node in [each for each in draining if each in living][:1]:
             is_empty = all(node not in holders for holders, _ in _replica_sets(world, catalog))
-            if not is_empty and roll(self._dice, 4):
+            if not is_empty and roll(self._rng, 4):
                 return
             world.counts["a drained node"] += is_empty
             is_spare = node in world.data_nodes.ids and len(world.data_nodes.ids) >= world.scenario.data_nodes
@@ -111,10 +111,10 @@ class NodeChanges(RecurringFault):
 class Replacement:
     """An operator drops a lost node from the ring, and removes it. A member gets a successor."""
 
-    def __init__(self, world: Simulation, rng: Dice, lost: NodeId, interval: Duration) -> None:
+    def __init__(self, world: Simulation, rng: Rng, lost: NodeId, interval: Duration) -> None:
         """`interval`: the time between two commands."""
         self._world: Final = world
-        self._dice: Final = rng
+        self._rng: Final = rng
         self._lost: Final = lost
         self._interval: Final = interval
         self._size: Final = len(world.nodes)
@@ -136,7 +136,7 @@ class Replacement:
         rings = [each.known().ring for node in world.nodes if (each := world.members[node].buckets) is not None]
         is_dropped = any(lost in ring.lost for ring in rings if ring) or (catalog is not None and not any(rings))
         if is_known and not (is_dropped and is_member):
-            node = world.nodes[roll(self._dice, len(world.nodes))]
+            node = world.nodes[roll(self._rng, len(world.nodes))]
             world.members[node].post(partial(self._remove, node))
         elif is_member and (is_known or len(members) < self._size):
             world.member_churn.replace(lost)
@@ -163,7 +163,7 @@ def _propose(group: Group, command: Command) -> None:
 def _newest_catalog(world: Simulation) -> Group | None:
     """The default group of a running member that has executed all decided entries."""
     groups = [world.members[node].group for node in world.nodes]
-    return next((each for each in groups if each is not None and each.applied == world.judge.length), None)
+    return next((each for each in groups if each is not None and each.applied == world.oracle.length), None)
 
 
 def _current_nodes(catalog: Group) -> set[NodeId]:
@@ -184,7 +184,7 @@ def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool
     """True if these nodes have a quorum of each placed group, and a copy of each write to a bucket."""
     lost = world.destroyed | set(world.all_nodes) - left
     if (
-        world.judge.placement.newest.groups
+        world.oracle.placement.newest.groups
         and world.scenario.zones < DEFAULT_REPLICAS
         and len(lost & _current_nodes(catalog)) > 1
     ):
@@ -196,7 +196,7 @@ def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool
 
 def _replica_sets(world: Simulation, catalog: Group) -> Iterator[tuple[Collection[NodeId], int]]:
     """The nodes of each group and partition, before and after its change, with the number that may be lost."""
-    for group in world.judge.placement.newest.groups.values():
+    for group in world.oracle.placement.newest.groups.values():
         yield from [(nodes, int(len(nodes) > 2)) for nodes in (group.source, group.target)]
     known = catalog.query(ListBuckets())
     if known.ring is None:

@@ -27,12 +27,12 @@ class ReplicaMoves(RecurringFault):
         placed = member.keyspaces.placer.placements.groups
         placement = placed[self._pick(list(placed))]
         others = list(world.all_nodes)
-        nodes = tuple([others.pop(roll(self._dice, len(others))) for _ in placement.target[: len(others)]])
+        nodes = tuple([others.pop(roll(self._rng, len(others))) for _ in placement.target[: len(others)]])
         command: Command = BeginPlacement(placement.group, placement.version, nodes, "a fault")
         # The loss of a zone must not hit a new group twice while its creation is on the way.
         is_spread = not world.scenario.zones or len({world.members[each].zone for each in nodes}) == len(nodes)
         for keyspace in member.keyspaces.known() if is_spread else ():
-            if placement.group in keyspace.data and len(keyspace.data) < MAX_GROUPS and roll(self._dice, 4) == 0:
+            if placement.group in keyspace.data and len(keyspace.data) < MAX_GROUPS and roll(self._rng, 4) == 0:
                 command = AddDataGroup(keyspace.number, len(keyspace.data), nodes)
                 world.counts["a further group"] += 1
         member.post(partial(member.group.propose, Request(encode(command)), lambda reply, error: None))

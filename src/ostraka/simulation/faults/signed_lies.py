@@ -27,12 +27,12 @@ from ostraka.consensus.pbft.messages import (
     ViewChange,
 )
 from ostraka.database.commands import Range, encode
-from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId, roll
+from ostraka.model.ids import DEFAULT_GROUP, NodeId, Rng, roll
 from ostraka.model.requests import Request, pack
 from ostraka.model.signing import domain
 from ostraka.simulation.cluster.keys import sign_as
 from ostraka.simulation.cluster.member import CLUSTER
-from ostraka.simulation.faults.traitors import Lies, alter_message
+from ostraka.simulation.faults.byzantine_nodes import Lies, alter_message
 
 Sign = Callable[[bytes], bytes]
 replace = msgspec.structs.replace
@@ -47,12 +47,12 @@ class SignedLies(Lies):
 
     def replacements(self, sender: NodeId, to: NodeId, message: Any) -> Sequence[Any]:
         sign = partial(signed, sender)
-        match roll(self._dice, 4):
+        match roll(self._rng, 4):
             case 0:
                 return ()
             case 1:
-                return alter_message(message, to, self._dice)
-        return (signed_lie(message, sign, self._dice),)
+                return alter_message(message, to, self._rng)
+        return (signed_lie(message, sign, self._rng),)
 
 
 def signed(node: NodeId, data: bytes) -> bytes:
@@ -60,27 +60,27 @@ def signed(node: NodeId, data: bytes) -> bytes:
     return sign_as(node, _DOMAIN + data)
 
 
-def signed_lie(message: Any, sign: Sign, dice: Dice) -> Any:
+def signed_lie(message: Any, sign: Sign, rng: Rng) -> Any:
     """Create a false message from a correct one. It is signed again, but only with the sender's own key."""
     match message:
         case Forward():
             other = replace(message.batch, requests=pack((Request(encode(Range(b"another"))),)))
             return Forward(other, sign(seal_of(other)))
         case PrePrepare():
-            return _altered_proposal(message, sign, dice)
+            return _altered_proposal(message, sign, rng)
         case Prepare() | Commit():
             kind = Kind.PREPARE if isinstance(message, Prepare) else Kind.COMMIT
-            view, index = max(0, message.view + roll(dice, 3) - 1), max(0, message.index + roll(dice, 3) - 1)
-            digest = _altered_digest(message.digest) if roll(dice, 2) else message.digest
+            view, index = max(0, message.view + roll(rng, 3) - 1), max(0, message.index + roll(rng, 3) - 1)
+            digest = _altered_digest(message.digest) if roll(rng, 2) else message.digest
             return type(message)(view, index, digest, sign(statement(kind, view, index, digest)))
         case Checkpoint():
             digest = _altered_digest(message.digest)
             return Checkpoint(message.index, digest, sign(statement(Kind.CHECKPOINT, 0, message.index, digest)))
         case ViewChange():
-            altered = replace(message, prepared=message.prepared[: roll(dice, 1 + len(message.prepared))])
+            altered = replace(message, prepared=message.prepared[: roll(rng, 1 + len(message.prepared))])
             return replace(altered, signature=sign(change_of(altered)))
         case NewView():
-            return _altered_new_view(message, sign, dice)
+            return _altered_new_view(message, sign, rng)
         case _:
             return message
 
@@ -89,12 +89,12 @@ def _altered_digest(digest: Digest) -> Digest:
     return digest[:-1] + bytes([digest[-1] ^ 1])
 
 
-def _altered_proposal(message: PrePrepare, sign: Sign, dice: Dice) -> PrePrepare:
+def _altered_proposal(message: PrePrepare, sign: Sign, rng: Rng) -> PrePrepare:
     """A false proposal: it has fewer batches, the next index or a different timestamp."""
     entry, seals = message.entry, message.seals
-    if len(entry.batches) > 1 and roll(dice, 2):
+    if len(entry.batches) > 1 and roll(rng, 2):
         entry, seals = replace(entry, batches=entry.batches[1:]), seals[1:]
-    elif roll(dice, 2):
+    elif roll(rng, 2):
         entry = replace(entry, index=entry.index + 1)
     else:
         entry = replace(entry, stamp=entry.stamp + 1)
@@ -102,10 +102,10 @@ def _altered_proposal(message: PrePrepare, sign: Sign, dice: Dice) -> PrePrepare
     return PrePrepare(message.view, entry, seals, sign(signed))
 
 
-def _altered_new_view(message: NewView, sign: Sign, dice: Dice) -> NewView:
+def _altered_new_view(message: NewView, sign: Sign, rng: Rng) -> NewView:
     """A false new-view message: its last proposal is missing, or its first one is different."""
     proposals = message.proposals
-    if proposals and roll(dice, 2):
+    if proposals and roll(rng, 2):
         first = max(change.stable.index for _, change in message.changes) + 1
         digest = _altered_digest(proposals[0][0])
         proposals = ((digest, sign(statement(Kind.PRE_PREPARE, message.view, first, digest))), *proposals[1:])

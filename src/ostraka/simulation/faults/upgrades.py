@@ -26,7 +26,7 @@ class Upgrades(RecurringFault):
 
     def begin(self, world: Simulation) -> None:
         super().begin(world)
-        if not world.now and roll(self._dice, 2) == 0:
+        if not world.now and roll(self._rng, 2) == 0:
             for node in world.nodes:
                 world.members[node].version = 1
 
@@ -39,7 +39,7 @@ class Upgrades(RecurringFault):
             world.counts["a command of the next version"] += 1
             return
         old = [node for node in world.all_nodes if world.members[node].version < NEXT_VERSION]
-        back = roll(self._dice, 8) == 0
+        back = roll(self._rng, 8) == 0
         if not old and not back:
             return
         member = world.members[self._pick(world.nodes if back else old)]

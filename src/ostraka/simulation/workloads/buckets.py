@@ -27,7 +27,7 @@ from ostraka.database.commands import BucketSettings, Command, CreateBucket, Cre
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.buckets import ValueType
-from ostraka.model.ids import MILLISECOND, SECOND, Count, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Count, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
@@ -37,7 +37,7 @@ from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, 
 from ostraka.simulation.faults.faults import Fault, MemberChanges
 from ostraka.simulation.faults.node_changes import NodeChanges, Replacement
 from ostraka.simulation.faults.upgrades import Upgrades
-from ostraka.simulation.judges.buckets import differences
+from ostraka.simulation.oracles.buckets import differences
 from ostraka.simulation.tools.trace import node_name
 from ostraka.simulation.workloads.histories import Call, RecordedWorkload
 
@@ -74,21 +74,21 @@ class BucketClients(RecordedWorkload):
     min_fault_duration = 8 * SECOND  # The members notice changes of the ring once a second.
     uses_data_nodes = True
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         if not Feature.BUCKETS.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT does not run this workload; use raft or multipaxos")
-        super().__init__(world, dice)
+        super().__init__(world, rng)
         self.types = TYPES
         self.loses_disk = False  # True: one member will be dropped from the ring.
         self._memories: Final[dict[int, Memory]] = {}
         self._client = 0  # The client whose next operation is chosen.
         self.replicas = min(3, len(world.all_nodes))
-        write = 1 + roll(dice, min(2, self.replicas))
-        self._quorums = (1 + roll(dice, min(2, self.replicas)), write, 1 + roll(dice, write))
-        self._is_sloppy: Final = not world.scenario.data_nodes or not roll(dice, 3)
+        write = 1 + roll(rng, min(2, self.replicas))
+        self._quorums = (1 + roll(rng, min(2, self.replicas)), write, 1 + roll(rng, write))
+        self._is_sloppy: Final = not world.scenario.data_nodes or not roll(rng, 3)
         if not self._is_sloppy:  # Only such buckets survive the loss of a zone.
             self._quorums = (self._quorums[0], 2, 2)
-        settings = world.dice("settings of buckets")
+        settings = world.rng("settings of buckets")
         self._grows: Final = bool(roll(settings, 4))
         # A sloppy quorum may be a single disk. With durable W = 1, no fault loses one.
         self.is_available = self._grows and self._quorums[2] == 1 and bool(roll(settings, 4))
@@ -96,12 +96,12 @@ class BucketClients(RecordedWorkload):
         self._traced: Final[set[Count]] = set()  # The numbers of the tasks that were checked for changes.
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
-        return draw_faults(self._world.dice, BUCKET_FAULTS)
+        return draw_faults(self._world.rng, BUCKET_FAULTS)
 
     def begin(self) -> None:
         super().begin()
         if self._world.trace.is_kept:
-            self._world.judge.on_turn.append(self._trace_changes)
+            self._world.oracle.on_turn.append(self._trace_changes)
         self._create_buckets()
 
     def set_up(self) -> None:
@@ -109,7 +109,7 @@ class BucketClients(RecordedWorkload):
         world = self._world
         world.wait_until(self.is_ready, "nodes have opened the buckets")
         may_lose_disk = self._quorums[2] > 1 and len(world.nodes) > 2
-        victim = [world.all_nodes[roll(self._dice, len(world.all_nodes))]] if may_lose_disk else []
+        victim = [world.all_nodes[roll(self._rng, len(world.all_nodes))]] if may_lose_disk else []
         if any(type(fault) in (*STORAGE_FAULTS, OlderDisks) for fault in world.faults):
             world.damage_limits.only = victim
         elif victim and not any(isinstance(fault, MemberChanges | NodeChanges) for fault in world.faults):
@@ -117,7 +117,7 @@ class BucketClients(RecordedWorkload):
 
     def _create_buckets(self) -> None:
         """Let any node create the buckets, again and again until all exist."""
-        node = self._world.nodes[roll(self._dice, len(self._world.nodes))]
+        node = self._world.nodes[roll(self._rng, len(self._world.nodes))]
         self._world.members[node].post(partial(self._propose_missing, node))
         if not self.is_ready():
             self._world.at(self._world.now + 100 * MILLISECOND, self._create_buckets)
@@ -158,9 +158,9 @@ class BucketClients(RecordedWorkload):
     def _lose_disk(self, node: NodeId) -> None:
         """Lose one disk at some time. An operator then replaces its member."""
         self.loses_disk = True
-        when = self._world.now + roll(self._dice, self.min_fault_duration // 2)
+        when = self._world.now + roll(self._rng, self.min_fault_duration // 2)
         self._world.at(when, partial(self._world.destroy, node))
-        self._world.at(when + SECOND, Replacement(self._world, self._dice, node, SECOND).attempt)
+        self._world.at(when + SECOND, Replacement(self._world, self._rng, node, SECOND).attempt)
 
     # Operations.
 
@@ -174,16 +174,16 @@ class BucketClients(RecordedWorkload):
         super()._call(client)
 
     def operation(self) -> tuple[str, Value, Any]:
-        key, memory = KEYS[roll(self._dice, len(KEYS))], self._memories[self._client]
-        choice = roll(self._dice, 10)
+        key, memory = KEYS[roll(self._rng, len(KEYS))], self._memories[self._client]
+        choice = roll(self._rng, 10)
         if choice < 4:
             return "read", key, self._read(key, memory)
         if not key.startswith("carts"):
-            amount = roll(self._dice, 9) - 3
+            amount = roll(self._rng, 9) - 3
             return "add", (key, amount), self._change(key, memory, Add(amount), amount)
         if choice < 6 and memory.read is not None and memory.read[1]:
             key, elements, seen = memory.read
-            removed = elements[: 1 + roll(self._dice, len(elements))]
+            removed = elements[: 1 + roll(self._rng, len(elements))]
             operation = ChangeSet(remove=tuple([b"%d" % each for each in removed]))
             return "remove", (key, removed), self._change(key, memory, operation, removed, seen)
         element = self._element()
@@ -271,11 +271,11 @@ class BucketClients(RecordedWorkload):
         keys = [key for key in KEYS for each in known.buckets if each.available and each.name == bucket_of(key)]
         if not keys or known.ring is None:
             return
-        sides = {node: roll(self._dice, 3) for node in sorted(known.ring.holders)}
+        sides = {node: roll(self._rng, 3) for node in sorted(known.ring.holders)}
         for node in world.all_nodes:  # A node outside the ring needs one inside.
             sides.setdefault(node, sides[min(known.ring.holders)])
         links = [(a, b) for a in sides for b in sides if sides[a] != sides[b]]
-        world.network.cut(links, noticed=bool(roll(self._dice, 2)))
+        world.network.cut(links, noticed=bool(roll(self._rng, 2)))
         lasts_at = world.now + PEER_TIMEOUT
         world.wait_until(lambda: world.now > lasts_at, "nodes have noticed the partition")
         first = len(self.history)
@@ -310,7 +310,7 @@ class BucketClients(RecordedWorkload):
             return False
         return not differences({node: each.replica for node, each in drivers.items()}, settled[0].known().buckets)
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         last = [each for each in history if each.f == "final"]
         assert all(each.type is Type.OK for each in last), f"a last read has failed: {last}"
         sessions = {client for client, memory in self._memories.items() if memory.session is not None}

@@ -1,6 +1,6 @@
 """The workload `contention`: callers at all nodes compete for a few keys of a sharded keyspace, without a pause.
 
-The seed chooses the pattern, the groups of the keys, and the delay of each disk and link. `judges.waits` bounds each
+The seed chooses the pattern, the groups of the keys, and the delay of each disk and link. `oracles.waits` bounds each
 call. With faults, the run checks only what all runs check.
 """
 
@@ -20,8 +20,8 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.judges.service import TimedCall
-from ostraka.simulation.judges.waits import ROUNDS_PER_TURN, check_waits
+from ostraka.simulation.oracles.service import TimedCall
+from ostraka.simulation.oracles.waits import ROUNDS_PER_TURN, check_waits
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall
 from ostraka.simulation.workloads.programs import Programs
@@ -139,7 +139,7 @@ class Contention(Programs):
         create = etcd.KeyspaceCreateRequest(name=SHARDED, sharded=True, data_groups=3, splits=self.splits)
         call = PlainCall(world, self._ports[world.nodes[0]], "/ostraka.v1.Keyspaces/Create", create, ())
         world.wait_until(lambda: bool(call.replies), "keyspaces were created")
-        world.judge.placement.wait_until_settled()
+        world.oracle.placement.wait_until_settled()
         world.run_for(SETTLING_TIME)
         for node in world.all_nodes:
             world.members[node].disk.faults.added_latency = self.draw_delay(self.sync_time)

@@ -20,7 +20,7 @@ from ostraka.database import commands
 from ostraka.database.commands import Put, Range, RangeDone
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency, ReadLevel
-from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, NodeId, Rng, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
@@ -35,9 +35,9 @@ class Levels(RecordedWorkload):
 
     trusts_clocks = True  # Bounded reads do, so no fault makes a clock jump.
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, dice)
-        self.max_staleness: Final = (5, 40, 300)[roll(dice, 3)] * MILLISECOND
+    def __init__(self, world: Simulation, rng: Rng) -> None:
+        super().__init__(world, rng)
+        self.max_staleness: Final = (5, 40, 300)[roll(rng, 3)] * MILLISECOND
         self._reads: Final[dict[NodeId, LeveledReads]] = {}
         self._revisions: Final[dict[int, int]] = defaultdict(int)  # The newest revision that each client has seen.
 
@@ -50,11 +50,11 @@ class Levels(RecordedWorkload):
         self._reads[node] = LeveledReads(host.clock, group, revision)
 
     def operation(self) -> tuple[str, Value, Program]:
-        key = roll(self._dice, KEYS)
-        if roll(self._dice, 3) == 0:
+        key = roll(self._rng, KEYS)
+        if roll(self._rng, 3) == 0:
             element = self._element()
             return "write", (key, element), self._write(key, element)
-        return list(Consistency)[roll(self._dice, len(Consistency))], (key, None), self._read(key)
+        return list(Consistency)[roll(self._rng, len(Consistency))], (key, None), self._read(key)
 
     def _write(self, key: int, element: int) -> Program:
         yield Put(b"k%d" % key, b"%d" % element)
@@ -80,7 +80,7 @@ class Levels(RecordedWorkload):
             self._revisions[call.client] = max(self._revisions[call.client], reply.revision)
         super()._continue_program(call, reply)
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         """Check each level."""
         for level in Consistency:
             problem = self.violation(history, level, level)

@@ -176,7 +176,7 @@ class Locks:
             assert group is not None, "called in a turn of its process"
             proposal = Request(commands.encode(command))
             self._world.trace.proposed(self._open[node][request], proposal)
-            self._world.judge.effects.propose(group, proposal, answered)
+            self._world.oracle.effects.propose(group, proposal, answered)
 
         self._world.members[node].post(send)
 

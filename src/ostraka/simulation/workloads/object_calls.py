@@ -7,7 +7,7 @@ It runs the production code from the caller's queue to the object. The checks:
 - Processes with other hashes of strings get the same results and the same state.
 - A call that begins after the answer to another one is executed after it, and a read sees all answered calls.
 
-The class may have a static method `simulate(dice)`, which returns the next call as a tuple: the name of a method, and
+The class may have a static method `simulate(rng)`, which returns the next call as a tuple: the name of a method, and
 its arguments. Otherwise calls are drawn from the annotations.
 """
 
@@ -30,15 +30,15 @@ from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.embed.replica.results import LocalResults
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.differences import differences
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.cluster.workload import Workload
-from ostraka.simulation.judges import hash_orders
-from ostraka.simulation.judges.determinism import Determinism
+from ostraka.simulation.oracles import hash_orders
+from ostraka.simulation.oracles.determinism import Determinism
 
 CHECKPOINT_BYTES: Final = 300  # So small that each run has many checkpoints.
 
@@ -91,10 +91,10 @@ class _RecordingQueue(CallQueue):
 class ObjectCalls:
     """The workload. Implements `Workload`."""
 
-    def __init__(self, cls: type, world: Simulation, rng: Dice) -> None:
+    def __init__(self, cls: type, world: Simulation, rng: Rng) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
-        self._dice: Final = world.rng("workload")
+        self._rng: Final = world.rng("workload")
         self._definition: Final = Definition(cls)
         self._clients: Final = 2 + roll(rng, 5)
         self._pause: Final = (2, 5, 20)[roll(rng, 3)] * MILLISECOND
@@ -108,7 +108,7 @@ class ObjectCalls:
         self._position = 0  # The number of calls that the reference has executed.
         self._position_of: Final = {self._reference.checksum: 0}  # By the checksum of all replies up to there.
         world.make_application = partial(ReplicatedObjects, [self._definition], checkpoint_bytes=CHECKPOINT_BYTES)
-        world.judge.replay.on_calls = self._decided
+        world.oracle.replay.on_calls = self._decided
 
     @cached_property
     def _determinism(self) -> Determinism:
@@ -159,7 +159,7 @@ class ObjectCalls:
     # Calls.
 
     def _schedule_next(self, client: int) -> None:
-        self._world.at(self._world.now + 1 + roll(self._dice, 2 * self._pause), partial(self._start_next, client))
+        self._world.at(self._world.now + 1 + roll(self._rng, 2 * self._pause), partial(self._start_next, client))
 
     def _start_next(self, client: int) -> None:
         if self._is_over:
@@ -168,7 +168,7 @@ class ObjectCalls:
             self._world.upgrade_members(Feature.REPLICATED_OBJECTS.version)
         self._schedule_next(client)
         nodes = self._world.nodes
-        node = nodes[roll(self._dice, len(nodes))]
+        node = nodes[roll(self._rng, len(nodes))]
         name, *arguments = self._draw_call()
         if node not in self._queues or not self._world.allows_call(self._called):
             return
@@ -179,16 +179,16 @@ class ObjectCalls:
         call = SimulatedCall(text, node, self._known, self._answered)
         call.trace_id = self._world.trace.called(f"client {client}", node, text)
         self._open[node][call] = None
-        self._world.judge.effects.began(call)
+        self._world.oracle.effects.began(call)
         self._world.members[node].post(partial(self._call, self._queues[node], call, name, tuple(arguments)))
 
     def _draw_call(self) -> tuple[Any, ...]:
         simulate = getattr(self._definition.cls, "simulate", None)
         if simulate is not None:
-            return cast("tuple[Any, ...]", simulate(self._dice))
+            return cast("tuple[Any, ...]", simulate(self._rng))
         methods = list(self._definition.methods.values())
-        method = methods[roll(self._dice, len(methods))]
-        return (method.name, *(draw_value(kind, self._dice) for kind in inspect.multi_type_info(method.types)))
+        method = methods[roll(self._rng, len(methods))]
+        return (method.name, *(draw_value(kind, self._rng) for kind in inspect.multi_type_info(method.types)))
 
     def _call(self, queue: CallQueue, call: SimulatedCall, name: str, arguments: tuple[Any, ...]) -> None:
         method = self._definition.methods[name]
@@ -214,7 +214,7 @@ class ObjectCalls:
             self._position += 1
             assert bytes(executed) == encoded, f"{call} was executed with other arguments"
             self._determinism.write(f"{definition.name}.{call.text}", method, encoded, calls.startswith(EXACT))
-            self._world.judge.effects.took_effect(call, f"as call {self._position}")
+            self._world.oracle.effects.took_effect(call, f"as call {self._position}")
             assert self._position > call.known, f"{call} was executed before a call that was answered earlier"
             call.positions.append(self._position)
             self._world.trace.took_effect(call.trace_id)
@@ -240,7 +240,7 @@ class ObjectCalls:
         if isinstance(error, NotExecuted | OutcomeUnknown) and not call.positions:
             self._world.trace.answered(call.trace_id, type(error).__name__, None)
             counts[f"answered {type(error).__name__}"] += 1
-            self._world.judge.effects.failed(call, error)
+            self._world.oracle.effects.failed(call, error)
             return
         if not isinstance(error, OutcomeUnknown):
             position = call.positions[0] if call.positions else self._read_position(call)
@@ -267,7 +267,7 @@ class ObjectCalls:
         return cast(ReplicatedObjects, group.query(commands.ReadApplication()))
 
 
-def draw_value(kind: inspect.Type, rng: Dice) -> Any:
+def draw_value(kind: inspect.Type, rng: Rng) -> Any:
     """Draw a small value of this type, so that calls often concern the same things."""
     match kind:
         case inspect.BoolType():

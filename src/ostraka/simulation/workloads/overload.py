@@ -18,14 +18,14 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.simulation.cluster.computer import MICROSECOND, Computer
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.judges.service import TimedCall
+from ostraka.simulation.oracles.service import TimedCall
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall, PlainCalls
 from ostraka.simulation.workloads.programs import Programs
@@ -41,7 +41,7 @@ CARELESS_TIMEOUT: Final[Duration] = 600 * MILLISECOND
 SETTLING_TIME: Final[Duration] = 3 * SECOND  # For the preferred leaders to take over.
 USUAL_TIME: Final[Duration] = 2 * SECOND  # The time in which the usual latency is measured.
 ONSET_TIME: Final[Duration] = SECOND  # The queues fill in this time, so it does not count for medians and throughput.
-JUDGED_TIME: Final[Duration] = 2 * SECOND
+CHECKED_TIME: Final[Duration] = 2 * SECOND
 CALL_TIMEOUT: Final = 2.0  # Seconds.
 CALL_INTERVAL: Final = 0.03  # Average seconds between two careful calls.
 LOCK_TTL: Final = 2  # Seconds.
@@ -95,10 +95,10 @@ class Overload(Programs):
 
     processes = 1
     client_faults = ()
-    min_fault_duration = ONSET_TIME + JUDGED_TIME + SECOND // 2
+    min_fault_duration = ONSET_TIME + CHECKED_TIME + SECOND // 2
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, dice)
+    def __init__(self, world: Simulation, rng: Rng) -> None:
+        super().__init__(world, rng)
         world.config.use_defaults()
         kinds = [each for each in KINDS if not (each.keyspace and world.consensus.signs)]
         self.kind: Final = kinds[world.seed % len(kinds)]
@@ -107,7 +107,7 @@ class Overload(Programs):
         self._careless: Final[list[_CarelessCall]] = []
         self._lost_locks: Final[list[str]] = []
         self._is_set_up = False
-        self._judged_from: Instant = 0
+        self._checked_from: Instant = 0
         self._useless_work: Duration = 0  # The work of the overloaded member after the careless program has ended.
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
@@ -121,7 +121,7 @@ class Overload(Programs):
             create = etcd.KeyspaceCreateRequest(name=SHARDED, sharded=True, data_groups=2, splits=[b"p"])
             call = PlainCall(world, self._ports[world.nodes[0]], "/ostraka.v1.Keyspaces/Create", create, ())
             world.wait_until(lambda: bool(call.replies), "keyspaces were created")
-            world.judge.placement.wait_until_settled()
+            world.oracle.placement.wait_until_settled()
             world.run_for(SETTLING_TIME)
         for first in range(0, KEYS, 100):
             puts = [{"request_put": {"key": b"p/%d" % number}} for number in range(first, first + 100)]
@@ -132,12 +132,12 @@ class Overload(Programs):
                 group.observers.append(partial(_charge_entry, member.computer))
         self._is_set_up = True
         world.run_for(USUAL_TIME)
-        self._judged_from = world.now + ONSET_TIME
-        self._call_carelessly(pick(self.dice, world.nodes))
+        self._checked_from = world.now + ONSET_TIME
+        self._call_carelessly(pick(self.rng, world.nodes))
 
     def _call_carelessly(self, node: NodeId) -> None:
         world, kind = self.world, self.kind
-        if world.now >= self._judged_from + JUDGED_TIME or 0 < world.scenario.calls <= len(self._careless):
+        if world.now >= self._checked_from + CHECKED_TIME or 0 < world.scenario.calls <= len(self._careless):
             for call in self._careless:
                 call.close()
             world.at(world.now + SCAN_TIME // 3, partial(self._measure_work, node, -1))
@@ -147,7 +147,7 @@ class Overload(Programs):
         call = _CarelessCall(world, self._ports.get(node), path, kind.request, metadata, world.now + CARELESS_TIMEOUT)
         self._careless.append(call)
         world.at(world.now + CARELESS_TIMEOUT, call.close)
-        world.at(world.now + roll(self.dice, 2 * SCAN_TIME // OVERLOAD_FACTOR), partial(self._call_carelessly, node))
+        world.at(world.now + roll(self.rng, 2 * SCAN_TIME // OVERLOAD_FACTOR), partial(self._call_carelessly, node))
 
     def _measure_work(self, node: NodeId, sign: int) -> None:
         self._useless_work += sign * self.world.members[node].computer.worked
@@ -163,7 +163,7 @@ class Overload(Programs):
             while not self.world.faults_ended:
                 kind, node = next(turns)
                 tasks.create_task(self._call(at[node], node, kind))
-                await asyncio.sleep(CALL_INTERVAL * (50 + roll(self.dice, 100)) / 100)
+                await asyncio.sleep(CALL_INTERVAL * (50 + roll(self.rng, 100)) / 100)
 
     async def _call(self, client: AsyncClient, node: NodeId, kind: str) -> None:
         called, error = self.world.now, ""
@@ -196,13 +196,13 @@ class Overload(Programs):
         assert not self._lost_locks, f"{beside}, locks were lost: {self._lost_locks}"
         for kind, node in product(("put", "get"), self.world.nodes):
             calls = [each for each in self._careful if (each.kind, each.node) == (kind, node)]
-            usual = median([each.lasted for each in calls if each.called < self._judged_from - ONSET_TIME])
-            slowed = median([each.lasted for each in calls if self._is_judged(each.called)])
+            usual = median([each.lasted for each in calls if each.called < self._checked_from - ONSET_TIME])
+            slowed = median([each.lasted for each in calls if self._is_checked(each.called)])
             text = f"a {kind} at n{node} takes {slowed / MILLISECOND:.1f} ms, and usually {usual / MILLISECOND:.1f} ms"
             self.world.note(text)
             assert slowed <= usual + self.kind.max_delay, f"{beside}, {text}"
-        done = len([each for each in self._careless if each.replies and self._is_judged(each.replies[0])])
-        needed = int(self.kind.min_throughput * JUDGED_TIME / SCAN_TIME)
+        done = len([each for each in self._careless if each.replies and self._is_checked(each.replies[0])])
+        needed = int(self.kind.min_throughput * CHECKED_TIME / SCAN_TIME)
         self.world.note(f"{done} careless {self.kind.name} have succeeded, of {needed} that are needed")
         assert done >= needed, f"only {done} careless {self.kind.name} have succeeded, and not {needed}"
         if self.kind.min_throughput < 1:
@@ -210,5 +210,5 @@ class Overload(Programs):
         if self.kind.method == "Range":
             assert self._useless_work < SCAN_TIME // 3, f"{self.kind.name} go on after their caller has gone"
 
-    def _is_judged(self, moment: Instant) -> bool:
-        return self._judged_from <= moment < self._judged_from + JUDGED_TIME
+    def _is_checked(self, moment: Instant) -> bool:
+        return self._checked_from <= moment < self._checked_from + CHECKED_TIME

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
-from ostraka.model.ids import MILLISECOND, Dice, roll
+from ostraka.model.ids import MILLISECOND, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.registers import Attempt, Client
@@ -58,20 +58,20 @@ class OwnMachine(Transactions):
         """
         raise NotImplementedError
 
-    def ask(self, dice: Dice) -> Any:
-        """Create a client's next command. Take all random numbers from `dice`, with `ostraka.model.ids.roll`."""
+    def ask(self, rng: Rng) -> Any:
+        """Create a client's next command. Take all random numbers from `rng`, with `ostraka.model.ids.roll`."""
         raise NotImplementedError
 
     def look(self, state: Any) -> None:
         """Check the state after each command. Raise AssertionError if it is wrong."""
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, world.dice("workload"), 2 + roll(dice, 5), (2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+    def __init__(self, world: Simulation, rng: Rng) -> None:
+        super().__init__(world, world.rng("workload"), 2 + roll(rng, 5), (2, 5, 20)[roll(rng, 3)] * MILLISECOND)
         # The machine's state after all decided commands, computed by a second execution as a check.
         self._state: bytes | None = None
         # The position of each command in the order of all commands, by session and number.
         self._positions: Final[dict[tuple[int, int], int]] = {}
-        world.judge.replay.own_machine = self
+        world.oracle.replay.own_machine = self
 
     # Methods that members and the judge call.
 
@@ -99,7 +99,7 @@ class OwnMachine(Transactions):
     # Clients.
 
     def _new_database_operation(self, client: Client) -> DatabaseOperation:
-        return MachineOperation(client, self.ask(self._dice), True, self._known_revision, self._world.now)
+        return MachineOperation(client, self.ask(self._rng), True, self._known_revision, self._world.now)
 
     def _encoded(self, attempt: Attempt, command: Any) -> bytes:
         return FIRST_BYTE + msgspec.json.encode(command)

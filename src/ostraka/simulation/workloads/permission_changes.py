@@ -12,7 +12,7 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import AuthDisable, AuthEnable, Command, ForUser, RoleAdd, UserAdd, UserGrantRole, encode
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
+from ostraka.model.ids import MILLISECOND, Duration, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.sharding.routes import Done
@@ -28,9 +28,9 @@ CHANGE_INTERVAL: Final[Duration] = 50 * MILLISECOND
 class PermissionChanges:
     """An administrator who changes users and roles again and again, until the faults have ended."""
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         self._world: Final = world
-        self._dice: Final = dice
+        self._rng: Final = rng
         self._acknowledged = 0  # The newest version of users and roles whose change was acknowledged.
         self._clock = 0  # The newest commit timestamp at the last acknowledgement.
         self._ledger = -1  # The ledger of the served keyspace.
@@ -41,9 +41,9 @@ class PermissionChanges:
         """Change something at any node."""
         if not self._world.faults_ended:
             nodes = self._world.nodes
-            node = nodes[roll(self._dice, len(nodes))]
+            node = nodes[roll(self._rng, len(nodes))]
             self._world.members[node].post(partial(self._change, node))
-            self._world.at(self._world.now + 1 + roll(self._dice, 2 * self._interval), self.run)
+            self._world.at(self._world.now + 1 + roll(self._rng, 2 * self._interval), self.run)
 
     def serve(self, node: int, keyspace: OpenKeyspace, work: Work[Any], done: Done) -> None:
         """Run a client's work at a node, which knows the users and roles of its own state."""
@@ -77,7 +77,7 @@ class PermissionChanges:
         elif not auth.enabled:
             command = AuthEnable()
         else:
-            command = RoleAdd(f"role{self._number}") if roll(self._dice, 8) else AuthDisable()
+            command = RoleAdd(f"role{self._number}") if roll(self._rng, 8) else AuthDisable()
         payload = encode(ForUser("root", auth.revision, command) if auth.enabled else command)
         member.group.propose(Request(payload), partial(self._changed, node))
 

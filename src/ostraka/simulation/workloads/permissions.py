@@ -15,7 +15,7 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 from ostraka.simulation.workloads.registers import Attempt, Client
 from ostraka.simulation.workloads.transactions import KEYS, DatabaseOperation, Transactions
 
@@ -25,11 +25,11 @@ GRANTED_ENDS: Final = (b"", b"", b"", b"kb", b"l", b"m", b"m", b"\0")
 _HIDDEN: Final = c.encode(error_messages.REPLY_OF_ANOTHER_USER)
 
 
-def draw_auth_command(dice: Dice) -> c.Command:
+def draw_auth_command(rng: Rng) -> c.Command:
     """A random command of the Auth service. Permissions and roles are granted more often than they are revoked."""
-    user, role = USERS[roll(dice, len(USERS))], ROLES[roll(dice, len(ROLES))]
-    key, range_end = KEYS[roll(dice, len(KEYS))], GRANTED_ENDS[roll(dice, len(GRANTED_ENDS))]
-    permission = c.Permission(key, range_end, PermissionKind(roll(dice, 3)))
+    user, role = USERS[roll(rng, len(USERS))], ROLES[roll(rng, len(ROLES))]
+    key, range_end = KEYS[roll(rng, len(KEYS))], GRANTED_ENDS[roll(rng, len(GRANTED_ENDS))]
+    permission = c.Permission(key, range_end, PermissionKind(roll(rng, 3)))
     frequent = (
         c.RoleGrantPermission(role, permission),
         c.UserGrantRole(user, role),
@@ -46,21 +46,21 @@ def draw_auth_command(dice: Dice) -> c.Command:
         c.RoleDelete(role),
         c.AuthDisable(),
     )
-    return rare[roll(dice, len(rare))] if roll(dice, 3) == 0 else frequent[roll(dice, len(frequent))]
+    return rare[roll(rng, len(rare))] if roll(rng, 3) == 0 else frequent[roll(rng, len(frequent))]
 
 
 class Permissions(Transactions):
     """The workload of users and permissions. Its clients wait, time out and retry like those of `Transactions`."""
 
     def _new_database_operation(self, client: Client) -> DatabaseOperation:
-        if client.number == 1 and roll(self._dice, 2):
-            command = draw_auth_command(self._dice)
+        if client.number == 1 and roll(self._rng, 2):
+            command = draw_auth_command(self._rng)
             return DatabaseOperation(client, command, True, self._known_revision, self._world.now)
         return super()._new_database_operation(client)
 
     def _caller(self, client: Client, auth: AuthState) -> Caller:
         """The client's user, as the server identifies it when a call starts. Some attempts have another user."""
-        user = USERS[(client.number - 1 + (roll(self._dice, 8) == 0)) % len(USERS)]
+        user = USERS[(client.number - 1 + (roll(self._rng, 8) == 0)) % len(USERS)]
         return Caller(user, auth.revision) if auth.user(user) is not None else NOBODY
 
     def _encoded(self, attempt: Attempt, command: Any) -> bytes:
@@ -71,7 +71,7 @@ class Permissions(Transactions):
         return super()._encoded(attempt, command)
 
     def _executed(self, attempt: Attempt, reply: bytes | None, error: OstrakaError | None) -> None:
-        replay, name = self._world.judge.replay, (attempt.operation.client.session, attempt.operation.number)
+        replay, name = self._world.oracle.replay, (attempt.operation.client.session, attempt.operation.number)
         if reply == _HIDDEN:
             # The first attempt had another user, or none. The client can't learn the outcome.
             self._world.counts["a hidden reply"] += 1
@@ -88,7 +88,7 @@ class Permissions(Transactions):
         refusal = auth.command_error(caller, command)
         if refusal is None:
             super()._query(attempt, command)
-        expected = self._world.judge.replay.read_refusal(group.applied, caller, command)
+        expected = self._world.oracle.replay.read_refusal(group.applied, caller, command)
         found = None if refusal is None else refusal.message
         assert found == expected, f"{attempt}: {command} of {caller} was answered {found}, but the model {expected}"
         self._world.counts["a permitted read" if refusal is None else "a refused read"] += auth.enabled

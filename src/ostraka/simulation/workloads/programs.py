@@ -15,7 +15,7 @@ from typing import Final
 from ostraka.client import AsyncClient
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, Duration, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -147,10 +147,10 @@ class Programs:
     uses_data_nodes = True
     trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.world: Final = world
-        self.dice: Final = world.dice("programs")
+        self.rng: Final = world.rng("programs")
         self._ports: Final[dict[NodeId, ClientPort]] = {}
         self._running: Final[dict[int, ClientProcess]] = {}  # By the number of the program.
         self._disturbances = 0  # The number of faults of all programs.
@@ -216,7 +216,7 @@ class Programs:
         """Start a process. Number 0 asks each member after the faults, to find out if it serves clients."""
         if self._over or number in self._running:
             return
-        process = ClientProcess(self.world, Random(self.dice.getrandbits(64)), self._ports.get)
+        process = ClientProcess(self.world, Random(self.rng.getrandbits(64)), self._ports.get)
         process.clock_drift = max(0, *(member.computer.ppm for member in self.world.members.values()))
         process.request_delay = self._request_delay
         self._running[number] = process
@@ -258,10 +258,10 @@ class Programs:
                 process.kill()
         if self._failure is not None and not self._running:
             raise self._failure
-        self.world.at(self.world.now + roll(self.dice, 500) * MILLISECOND, partial(self._start, number))
+        self.world.at(self.world.now + roll(self.rng, 500) * MILLISECOND, partial(self._start, number))
 
     def _schedule_fault(self, number: int) -> None:
-        wait = (200 + roll(self.dice, 3000)) * MILLISECOND
+        wait = (200 + roll(self.rng, 3000)) * MILLISECOND
         self.world.at(self.world.now + wait, partial(self._disturb, number, self._running[number]))
 
     def _disturb(self, number: int, process: ClientProcess) -> None:
@@ -270,7 +270,7 @@ class Programs:
             return
         kind = self.client_faults[self._disturbances % len(self.client_faults)]
         self._disturbances += 1
-        lasting = (10 + roll(self.dice, (300, 3000)[roll(self.dice, 2)])) * MILLISECOND
+        lasting = (10 + roll(self.rng, (300, 3000)[roll(self.rng, 2)])) * MILLISECOND
         self.world.note(f"program {number}: {kind} for {lasting // MILLISECOND} ms")
         self.world.counts[f"a fault of a program: {kind}"] += 1
         if kind == "kill":
@@ -280,6 +280,6 @@ class Programs:
             process.pause(lasting)
         else:
             nodes = self.world.serving_nodes
-            process.cut_off(set(nodes) if roll(self.dice, 2) else {nodes[roll(self.dice, len(nodes))]})
+            process.cut_off(set(nodes) if roll(self.rng, 2) else {nodes[roll(self.rng, len(nodes))]})
             self.world.at(self.world.now + lasting, process.heal)
         self._schedule_fault(number)

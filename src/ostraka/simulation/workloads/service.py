@@ -1,6 +1,6 @@
 """The workload `service`: steady puts, gets and held locks, with a real server's timeouts, under one lasting fault.
 
-Calls begin at a fixed rate, whether or not earlier ones have ended. `judges.service` has the bounds. With other faults,
+Calls begin at a fixed rate, whether or not earlier ones have ended. `oracles.service` has the bounds. With other faults,
 or with several, the run checks only what all runs check.
 """
 
@@ -15,12 +15,12 @@ from typing import Final
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.faults.lasting import LASTING_FAULTS, LastingFault, SickDisks
-from ostraka.simulation.judges.service import BURST_BYTES, REACTION_TIME, ServiceJudge, TimedCall, transfer_deadline
+from ostraka.simulation.faults.sustained import SUSTAINED_FAULTS, SickDisks, SustainedFault
+from ostraka.simulation.oracles.service import BURST_BYTES, REACTION_TIME, ServiceOracle, TimedCall, transfer_deadline
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall, PlainCalls
 from ostraka.simulation.workloads.programs import Programs
@@ -44,10 +44,10 @@ class SteadyService(Programs):
     client_faults = ()
     min_fault_duration = 16 * SECOND
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
-        super().__init__(world, dice)
+    def __init__(self, world: Simulation, rng: Rng) -> None:
+        super().__init__(world, rng)
         world.config.use_defaults()
-        self.judge: Final = ServiceJudge(world)
+        self.oracle: Final = ServiceOracle(world)
         self._keyspaces: Final = ("",) if world.consensus.signs else ("", SHARDED)
         self.places_replicas: Final = SHARDED in self._keyspaces
         self._plain: Final = PlainCalls(world, self._ports.get)
@@ -55,26 +55,26 @@ class SteadyService(Programs):
         self._is_set_up = False
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
-        dice = self.world.dice("lasting fault")
-        return [PlannedFault(pick(dice, LASTING_FAULTS), 1 + roll(dice, 3))]
+        rng = self.world.rng("lasting fault")
+        return [PlannedFault(pick(rng, SUSTAINED_FAULTS), 1 + roll(rng, 3))]
 
     @property
-    def _fault(self) -> LastingFault | None:
+    def _fault(self) -> SustainedFault | None:
         """The fault by which the run is judged. The cluster must be able to spare a node."""
         fault, *more = self.world.faults or [None]
         has_quorum = len(self.world.nodes) >= (4 if self.world.consensus.signs else 3)
-        return fault if isinstance(fault, LastingFault) and not more and has_quorum else None
+        return fault if isinstance(fault, SustainedFault) and not more and has_quorum else None
 
     def set_up(self) -> None:
         world = self.world
-        world.judge.on_turn.append(self.judge.observe)
+        world.oracle.on_turn.append(self.oracle.observe)
         world.wait_until(world.data_nodes.are_registered, "nodes are in the catalog")
         world.run_for(SETTLING_TIME)
         if self.places_replicas:
             create = etcd.KeyspaceCreateRequest(name=SHARDED, sharded=True, data_groups=len(KEYS), splits=KEYS[1:])
             call = PlainCall(world, self._ports[world.nodes[0]], "/ostraka.v1.Keyspaces/Create", create, ())
             world.wait_until(lambda: bool(call.replies), "keyspaces were created")
-            world.judge.placement.wait_until_settled()
+            world.oracle.placement.wait_until_settled()
             world.run_for(SETTLING_TIME)
         self._is_set_up = True
         request = etcd.WatchRequest(create_request={"key": b"unused"})
@@ -100,7 +100,7 @@ class SteadyService(Programs):
         def check() -> None:
             failed = [each.outcome for each in puts if not each.replies]
             assert not failed, f"{len(failed)} puts of the burst have not succeeded, first {failed[0]}"
-            self.judge.check_transfer(fault, max(each.replies[0].header.revision for each in puts))
+            self.oracle.check_transfer(fault, max(each.replies[0].header.revision for each in puts))
 
         world.at(transfer_deadline(fault), check)
 
@@ -119,7 +119,7 @@ class SteadyService(Programs):
         def check_refusals() -> None:
             answers = [each.outcome and (each.outcome.status, each.outcome.message) for each in puts]
             assert all(each == STALLED for each in answers), f"the stalled n{node} does not refuse puts: {answers}"
-            self.judge.check_findings(fault)
+            self.oracle.check_findings(fault)
 
         self.world.at(self.world.now + REFUSAL_TIME, check_refusals)
 
@@ -137,10 +137,10 @@ class SteadyService(Programs):
         for number in count():
             if self.world.faults_ended:
                 return
-            name, node = pick(self.dice, self._keyspaces), pick(self.dice, self.world.all_nodes) * roll(self.dice, 2)
+            name, node = pick(self.rng, self._keyspaces), pick(self.rng, self.world.all_nodes) * roll(self.rng, 2)
             client = clients.get(name, (node,) if node else tuple(self.world.all_nodes))
-            key = pick(self.dice, KEYS) + b"%d" % number
-            tasks.create_task(self._call(client, node, name, key, writes=bool(roll(self.dice, 3))))
+            key = pick(self.rng, KEYS) + b"%d" % number
+            tasks.create_task(self._call(client, node, name, key, writes=bool(roll(self.rng, 3))))
             await asyncio.sleep(CALL_INTERVAL)
 
     async def _call(self, client: AsyncClient, node: NodeId, name: str, key: bytes, writes: bool) -> None:
@@ -151,21 +151,21 @@ class SteadyService(Programs):
             error = str(failure)
         kind = f"{'put' if writes else 'get'} in the {'sharded' if name else 'default'} keyspace"
         kind += "" if node else ", with all endpoints"
-        self.judge.calls.append(TimedCall(kind, node, called, self.world.now - called, error))
+        self.oracle.calls.append(TimedCall(kind, node, called, self.world.now - called, error))
 
     async def _hold_lock(self, clients: Clients, first: NodeId, name: str) -> None:
         """Hold a lock until the faults end, with a client whose list of all endpoints begins with this node."""
         client = clients.get(name, tuple(sorted(self.world.all_nodes, key=lambda node: node != first)))
         is_slow_pbft = isinstance(self._fault, SickDisks) and self.world.consensus.signs
-        ttl = PBFT_TTL_ON_SLOW_DISKS if is_slow_pbft else (self._fault or LastingFault).lock_ttl
-        lock = client.lock(pick(self.dice, KEYS) + b"/lock of %d" % first, ttl=ttl)
+        ttl = PBFT_TTL_ON_SLOW_DISKS if is_slow_pbft else (self._fault or SustainedFault).lock_ttl
+        lock = client.lock(pick(self.rng, KEYS) + b"/lock of %d" % first, ttl=ttl)
         with suppress(OstrakaError):  # The release of a lost lock fails.
             async with lock:
                 self.world.counts["a held lock"] += 1
                 while not self.world.faults_ended and not lock.lost.is_set():
                     await asyncio.sleep(0.5)
                 if lock.lost.is_set():
-                    self.judge.lost_locks.append(f"{lock.name!r} in {name!r}: {lock.lost.reason}")
+                    self.oracle.lost_locks.append(f"{lock.name!r} in {name!r}: {lock.lost.reason}")
 
     def at_rest(self) -> bool:
         """Leave the remaining leases alone. They expire by themselves, which other workloads check."""
@@ -173,4 +173,4 @@ class SteadyService(Programs):
 
     def check(self) -> None:
         if (fault := self._fault) is not None:
-            self.judge.verdict(fault)
+            self.oracle.verdict(fault)

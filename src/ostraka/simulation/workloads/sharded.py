@@ -23,7 +23,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Rng, roll
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
 from ostraka.node.placement.planner import first_nodes
@@ -96,21 +96,21 @@ class Transaction:
         raise OutcomeUnknown("no answer") if unknown else NotExecuted("refused")
 
 
-def change_any_range(coordinator: Coordinator, dice: Dice, keys: Sequence[bytes]) -> Work[None]:
+def change_any_range(coordinator: Coordinator, rng: Rng, keys: Sequence[bytes]) -> Work[None]:
     """Split, merge or move any range, or cancel its move. `keys`: where ranges may be split."""
     snapshot = yield from coordinator.snapshot()
-    owned = snapshot.ranges[roll(dice, len(snapshot.ranges))]
+    owned = snapshot.ranges[roll(rng, len(snapshot.ranges))]
     others = [group for group in coordinator.data if group != owned.owners[-1][1]]
-    what = roll(dice, 5)
+    what = roll(rng, 5)
     if owned.moving_to:
         if not what:
             yield from coordinator.change_ranges(EndMove(owned.start, owned.epoch, cancel=True))
     elif not what:
         yield from coordinator.change_ranges(Merge(owned.start))
     elif what == 1:
-        yield from coordinator.change_ranges(Split(keys[roll(dice, len(keys))]))
+        yield from coordinator.change_ranges(Split(keys[roll(rng, len(keys))]))
     else:
-        yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, others[roll(dice, len(others))]))
+        yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, others[roll(rng, len(others))]))
 
 
 class ShardedWorkload(RecordedWorkload):
@@ -121,13 +121,13 @@ class ShardedWorkload(RecordedWorkload):
     CHANGES_USERS = True
     KEYS: ClassVar[tuple[bytes, ...]]  # The second group begins with the second key. Ranges may be split at each.
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
-        super().__init__(world, dice)
+        super().__init__(world, rng)
         self.min_fault_duration = 4 * SECOND if world.scenario.data_nodes else 0  # Repairs take some seconds.
         self._only_reads = False
-        self._permissions: Final = PermissionChanges(world, dice)
+        self._permissions: Final = PermissionChanges(world, rng)
         self._commits: Final = CommitTimes(world.trace)
         self._running = 0  # The call whose program runs now, by its id in the trace.
 
@@ -166,7 +166,7 @@ class ShardedWorkload(RecordedWorkload):
     # With data nodes, this is a `registers.StagedWorkload`.
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
-        return draw_faults(self._world.dice, tolerated)
+        return draw_faults(self._world.rng, tolerated)
 
     def set_up(self) -> None:
         self._world.wait_until(lambda: any(map(self._is_served, self._world.nodes)), "keyspaces were created")
@@ -210,21 +210,21 @@ class ShardedWorkload(RecordedWorkload):
         if not self._world.faults_ended:
             node = self._any_node()
             self._world.members[node].post(partial(self._change_range, node))
-            self._world.at(self._world.now + 1 + roll(self._dice, 2 * RANGE_CHANGE_INTERVAL), self._change_ranges)
+            self._world.at(self._world.now + 1 + roll(self._rng, 2 * RANGE_CHANGE_INTERVAL), self._change_ranges)
 
     def _change_range(self, node: int) -> None:
         keyspace = self._keyspace(node)
         if keyspace is not None:
-            keyspace.run(change_any_range(keyspace.coordinator, self._dice, self.KEYS), _ignore)
+            keyspace.run(change_any_range(keyspace.coordinator, self._rng, self.KEYS), _ignore)
 
     def _any_node(self) -> int:
-        return self._world.nodes[roll(self._dice, len(self._world.nodes))]
+        return self._world.nodes[roll(self._rng, len(self._world.nodes))]
 
     # Transactions.
 
     def _transact(self, function: Callable[[Transaction], Program]) -> Program:
         """Run a function as a transaction, until it is committed. All attempts have one request id."""
-        request = self._dice.getrandbits(128).to_bytes(16, "big")
+        request = self._rng.getrandbits(128).to_bytes(16, "big")
         first_start = 0
         self._commits.began(request, self._running)
         for _ in range(MAX_ATTEMPTS):

@@ -26,7 +26,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 from ostraka.model.requests import Request
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.histories import OperationFailed
@@ -42,13 +42,13 @@ class ShardedLists(ShardedWorkload):
 
     def operation(self) -> tuple[str, Value, Any]:
         steps: list[Step] = []
-        for _ in range(1 + roll(self._dice, 4)):
-            name = roll(self._dice, len(self.KEYS))
-            append = not self._only_reads and roll(self._dice, 2)
+        for _ in range(1 + roll(self._rng, 4)):
+            name = roll(self._rng, len(self.KEYS))
+            append = not self._only_reads and roll(self._rng, 2)
             steps.append(("append", name, self._element()) if append else ("r", name, None))
         return "txn", tuple(steps), self._transact(partial(self._run, steps))
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         broken = check_list_append(history).broken.get(Level.STRICT_SERIALIZABLE)
         assert broken is None, f"not strictly serializable: {broken}"
 
@@ -76,7 +76,7 @@ class DeletedKeyspaces(ShardedLists):
         if member.group is None or member.keyspaces is None:
             return
         keyspace = member.keyspaces.get(self.NAME)
-        if keyspace is not None and roll(self._dice, 2):
+        if keyspace is not None and roll(self._rng, 2):
             keyspace.run(keyspace.coordinator.execute(Put(b"k", bytes(100))), lambda result, error: None)
             return
         command: Command = DeleteKeyspace(self.NAME)
@@ -99,13 +99,13 @@ class ShardedRegisters(ShardedWorkload):
     def operation(self) -> tuple[str, Value, Any]:
         names = list(range(len(self.KEYS)))
         steps: list[Step] = []
-        for _ in range(1 + roll(self._dice, len(names))):
-            name = names.pop(roll(self._dice, len(names)))
-            write = not self._only_reads and roll(self._dice, 2)
+        for _ in range(1 + roll(self._rng, len(names))):
+            name = names.pop(roll(self._rng, len(names)))
+            write = not self._only_reads and roll(self._rng, 2)
             steps.append(("w", name, self._element()) if write else ("r", name, None))
         return "txn", tuple(steps), self._transact(partial(self._run, steps))
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         verdict = check_registers(history, level=Level.STRICT_SERIALIZABLE)
         assert verdict.holds(Level.STRICT_SERIALIZABLE), f"not strictly serializable: {verdict}"
 
@@ -128,14 +128,14 @@ class ShardedBank(ShardedWorkload):
     INITIAL_BALANCE = 10
 
     def operation(self) -> tuple[str, Value, Any]:
-        if self._only_reads or not roll(self._dice, 3):
+        if self._only_reads or not roll(self._rng, 3):
             return "read", None, self._transact(self._read)
-        source = roll(self._dice, len(self.KEYS))
-        to = (source + 1 + roll(self._dice, len(self.KEYS) - 1)) % len(self.KEYS)
-        amount = 1 + roll(self._dice, 5)
+        source = roll(self._rng, len(self.KEYS))
+        to = (source + 1 + roll(self._rng, len(self.KEYS) - 1)) % len(self.KEYS)
+        amount = 1 + roll(self._rng, 5)
         return "transfer", (source, to, amount), self._transact(partial(self._transfer, source, to, amount))
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         failures = domain.bank(history)
         assert not failures, str(failures[0])
         reads = [each.result for each in history if isinstance(each.result, FrozenMap)]
@@ -164,15 +164,15 @@ class ShardedBookings(ShardedWorkload):
     GUESTS = 8
 
     def operation(self) -> tuple[str, Value, Any]:
-        if self._only_reads or not roll(self._dice, 3):
+        if self._only_reads or not roll(self._rng, 3):
             return "read", None, self._transact(self._read)
-        room = b"room%d/" % roll(self._dice, 2)
-        if roll(self._dice, 2):
-            guest = roll(self._dice, self.GUESTS)
+        room = b"room%d/" % roll(self._rng, 2)
+        if roll(self._rng, 2):
+            guest = roll(self._rng, self.GUESTS)
             return "book", (room.decode(), guest), self._transact(partial(self._book, room, b"%d" % guest))
         return "leave", room.decode(), self._transact(partial(self._leave, room))
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         for read in history:
             found = read.result if read.f == "read" and isinstance(read.result, tuple) else ()
             for room in ("room0/", "room1/"):
@@ -194,7 +194,7 @@ class ShardedBookings(ShardedWorkload):
         return room.decode()
 
 
-WORKLOADS: Final[Sequence[Callable[[Simulation, Dice], ShardedWorkload]]] = (
+WORKLOADS: Final[Sequence[Callable[[Simulation, Rng], ShardedWorkload]]] = (
     ShardedLists,
     ShardedRegisters,
     ShardedBank,
@@ -202,6 +202,6 @@ WORKLOADS: Final[Sequence[Callable[[Simulation, Dice], ShardedWorkload]]] = (
 )
 
 
-def any_sharded(world: Simulation, dice: Dice) -> ShardedWorkload:
+def any_sharded(world: Simulation, rng: Rng) -> ShardedWorkload:
     """One of the workloads."""
-    return WORKLOADS[roll(dice, len(WORKLOADS))](world, dice)
+    return WORKLOADS[roll(rng, len(WORKLOADS))](world, rng)

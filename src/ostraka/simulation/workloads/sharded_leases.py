@@ -15,7 +15,7 @@ from ostraka.database.commands import LeaseGrant, LeaseGranted, LeaseRevoked, Pu
 from ostraka.database.error_messages import LEASE_NOT_FOUND
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.model.ids import SECOND, Dice, Instant, roll
+from ostraka.model.ids import SECOND, Instant, Rng, roll
 from ostraka.sharding.commands import BeginSession, ReadLeases, RenewLeases, SessionRequest
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
@@ -48,19 +48,19 @@ class ShardedLeases(ShardedWorkload):
     CHANGES_USERS = False
     trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
-    def __init__(self, world: Simulation, rng: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         super().__init__(world, rng)
         self._leases: Final[list[_Lease]] = []
         self._reads: Final[list[tuple[Instant, Instant, RangeDone]]] = []  # With the times of call and answer.
         self._refused: Final[set[bytes]] = set()  # The keys of puts that were certainly not executed.
 
     def operation(self) -> tuple[str, Value, Any]:
-        name = ("grant", "revoke", "renew", "session", "put", "put", "put", "read", "read")[roll(self._dice, 9)]
+        name = ("grant", "revoke", "renew", "session", "put", "put", "put", "read", "read")[roll(self._rng, 9)]
         if self._only_reads or name == "read":
             return "read", None, _program(self._read)
         if name == "grant" or not self._leases:
             return "grant", None, _program(self._grant)
-        lease = self._leases[-1 - roll(self._dice, min(len(self._leases), 3))]
+        lease = self._leases[-1 - roll(self._rng, min(len(self._leases), 3))]
         work = {"revoke": self._revoke, "renew": self._renew, "session": self._put_twice, "put": self._put_many}[name]
         return name, lease.id, _program(partial(work, lease))
 
@@ -92,8 +92,8 @@ class ShardedLeases(ShardedWorkload):
 
     def _put_many(self, lease: _Lease, coordinator: Coordinator) -> Work[None]:
         """Put keys at the same time. With data nodes, some batches are so large that they wait for their callers."""
-        is_burst = self._world.scenario.data_nodes and roll(self._dice, 8) == 0
-        for count in (MIN_TICKETS_TO_WAIT, 1 + roll(self._dice, MIN_TICKETS_TO_WAIT)) if is_burst else (3,):
+        is_burst = self._world.scenario.data_nodes and roll(self._rng, 8) == 0
+        for count in (MIN_TICKETS_TO_WAIT, 1 + roll(self._rng, MIN_TICKETS_TO_WAIT)) if is_burst else (3,):
             yield Together(tuple([self._put(lease, coordinator, self._new_key(), None) for _ in range(count)]))
 
     def _put_twice(self, lease: _Lease, coordinator: Coordinator) -> Work[None]:
@@ -119,7 +119,7 @@ class ShardedLeases(ShardedWorkload):
             lease.gone = min(lease.gone, self._world.now)
 
     def _new_key(self) -> bytes:
-        return b"%s/%d" % (self.KEYS[roll(self._dice, len(self.KEYS))], self._element())
+        return b"%s/%d" % (self.KEYS[roll(self._rng, len(self.KEYS))], self._element())
 
     def at_rest(self) -> bool:
         """True if all leases have ended, too."""
@@ -127,7 +127,7 @@ class ShardedLeases(ShardedWorkload):
         ledgers = [each.groups[each.keyspace.ledger] for each in keyspaces if each.is_leader]
         return super().at_rest() and bool(ledgers) and not any(each.query(ReadLeases(None)) for each in ledgers)
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         for called, answered, found in self._reads:
             present, alive = {each.key for each in found.kvs}, {each.lease for each in found.kvs}
             assert not present & self._refused, f"refused puts have written {present & self._refused}"

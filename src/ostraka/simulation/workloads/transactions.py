@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ostraka.database import commands
 from ostraka.errors import OstrakaError, OutcomeUnknown
-from ostraka.model.ids import Dice, Duration, Instant, roll
+from ostraka.model.ids import Duration, Instant, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -41,20 +41,20 @@ class DatabaseOperation(ClientOperation):
 class Transactions(Registers):
     """The workload of KV requests. Its clients wait, time out and retry like those of `Registers`."""
 
-    def __init__(self, world: Simulation, dice: Dice, clients: int, pause: Duration) -> None:
-        super().__init__(world, dice, clients, len(KEYS), 1, pause)
+    def __init__(self, world: Simulation, rng: Rng, clients: int, pause: Duration) -> None:
+        super().__init__(world, rng, clients, len(KEYS), 1, pause)
         self._known_revision = 1
         self._numbers = 0  # Count of requests without a session. Only the judge uses their numbers.
 
     # Operations.
 
     def _new_operation(self, client: Client) -> ClientOperation:
-        now, dice = self._world.now, self._dice
+        now, rng = self._world.now, self._rng
         if client.uses_session and not client.session:
             return ClientOperation(client, None, True, None, now)
         operation = self._new_database_operation(client)
         operation.epoch = self._world.epoch
-        operation.serializable = not operation.write and roll(dice, 4) == 0
+        operation.serializable = not operation.write and roll(rng, 4) == 0
         if operation.write and client.session:
             client.requests += 1
             operation.number = client.requests
@@ -64,62 +64,60 @@ class Transactions(Registers):
         return operation
 
     def _new_database_operation(self, client: Client) -> DatabaseOperation:
-        write = roll(self._dice, 3) > 0
+        write = roll(self._rng, 3) > 0
         return DatabaseOperation(
             client, self._command() if write else self._read_command(), write, self._known_revision, self._world.now
         )
 
     def _command(self) -> commands.Command:
-        draw = roll(self._dice, 20)
+        draw = roll(self._rng, 20)
         if draw < 6:
             return self._put()
         if draw < 8:
-            return commands.DeleteRange(self._key(), self._range_end(), roll(self._dice, 2) == 0)
+            return commands.DeleteRange(self._key(), self._range_end(), roll(self._rng, 2) == 0)
         if draw < 9:
-            return commands.Compact(max(0, self._known_revision - roll(self._dice, 12)))
+            return commands.Compact(max(0, self._known_revision - roll(self._rng, 12)))
         return self._range() if draw < 10 else self._txn(2)
 
     def _read_command(self) -> commands.Command:
-        if roll(self._dice, 3):
+        if roll(self._rng, 3):
             return self._range()
-        success = tuple(self._range() for _ in range(roll(self._dice, 3)))
+        success = tuple(self._range() for _ in range(roll(self._rng, 3)))
         return commands.Txn((self._compare(),), success, (self._range(),))
 
     def _key(self) -> bytes:
-        return KEYS[roll(self._dice, len(KEYS))]
+        return KEYS[roll(self._rng, len(KEYS))]
 
     def _range_end(self) -> bytes:
-        return RANGE_ENDS[roll(self._dice, len(RANGE_ENDS))] if roll(self._dice, 2) else b""
+        return RANGE_ENDS[roll(self._rng, len(RANGE_ENDS))] if roll(self._rng, 2) else b""
 
     def _put(self) -> commands.Put:
-        keeps_value = roll(self._dice, 12) == 0  # True: the put keeps the present value.
-        value = b"" if keeps_value else b"%d" % roll(self._dice, 100)
-        return commands.Put(self._key(), value, 0, roll(self._dice, 2) == 0, keeps_value, roll(self._dice, 12) == 0)
+        keeps_value = roll(self._rng, 12) == 0  # True: the put keeps the present value.
+        value = b"" if keeps_value else b"%d" % roll(self._rng, 100)
+        return commands.Put(self._key(), value, 0, roll(self._rng, 2) == 0, keeps_value, roll(self._rng, 12) == 0)
 
     def _range(self) -> commands.Range:
-        dice = self._dice
-        revision = max(0, self._known_revision + 2 - roll(dice, 20)) if roll(dice, 3) == 0 else 0
-        order, target = (roll(dice, 3), roll(dice, 4)) if roll(dice, 4) == 0 else (0, 0)
-        return commands.Range(self._key(), self._range_end(), roll(dice, 4), revision, order, target)
+        rng = self._rng
+        revision = max(0, self._known_revision + 2 - roll(rng, 20)) if roll(rng, 3) == 0 else 0
+        order, target = (roll(rng, 3), roll(rng, 4)) if roll(rng, 4) == 0 else (0, 0)
+        return commands.Range(self._key(), self._range_end(), roll(rng, 4), revision, order, target)
 
     def _compare(self) -> commands.Compare:
-        dice = self._dice
-        target, relation = roll(dice, 4), roll(dice, 4)
-        number = (roll(dice, 4), max(0, self._known_revision - roll(dice, 8)))[target in (1, 2)]
-        return commands.Compare(self._key(), self._range_end(), target, relation, number, b"%d" % roll(dice, 100))
+        rng = self._rng
+        target, relation = roll(rng, 4), roll(rng, 4)
+        number = (roll(rng, 4), max(0, self._known_revision - roll(rng, 8)))[target in (1, 2)]
+        return commands.Compare(self._key(), self._range_end(), target, relation, number, b"%d" % roll(rng, 100))
 
     def _txn(self, depth: int) -> commands.Txn:
-        dice = self._dice
-        compares = tuple(self._compare() for _ in range(roll(dice, 3)))
-        return commands.Txn(
-            compares, self._operations(1 + roll(dice, 3), depth), self._operations(roll(dice, 3), depth)
-        )
+        rng = self._rng
+        compares = tuple(self._compare() for _ in range(roll(rng, 3)))
+        return commands.Txn(compares, self._operations(1 + roll(rng, 3), depth), self._operations(roll(rng, 3), depth))
 
     def _operations(self, count: int, depth: int) -> tuple[commands.Operation, ...]:
         return tuple(self._operation(depth) for _ in range(count))
 
     def _operation(self, depth: int) -> commands.Operation:
-        draw = roll(self._dice, 10)
+        draw = roll(self._rng, 10)
         if draw < 4:
             return self._put()
         if draw < 6:
@@ -140,7 +138,7 @@ class Transactions(Registers):
                 self._encoded(attempt, operation.command), operation.client.session, operation.number, acked
             )
             self._world.trace.proposed(attempt.call, request)
-            self._world.judge.effects.propose(group, request, partial(self._executed, attempt))
+            self._world.oracle.effects.propose(group, request, partial(self._executed, attempt))
         elif operation.serializable:
             self._query(attempt, operation.command)
             self._answer(attempt, None)
@@ -163,7 +161,7 @@ class Transactions(Registers):
                 # This attempt is late: the client has received the answer to another attempt.
                 error = OutcomeUnknown(done.message)
             else:
-                executed = self._world.judge.replay.executed.get(name)
+                executed = self._world.oracle.replay.executed.get(name)
                 assert executed == reply, f"{attempt}: answered {reply!r}, but the result was {executed!r}"
                 self._served(attempt, operation, done)
         self._answer(attempt, error)
@@ -202,7 +200,7 @@ class Transactions(Registers):
         operation = attempt.operation
         assert isinstance(operation, DatabaseOperation)
         if error is None:
-            revision = self._world.judge.replay.revision_at(self._group(attempt).applied)
+            revision = self._world.oracle.replay.revision_at(self._group(attempt).applied)
             assert revision >= operation.known_revision, (
                 f"{attempt}: reads revision {revision}, after an answer at {operation.known_revision}"
             )

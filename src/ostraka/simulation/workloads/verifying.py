@@ -30,14 +30,14 @@ from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.faults import faulty
-from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.model.ids import NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request, unpack
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.keys import FakeSigner
 from ostraka.simulation.cluster.simulation import Simulation
-from ostraka.simulation.judges.signed_users import GUEST, SHARED, SignedUsersJudge
+from ostraka.simulation.oracles.signed_users import GUEST, SHARED, SignedUsersOracle
 from ostraka.simulation.workloads.mix.caller import pick
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.transport.keys import NodeKey
@@ -65,12 +65,12 @@ class Verifying(Programs):
 
     uses_data_nodes = False
 
-    def __init__(self, world: Simulation, dice: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         if not world.consensus.signs:
             raise ValueError("this workload needs signatures: use it with --engine pbft")
-        super().__init__(world, dice)
-        self.judge: Final = SignedUsersJudge()
-        self.judge.agreed.update((commands.UserAdd(ROOT), commands.UserGrantRole(ROOT, ROOT)))
+        super().__init__(world, rng)
+        self.oracle: Final = SignedUsersOracle()
+        self.oracle.agreed.update((commands.UserAdd(ROOT), commands.UserGrantRole(ROOT, ROOT)))
         self._plan: Final = _set_up()
         self._seen: Final[list[Request]] = []  # Signed requests, for replays.
         self._values = 0
@@ -81,7 +81,7 @@ class Verifying(Programs):
             group.observers.append(self._remember)
 
     def applied(self, outcome: Outcome) -> None:
-        self.judge.applied(outcome)
+        self.oracle.applied(outcome)
         self._plan[:] = [each for each in self._plan if each not in outcome.notices]
 
     def check(self) -> None:
@@ -94,7 +94,7 @@ class Verifying(Programs):
 
     async def probe(self, client: AsyncClient) -> None:
         """Check that a member answers, and that f + 1 of them execute a user's put."""
-        if self._can_have_users() and not self.judge.is_enabled:
+        if self._can_have_users() and not self.oracle.is_enabled:
             raise NotExecuted("users are not enabled yet")
         await client.call(SIGNED_MEMBERS, etcd.SignedRequest())
         async with verifying_client(self.world, user_key(USERS[0])) as user:
@@ -114,15 +114,15 @@ class Verifying(Programs):
 
     async def _administer(self) -> None:
         voters = self.world.member_churn.members.voters
-        toggle = pick(self.dice, (commands.UserGrantRole, commands.UserRevokeRole))(pick(self.dice, USERS), GUEST)
+        toggle = pick(self.rng, (commands.UserGrantRole, commands.UserRevokeRole))(pick(self.rng, USERS), GUEST)
         changes = self._plan[:-1] or self._plan or [toggle]  # Users are enabled when all other steps are done.
-        self.judge.agreed.update(changes)
+        self.oracle.agreed.update(changes)
         await asyncio.gather(*[self._sign(voter, changes) for voter in voters[: faulty(len(voters)) + 1]])
-        if self.judge.is_enabled and len(voters) > 3 and not self.world.faults_ended:
+        if self.oracle.is_enabled and len(voters) > 3 and not self.world.faults_ended:
             self.world.members[self._intruder()].post(partial(self._intrude, self._intruder()))
             alone = [commands.AuthDisable(), commands.UserGrantRole(USERS[0], ROOT), commands.Put(b"a", b"forged")]
             await self._sign(self._intruder(), alone)
-        await asyncio.sleep(0 if self._plan else roll(self.dice, 800) / 1000)
+        await asyncio.sleep(0 if self._plan else roll(self.rng, 800) / 1000)
 
     async def _sign(self, voter: NodeId, changes: list[Command]) -> None:
         batch = CommandBatch(tuple(map(commands.encode, changes)))
@@ -132,7 +132,7 @@ class Verifying(Programs):
                 await calls.session.execute(batch, calls.loop.time() + TIMEOUT)
 
     def _intruder(self) -> NodeId:
-        return min(self.world.traitors, default=self.world.nodes[0])
+        return min(self.world.byzantine_nodes, default=self.world.nodes[0])
 
     def _remember(self, entry: Entry, outcome: Outcome) -> None:
         self._seen.extend(each for batch in entry.batches for each in unpack(batch.requests) if each.signature)
@@ -142,7 +142,7 @@ class Verifying(Programs):
         assert group is not None, "called in a turn of its process"
         put = commands.Put(SHARED.encode(), b"forged")
         forged = (put, commands.ForServer(put), commands.ForUser(ROOT, 1 << 40, put), commands.AuthDisable())
-        replayed = [pick(self.dice, self._seen) for _ in range(4) if self._seen]
+        replayed = [pick(self.rng, self._seen) for _ in range(4) if self._seen]
         for request in (*[Request(commands.encode(each)) for each in forged], *replayed):
             self.world.counts["a forged or replayed request"] += 1
             group.propose(request, lambda reply, error: None)
@@ -150,35 +150,35 @@ class Verifying(Programs):
     # Users.
 
     async def _call(self, client: AsyncClient, user: str) -> None:
-        for _ in range(1 + roll(self.dice, 12)):
-            await asyncio.sleep(roll(self.dice, 2) * roll(self.dice, 400) / 1000)
-            key, known = pick(self.dice, (user, SHARED, *USERS)), self.judge.revision
+        for _ in range(1 + roll(self.rng, 12)):
+            await asyncio.sleep(roll(self.rng, 2) * roll(self.rng, 400) / 1000)
+            key, known = pick(self.rng, (user, SHARED, *USERS)), self.oracle.revision
             try:
-                if roll(self.dice, 2):
+                if roll(self.rng, 2):
                     await self._put(client, user, key)
                 else:
                     found = await client.range(key)
-                    self.judge.answered(user, key, found.kvs[0].value if found.kvs else None, found.revision, known)
+                    self.oracle.answered(user, key, found.kvs[0].value if found.kvs else None, found.revision, known)
                 self.world.counts["a verified answer"] += 1
             except OstrakaError as error:
                 self.world.counts[f"an error of a verifying client: {type(error).__name__}"] += 1
 
     async def _put(self, client: AsyncClient, user: str, key: str) -> None:
         self._values += 1
-        value, known = b"%d" % self._values, self.judge.revision
-        self.judge.sent[value] = user, key
+        value, known = b"%d" % self._values, self.oracle.revision
+        self.oracle.sent[value] = user, key
         try:
-            self.judge.answered(user, key, value, (await client.put(key, value)).revision, known)
+            self.oracle.answered(user, key, value, (await client.put(key, value)).revision, known)
         except NotExecuted:
-            self.judge.refused(value)
+            self.oracle.refused(value)
             raise
 
     async def _watch(self, client: AsyncClient, user: str) -> None:
-        key = pick(self.dice, (user, SHARED, *USERS))
+        key = pick(self.rng, (user, SHARED, *USERS))
         with suppress(OstrakaError):
             async with client.watch(key) as events:
                 async for event in events:
-                    self.judge.answered(user, key, event.kv.value if event.is_put else None, event.revision, 0)
+                    self.oracle.answered(user, key, event.kv.value if event.is_put else None, event.revision, 0)
                     self.world.counts["a verified event"] += 1
 
 

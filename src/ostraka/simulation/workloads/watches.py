@@ -231,7 +231,7 @@ class Watches:
             assert group is not None, "called in a turn of its process"
             request = requests.Request(commands.encode(command))
             self._world.trace.proposed(self._open[node][write], request)
-            self._world.judge.effects.propose(group, request, answered)
+            self._world.oracle.effects.propose(group, request, answered)
 
         self._world.members[node].post(send)
 

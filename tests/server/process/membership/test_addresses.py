@@ -79,7 +79,7 @@ def healthy_nodes(member):
     overview = member.server.member.keyspaces.placer.overview()
     alive = overview.alive(overview.nodes)
     return [
-        each for each in alive if overview.nodes[each].free_bytes < UNKNOWN_FREE_BYTES and each not in overview.sick
+        each for each in alive if overview.nodes[each].free_bytes < UNKNOWN_FREE_BYTES and each not in overview.degraded
     ]
 
 

@@ -17,7 +17,7 @@ from ostraka.cli.connection import open_client
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client.access import calls_of, wait_for
-from ostraka.client.waiting import lasting_wait
+from ostraka.client.waiting import persistent_wait
 from ostraka.errors import OstrakaError, Unavailable
 from ostraka.text import printable
 
@@ -37,7 +37,7 @@ def status(arguments: Sequence[str]) -> int:
     for endpoint in options.endpoints:
         try:
             with open_client(options, [endpoint]) as client:
-                if waiting := lasting_wait(client, deadline):
+                if waiting := persistent_wait(client, deadline):
                     raise Unavailable(printable(f"{endpoint}: {waiting.what}; {waiting.advice}"))
                 call = calls_of(client).call_with_trailers(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
                 reply, trailers = wait_for(client, call)

@@ -29,7 +29,7 @@ from ostraka.transport.peers.join_query import lacks_data
 from ostraka.transport.tls import Credentials
 from ostraka.transport.urls import same_endpoints
 
-MAX_APPLICANTS: Final = 8  # Nodes that are called back at the same time. The others ask again.
+MAX_JOINING_NODES: Final = 8  # Nodes that are called back at the same time. The others ask again.
 
 log = logging.getLogger("ostraka.server")
 
@@ -73,7 +73,7 @@ class AutoJoin:
             self._refuse(urls, "it has another --initial-cluster-token")
         elif self._member.awaits_restore:  # A new member would serve the empty cluster.
             return
-        elif urls not in self._checks and len(self._checks) < MAX_APPLICANTS:
+        elif urls not in self._checks and len(self._checks) < MAX_JOINING_NODES:
             self._checks[urls] = asyncio.create_task(self._check(urls))
             self._checks[urls].add_done_callback(lambda _: self._checks.pop(urls))
 
@@ -91,7 +91,7 @@ class AutoJoin:
 
     def _add(self, urls: tuple[str, ...]) -> Waits[None]:
         member = self._member
-        node = added_member_id(urls, member.host.dice.getrandbits(64))
+        node = added_member_id(urls, member.host.rng.getrandbits(64))
         change = MemberAdd(member.host, member.group, node, urls, learner=False)
         change.is_strict = member.checks_additions
         if refusal := (yield from change.run(member.request_timeout // 50)):
@@ -102,7 +102,7 @@ class AutoJoin:
             self._refuse(urls, refusal)
 
     def _refuse(self, urls: tuple[str, ...], reason: str) -> None:
-        if len(self._logged) > MAX_APPLICANTS:
+        if len(self._logged) > MAX_JOINING_NODES:
             self._logged.clear()
         if self._logged.get(urls) != reason:
             self._logged[urls] = reason

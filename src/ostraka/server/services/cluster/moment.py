@@ -69,7 +69,7 @@ class MomentFinder:
         return None
 
     def _attempt(self, limit: Duration) -> Steps[Moment | None]:
-        member, pause, self._failures = self._member, self._member.host.dice.getrandbits(62), {}
+        member, pause, self._failures = self._member, self._member.host.rng.getrandbits(62), {}
         ends_early, self._is_first = self._is_first, False
         # The slow steps come before the pause: the wait for keyspaces that are down, and the flush of much data.
         opened = list((yield from self._in_each(member.keyspaces.open(), _revision)))

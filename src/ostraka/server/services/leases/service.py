@@ -21,7 +21,7 @@ from ostraka.database.commands import (
     LeaseTimeToLive,
 )
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import SECOND, Dice, Instant
+from ostraka.model.ids import SECOND, Instant, Rng
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
 from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
@@ -187,7 +187,7 @@ class KeepAlives:
         self.rpc.keyspace.streams.pop(self._call, None)
 
 
-def new_id(rng: Dice) -> LeaseId:
+def new_id(rng: Rng) -> LeaseId:
     """A new lease id: 63 random bits, not 0, so that it is unique."""
     while not (drawn := rng.getrandbits(63)):
         pass

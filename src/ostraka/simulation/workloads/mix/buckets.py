@@ -16,7 +16,7 @@ from ostraka.client import BucketSession
 from ostraka.client.buckets import AsyncRegister
 from ostraka.errors import NotExecuted
 from ostraka.model.buckets import ValueType
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Rng, roll
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.buckets import BucketClients, assert_none, bucket_of, operations_of
 from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
@@ -59,7 +59,7 @@ class BucketCalls(BucketClients):
 
     min_fault_duration = 4 * SECOND
 
-    def __init__(self, world: Simulation, rng: Dice) -> None:
+    def __init__(self, world: Simulation, rng: Rng) -> None:
         super().__init__(world, rng)
         self.types = {name: TYPES[name] for name in draw_weights(rng, [pick(rng, [*TYPES]) for _ in range(4)])}
         self.keys = tuple(f"{name} {number}" for name in self.types for number in range(KEYS_PER_BUCKET))
@@ -89,10 +89,10 @@ class BucketCalls(BucketClients):
                     writes[element] += 1
                     if writes[element] > self._writes[element]:
                         self._writes[element] += 1
-                        world.judge.effects.took_effect(f"the write of {element}", f"in {key} at {world.now}")
+                        world.oracle.effects.took_effect(f"the write of {element}", f"in {key} at {world.now}")
         world.at(world.now + INSPECTION_INTERVAL, self._find_effects)
 
-    def draw_actions(self, rng: Dice) -> list[Action]:
+    def draw_actions(self, rng: Rng) -> list[Action]:
         """The calls of a run."""
         rare = [each for each in (self.change_ring, self.use_short_lived) if roll(rng, 2)]
         return [*[self.change] * 6, *draw_weights(rng, (self.change, self.read)), *rare]
@@ -246,12 +246,12 @@ class BucketCalls(BucketClients):
             if bucket_of(key) == "stock" and (amount := await self._read_key(caller, key)):
                 await self._change_stock(caller, key, -amount)
 
-    def judge(self, history: Sequence[Operation]) -> None:
+    def check_history(self, history: Sequence[Operation]) -> None:
         sums: dict[Value, Any] = {each.argument: each.result for each in history if each.f == "final" and each.result}
         for index, name in enumerate(self._additions):
             number, digit = divmod(index, DIGITS)
             for _ in range(sums.get(f"hits {number}", 0) // BASE**digit % BASE):
-                self._world.judge.effects.took_effect(name, "in the last value")
+                self._world.oracle.effects.took_effect(name, "in the last value")
         assert_none(check_counters(operations_of(history, "hits")))
         assert_none(check_counters(operations_of(history, "stock"), bounded=True))
         assert_none(check_sets(operations_of(history, "carts", "tags", "users", "titles"), self._sessions))

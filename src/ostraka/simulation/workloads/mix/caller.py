@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 from ostraka.client import AsyncClient
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.model.ids import NodeId, Rng, roll
 from ostraka.simulation.cluster.simulation import Simulation
 
 T = TypeVar("T")
@@ -21,16 +21,16 @@ Action = Callable[["Caller"], Awaitable[None]]
 """Makes a call, and records its answer. Raises the client's errors."""
 
 
-def pick(dice: Dice, choices: Sequence[T]) -> T:
+def pick(rng: Rng, choices: Sequence[T]) -> T:
     """One of the choices."""
-    return choices[roll(dice, len(choices))]
+    return choices[roll(rng, len(choices))]
 
 
-def draw_weights(dice: Dice, actions: Sequence[T]) -> list[T]:
+def draw_weights(rng: Rng, actions: Sequence[T]) -> list[T]:
     """A random subset of the actions, in which some are repeated, so that they are picked more often."""
-    one_in = pick(dice, (1, 2, 2, 4))
-    chosen = [each for each in actions if roll(dice, one_in) == 0] or [pick(dice, actions)]
-    return [each for each in chosen for _ in range(pick(dice, (1, 1, 4)))]
+    one_in = pick(rng, (1, 2, 2, 4))
+    chosen = [each for each in actions if roll(rng, one_in) == 0] or [pick(rng, actions)]
+    return [each for each in chosen for _ in range(pick(rng, (1, 1, 4)))]
 
 
 class Clients(AsyncExitStack):
@@ -63,7 +63,7 @@ class Caller:
         self.name: Final = name
         self.node: Final = node
         self.number = 0  # The number of the present call, among those of all callers.
-        self.dice = Random(0)  # Each call gets its own random source.
+        self.rng = Random(0)  # Each call gets its own random source.
         self._world: Final = world
         self._clients: Final = clients
 
@@ -78,7 +78,7 @@ class Caller:
         world = self._world
         trace_id = world.trace.called(self.name, self.node, f"{kind} {details} (call {self.number})")
         if effect:
-            world.judge.effects.began(effect)
+            world.oracle.effects.began(effect)
         try:
             yield
         except OstrakaError as error:
@@ -86,7 +86,7 @@ class Caller:
             executed = False if isinstance(error, NotExecuted) else None
             world.trace.answered(trace_id, f"{type(error).__name__}: {error}", executed)
             if effect:
-                world.judge.effects.failed(effect, error)
+                world.oracle.effects.failed(effect, error)
             raise
         except asyncio.CancelledError:
             world.trace.answered(trace_id, "the program has ended", None)

@@ -1,4 +1,4 @@
-"""The calls of the mix to the default keyspace and to sharded ones. `judges.keyspaces` checks their answers."""
+"""The calls of the mix to the default keyspace and to sharded ones. `oracles.keyspaces` checks their answers."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from ostraka.client import (
 )
 from ostraka.client.kv import AsyncKV
 from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refused
-from ostraka.model.ids import Dice, roll
+from ostraka.model.ids import Rng, roll
 from ostraka.node.sharding.read_rounds import MIN_READS_TO_WAIT
 from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.simulation import Simulation
-from ostraka.simulation.judges.keyspaces import (
+from ostraka.simulation.oracles.keyspaces import (
     PREFIX,
     KeyspaceCall,
-    KeyspaceJudge,
+    KeyspaceOracle,
     Span,
     creation_name,
     deletion_name,
@@ -46,18 +46,18 @@ _SERVICE: Final = "/ostraka.v1.Keyspaces"
 class KeyspaceCalls:
     """The calls that all keyspaces have."""
 
-    def __init__(self, world: Simulation, judge: KeyspaceJudge, name: str) -> None:
+    def __init__(self, world: Simulation, oracle: KeyspaceOracle, name: str) -> None:
         self.name: Final = name
         self._world: Final = world
-        self._judge: Final = judge
-        self._compactions: Final = judge.compactions.setdefault(name, [])
+        self._oracle: Final = oracle
+        self._compactions: Final = oracle.compactions.setdefault(name, [])
         self._revisions: list[int] = [1]  # The revisions of all answers. Calls choose old revisions among them.
 
-    def draw_actions(self, dice: Dice) -> list[Action]:
+    def draw_actions(self, rng: Rng) -> list[Action]:
         """The calls of a run. Each run has puts."""
         reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.watch_briefly)
-        drawn = draw_weights(dice, (self.put, self.delete, self.txn, self.compact, *reads))
-        return [self.put, *drawn, *[each for each in (self.keep_compacting, self.poll) if roll(dice, 3) == 0]]
+        drawn = draw_weights(rng, (self.put, self.delete, self.txn, self.compact, *reads))
+        return [self.put, *drawn, *[each for each in (self.keep_compacting, self.poll) if roll(rng, 3) == 0]]
 
     @contextmanager
     def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
@@ -67,13 +67,13 @@ class KeyspaceCalls:
         with caller.calling(kind, f"{details} in {self.name or 'default'}", effect or call.name):
             yield call
         call.answered = self._world.now
-        self._judge.calls.append(call)
+        self._oracle.calls.append(call)
         if call.revision:
             self._revisions.append(call.revision)
 
-    def _old_revision(self, dice: Dice) -> int:
+    def _old_revision(self, rng: Rng) -> int:
         """A revision of an earlier answer. Recent ones are more probable."""
-        return self._revisions[-1 - roll(dice, 1 + roll(dice, len(self._revisions)))]
+        return self._revisions[-1 - roll(rng, 1 + roll(rng, len(self._revisions)))]
 
     def _writer(self, caller: Caller) -> AsyncKV:
         return caller.client(self.name)
@@ -81,7 +81,7 @@ class KeyspaceCalls:
     # Writes.
 
     async def put(self, caller: Caller) -> None:
-        key, prev_kv = pick(caller.dice, KEYS), bool(roll(caller.dice, 2))
+        key, prev_kv = pick(caller.rng, KEYS), bool(roll(caller.rng, 2))
         with self._calling(caller, "put", key) as call:
             done = await self._writer(caller).put(key, call.name, prev_kv=prev_kv)
             call.revision, call.puts = done.revision, [key]
@@ -89,7 +89,7 @@ class KeyspaceCalls:
                 call.reads[_only(key)] = _pairs([done.previous] if done.previous else [])
 
     async def delete(self, caller: Caller) -> None:
-        key = pick(caller.dice, KEYS)
+        key = pick(caller.rng, KEYS)
         effect = deletion_name(self.name, key)
         with self._calling(caller, "delete", key, effect) as call:
             done = await self._writer(caller).delete(key, prev_kv=True)
@@ -97,13 +97,13 @@ class KeyspaceCalls:
             if done.deleted:
                 call.deletions = [_only(key)]
             else:
-                self._world.judge.effects.failed(effect, NotExecuted("there was no such key"))
+                self._world.oracle.effects.failed(effect, NotExecuted("there was no such key"))
 
     async def txn(self, caller: Caller) -> None:
         """Read a range, and compare a key. Then put some keys and delete a range, or put only one key."""
-        dice = caller.dice
-        span, compared, old = _any_span(dice), pick(dice, KEYS), self._old_revision(dice)
-        puts, deletions = _any_writes(dice)
+        rng = caller.rng
+        span, compared, old = _any_span(rng), pick(rng, KEYS), self._old_revision(rng)
+        puts, deletions = _any_writes(rng)
         with self._calling(caller, "txn", (puts, deletions)) as call:
             reads = Get(*span), Get(compared)
             writes: list[Put | Delete] = [Put(key, call.name) for key in puts]
@@ -118,7 +118,7 @@ class KeyspaceCalls:
         )
 
     async def compact(self, caller: Caller) -> None:
-        await self._compact(caller, self._old_revision(caller.dice))
+        await self._compact(caller, self._old_revision(caller.rng))
 
     async def keep_compacting(self, caller: Caller) -> None:
         """Compact to the newest revision again and again for a while, as a very short retention does."""
@@ -140,10 +140,10 @@ class KeyspaceCalls:
     # Reads.
 
     async def read(self, caller: Caller) -> None:
-        await self._read(caller, "read", _any_span(caller.dice), {})
+        await self._read(caller, "read", _any_span(caller.rng), {})
 
     async def read_serializable(self, caller: Caller) -> None:
-        await self._read(caller, "serializable read", _any_span(caller.dice), {"serializable": True})
+        await self._read(caller, "serializable read", _any_span(caller.rng), {"serializable": True})
 
     async def poll(self, caller: Caller) -> None:
         """Read one member's state again and again for a while. So a read waits for the member when it restarts."""
@@ -153,11 +153,11 @@ class KeyspaceCalls:
             await asyncio.sleep(0.1)
 
     async def read_at_level(self, caller: Caller) -> None:
-        level: Any = pick(caller.dice, ({"consistency": "eventual"}, {"consistency": "bounded", "max_staleness": 0.1}))
-        await self._read(caller, f"{level['consistency']} read", _any_span(caller.dice), level)
+        level: Any = pick(caller.rng, ({"consistency": "eventual"}, {"consistency": "bounded", "max_staleness": 0.1}))
+        await self._read(caller, f"{level['consistency']} read", _any_span(caller.rng), level)
 
     async def read_old(self, caller: Caller) -> None:
-        await self._read(caller, "old read", _any_span(caller.dice), {"revision": self._old_revision(caller.dice)})
+        await self._read(caller, "old read", _any_span(caller.rng), {"revision": self._old_revision(caller.rng)})
 
     async def read_all(self, caller: Caller) -> None:
         await self._read(caller, "last read", ALL_KEYS, {})
@@ -174,12 +174,12 @@ class KeyspaceCalls:
 
     async def watch_briefly(self, caller: Caller) -> None:
         """Create a watch, from an old revision or from now on. Read it for a while."""
-        dice = caller.dice
-        start = self._old_revision(dice) if roll(dice, 3) else 0
-        span, puts = _any_span(dice) if roll(dice, 2) else ALL_KEYS, bool(roll(dice, 8))
-        request = watch.Request(*span, start, puts=puts, prev_kv=bool(roll(dice, 3)))
+        rng = caller.rng
+        start = self._old_revision(rng) if roll(rng, 3) else 0
+        span, puts = _any_span(rng) if roll(rng, 2) else ALL_KEYS, bool(roll(rng, 8))
+        request = watch.Request(*span, start, puts=puts, prev_kv=bool(roll(rng, 3)))
         with suppress(TimeoutError):
-            async with asyncio.timeout(roll(dice, 1500) / 1000):
+            async with asyncio.timeout(roll(rng, 1500) / 1000):
                 await self._watch(caller, request)
 
     async def watch_all(self, caller: Caller) -> None:
@@ -232,18 +232,18 @@ class KeyspaceCalls:
 class DefaultCalls(KeyspaceCalls):
     """The calls to the default keyspace. It also has sessions, leases and locks."""
 
-    def draw_actions(self, dice: Dice) -> list[Action]:
-        return [*super().draw_actions(dice), *[self.lock] * (roll(dice, 4) == 0)]
+    def draw_actions(self, rng: Rng) -> list[Action]:
+        return [*super().draw_actions(rng), *[self.lock] * (roll(rng, 4) == 0)]
 
     def _writer(self, caller: Caller) -> AsyncKV:
         """A client, or a session, which repeats writes with an unknown outcome."""
-        return caller.client().session() if roll(caller.dice, 2) else caller.client()
+        return caller.client().session() if roll(caller.rng, 2) else caller.client()
 
     async def lock(self, caller: Caller) -> None:
         """Check that each owner of a lock has a higher fencing token than all earlier ones."""
         client = caller.client()
         with caller.calling("lock", "and write"):
-            async with client.lock(pick(caller.dice, ("a", "b", "c")), ttl=1) as held:
+            async with client.lock(pick(caller.rng, ("a", "b", "c")), ttl=1) as held:
                 put = Put(b"owner of " + held.key[:1], str(held.token), prev_kv=True)
                 done: Any = await client.txn().when(CreateRevision(held.key) == held.token).then(put).commit()
                 before = done.responses[0].previous if done.succeeded else None
@@ -253,14 +253,14 @@ class DefaultCalls(KeyspaceCalls):
 class ShardedCalls(KeyspaceCalls):
     """The calls to a sharded keyspace. It also has interactive transactions, and calls of an operator."""
 
-    def draw_actions(self, dice: Dice) -> list[Action]:
-        own = draw_weights(dice, (self.transact, self.transact_blindly, self.change_ranges))
+    def draw_actions(self, rng: Rng) -> list[Action]:
+        own = draw_weights(rng, (self.transact, self.transact_blindly, self.change_ranges))
         own += (self.read_in_crowd, self.put_in_crowd)
-        return [*super().draw_actions(dice), *own, *[self.create_again] * (roll(dice, 3) == 0)]
+        return [*super().draw_actions(rng), *own, *[self.create_again] * (roll(rng, 3) == 0)]
 
     async def put_in_crowd(self, caller: Caller) -> None:
         """Put all keys at the same time at one node, which commits them together."""
-        client = caller.client(self.name, pick(caller.dice, self._world.all_nodes))
+        client = caller.client(self.name, pick(caller.rng, self._world.all_nodes))
 
         async def put(number: int) -> None:
             with suppress(OstrakaError), self._calling(caller, f"put {number} of a crowd", KEYS[number]) as call:
@@ -274,13 +274,13 @@ class ShardedCalls(KeyspaceCalls):
         async def read_twice() -> None:
             with suppress(OstrakaError):
                 for _ in range(2):
-                    await self._read(caller, "read", _only(pick(caller.dice, KEYS)), {})
+                    await self._read(caller, "read", _only(pick(caller.rng, KEYS)), {})
 
         tasks = MIN_READS_TO_WAIT + 2 if caller.node else len(self._world.all_nodes)
         await asyncio.gather(*[read_twice() for _ in range(tasks)])
 
     async def transact(self, caller: Caller) -> None:
-        await self._transact(caller, "transaction", [_any_span(caller.dice) for _ in range(1 + roll(caller.dice, 2))])
+        await self._transact(caller, "transaction", [_any_span(caller.rng) for _ in range(1 + roll(caller.rng, 2))])
 
     async def transact_blindly(self, caller: Caller) -> None:
         try:
@@ -290,7 +290,7 @@ class ShardedCalls(KeyspaceCalls):
 
     async def _transact(self, caller: Caller, kind: str, spans: list[Span]) -> None:
         """Run an interactive transaction: once, or again after each conflict."""
-        puts, deletions = _any_writes(caller.dice)
+        puts, deletions = _any_writes(caller.rng)
         client = caller.client(self.name)
 
         async def run(transaction: AsyncTransaction) -> AsyncTransaction:
@@ -304,8 +304,8 @@ class ShardedCalls(KeyspaceCalls):
         with self._calling(caller, kind, (spans, puts, deletions)) as call:
             call.puts, call.deletions = puts, deletions if spans else []
             if not spans:
-                self._judge.unbound.add(call.name)
-            if roll(caller.dice, 4) == 0:
+                self._oracle.unbound.add(call.name)
+            if roll(caller.rng, 4) == 0:
                 call.revision = (await client.transactional(run)()).revision
             else:
                 async with client.transaction() as transaction:
@@ -320,14 +320,14 @@ class ShardedCalls(KeyspaceCalls):
     # The operator.
 
     async def create(self, caller: Caller) -> None:
-        splits = sorted({pick(caller.dice, KEYS) for _ in range(roll(caller.dice, 4))})
-        groups = pick(caller.dice, (1, 2, 2, 2, 3))
+        splits = sorted({pick(caller.rng, KEYS) for _ in range(roll(caller.rng, 4))})
+        groups = pick(caller.rng, (1, 2, 2, 2, 3))
         request = etcd.KeyspaceCreateRequest(name=self.name, sharded=True, data_groups=groups, splits=splits)
         await self._replace(caller, "Create", request)
 
     async def create_again(self, caller: Caller) -> None:
         """Delete the keyspace, and create another one with its name. Only some calls do: each ends all other work."""
-        if roll(caller.dice, 3) == 0:
+        if roll(caller.rng, 3) == 0:
             with suppress(NotExecuted):
                 await self._replace(caller, "Delete", etcd.KeyspaceDeleteRequest(name=self.name))
             await self.create(caller)
@@ -336,19 +336,19 @@ class ShardedCalls(KeyspaceCalls):
         called = self._world.now
         with caller.calling(f"{method.lower()} keyspace", self.name, creation_name(self.name, method == "Delete")):
             await caller.client().call(f"{_SERVICE}/{method}", request)
-        self._judge.replaced(self.name, called)
+        self._oracle.replaced(self.name, called)
 
     async def change_ranges(self, caller: Caller) -> None:
         """Split, merge or move any range."""
-        client, dice, name = caller.client(), caller.dice, self.name
+        client, rng, name = caller.client(), caller.rng, self.name
         known = await client.call(f"{_SERVICE}/Describe", etcd.KeyspaceDescribeRequest(name=name))
-        owned = pick(dice, known.ranges)
-        key, group = owned.key, pick(dice, [each.id for each in known.groups if each.id != owned.group] or [0])
+        owned = pick(rng, known.ranges)
+        key, group = owned.key, pick(rng, [each.id for each in known.groups if each.id != owned.group] or [0])
         request: Any
         method, request = pick(
-            dice,
+            rng,
             (
-                ("Split", etcd.KeyspaceSplitRequest(name=name, key=pick(dice, KEYS))),
+                ("Split", etcd.KeyspaceSplitRequest(name=name, key=pick(rng, KEYS))),
                 ("Merge", etcd.KeyspaceMergeRequest(name=name, key=key)),
                 *[("Move", etcd.KeyspaceMoveRequest(name=name, key=key, group=group))] * 3,
             ),
@@ -366,15 +366,15 @@ def _as_arguments(span: Span) -> tuple[bytes, bytes | None]:
     return span[0], None if span == _only(span[0]) else span[1]
 
 
-def _any_span(dice: Dice) -> Span:
-    first, last = sorted((pick(dice, KEYS), pick(dice, KEYS)))
-    return first, (first if roll(dice, 2) else last) + b"\0"
+def _any_span(rng: Rng) -> Span:
+    first, last = sorted((pick(rng, KEYS), pick(rng, KEYS)))
+    return first, (first if roll(rng, 2) else last) + b"\0"
 
 
-def _any_writes(dice: Dice) -> tuple[list[bytes], list[Span]]:
+def _any_writes(rng: Rng) -> tuple[list[bytes], list[Span]]:
     """One or more keys to put, and perhaps a range without them to delete."""
-    puts, deleted = sorted({pick(dice, KEYS) for _ in range(1 + roll(dice, 3))}), _any_span(dice)
-    return puts, [] if roll(dice, 2) or any(deleted[0] <= key < deleted[1] for key in puts) else [deleted]
+    puts, deleted = sorted({pick(rng, KEYS) for _ in range(1 + roll(rng, 3))}), _any_span(rng)
+    return puts, [] if roll(rng, 2) or any(deleted[0] <= key < deleted[1] for key in puts) else [deleted]
 
 
 def _pair(found: KeyValue) -> watch.Pair:

@@ -77,13 +77,13 @@ class PlainCalls:
         self.tokens: Final[dict[str, str]] = {}  # By user. Empty in a run without users.
         self._world: Final = world
         self._port_of: Final = port_of
-        self._dice: Final = world.dice("plain calls")
+        self._rng: Final = world.rng("plain calls")
 
     @property
     def nodes(self) -> list[NodeId]:
         """The nodes that should serve all calls."""
         world = self._world
-        return sorted({*world.member_churn.members.voters, *world.data_nodes.ids} - world.traitors)
+        return sorted({*world.member_churn.members.voters, *world.data_nodes.ids} - world.byzantine_nodes)
 
     def begin(
         self,
@@ -112,7 +112,7 @@ class PlainCalls:
         """Repeat a call at any nodes, and return its reply. `done`: statuses that end the attempts with None."""
         deadline = self._world.now + RECOVERY_TIMEOUT
         while True:
-            call = self.begin(pick(self._dice, self.nodes), method, request, keyspace)
+            call = self.begin(pick(self._rng, self.nodes), method, request, keyspace)
             if self.finish([call]):
                 return call.replies[0]
             if call.outcome is not None and call.outcome.status in done:

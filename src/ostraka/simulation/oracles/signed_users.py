@@ -14,7 +14,7 @@ SHARED: Final = "shared"
 GUEST: Final = "guest"
 
 
-class SignedUsersJudge:
+class SignedUsersOracle:
     """Compares the decided entries with the calls of users and organisations."""
 
     def __init__(self) -> None:

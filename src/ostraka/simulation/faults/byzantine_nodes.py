@@ -20,31 +20,31 @@ import google_crc32c
 import msgspec
 
 from ostraka.model.faults import faulty
-from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, NodeId, Rng, roll
 from ostraka.simulation.cluster.member import Image
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.transport.peers import wire
 
-Lie = Callable[[Any, NodeId, Dice], Sequence[Any]]
+Lie = Callable[[Any, NodeId, Rng], Sequence[Any]]
 """A function that returns the messages that a traitor sends instead of a correct one.
 
 It gets the receiver and dice, too.
 """
 
 
-def traitors_of(world: Simulation) -> list[NodeId]:
+def byzantine_nodes_of(world: Simulation) -> list[NodeId]:
     """The traitors of a run, chosen at the first call.
 
     Their number is the maximum that PBFT tolerates, and at least 1.
     """
-    if not world.traitors:
+    if not world.byzantine_nodes:
         count = max(1, faulty(len(world.nodes)))
-        dice = world.dice("traitors")
+        rng = world.rng("traitors")
         for _ in range(count):
-            world.make_traitor(world.nodes[roll(dice, len(world.nodes))])
-    return sorted(world.traitors)
+            world.make_byzantine(world.nodes[roll(rng, len(world.nodes))])
+    return sorted(world.byzantine_nodes)
 
 
 class Twins(RecurringFault):
@@ -54,15 +54,15 @@ class Twins(RecurringFault):
     mean_interval = 300 * MILLISECOND
 
     def begin(self, world: Simulation) -> None:
-        for node in traitors_of(world):
-            if node > 0 and -node not in world.traitors:
+        for node in byzantine_nodes_of(world):
+            if node > 0 and -node not in world.byzantine_nodes:
                 world.add_twin(node)
         super().begin(world)
 
     def inject(self, world: Simulation) -> None:
-        for node in (node for node in sorted(world.traitors) if node > 0):
+        for node in (node for node in sorted(world.byzantine_nodes) if node > 0):
             for other in world.nodes:
-                disconnected = (node, -node, 0)[roll(self._dice, 3)]
+                disconnected = (node, -node, 0)[roll(self._rng, 3)]
                 world.network.cut(_both_directions(disconnected, other) if disconnected else [])
                 world.network.heal(
                     [link for twin in (node, -node) if twin != disconnected for link in _both_directions(twin, other)]
@@ -81,18 +81,18 @@ class Lies(Fault):
     lie: ClassVar[Lie]
 
     def begin(self, world: Simulation) -> None:
-        traitors_of(world)
+        byzantine_nodes_of(world)
         decode = partial(_decode_or_none, msgspec.msgpack.Decoder(world.consensus.message).decode)
         permille = (50, 150, 400)[self.strength - 1]
 
         def rewrite(link: Link, frame: bytes) -> Sequence[bytes]:
             sender, to = link
-            if sender not in world.traitors or roll(self._dice, 1000) >= permille:
+            if sender not in world.byzantine_nodes or roll(self._rng, 1000) >= permille:
                 return (frame,)
             decoded = wire.decode_frame(frame)
             if isinstance(decoded, wire.Chunk):
                 world.counts["a lie in a snapshot"] += 1
-                return (wire.encode(_altered_chunk(decoded, self._dice)),)
+                return (wire.encode(_altered_chunk(decoded, self._rng)),)
             if not isinstance(decoded, wire.ConsensusMessage):
                 return (frame,)
             message = decode(decoded.message)
@@ -106,7 +106,7 @@ class Lies(Fault):
 
     def replacements(self, sender: NodeId, to: NodeId, message: Any) -> Sequence[Any]:
         """The messages that this traitor sends to this receiver instead of the correct one."""
-        return type(self).lie(message, to, self._dice)
+        return type(self).lie(message, to, self._rng)
 
 
 def _decode_or_none(decode: Callable[[Any], Any], message: Any) -> Any:
@@ -117,13 +117,13 @@ def _decode_or_none(decode: Callable[[Any], Any], message: Any) -> Any:
         return None
 
 
-def _altered_chunk(chunk: wire.Chunk, dice: Dice) -> wire.Chunk:
+def _altered_chunk(chunk: wire.Chunk, rng: Rng) -> wire.Chunk:
     """A copy of a snapshot chunk with one row missing or altered, and with a valid checksum."""
     pairs: list[tuple[bytes, bytes]] = msgspec.msgpack.decode(chunk.pairs, type=list[tuple[bytes, bytes]])
     if pairs:
-        key, value = pairs.pop(roll(dice, len(pairs)))
-        if dice.getrandbits(1):
-            pairs = sorted([*pairs, (key, _alter(value, dice))])
+        key, value = pairs.pop(roll(rng, len(pairs)))
+        if rng.getrandbits(1):
+            pairs = sorted([*pairs, (key, _alter(value, rng))])
     data = msgspec.msgpack.encode(pairs)
     return msgspec.structs.replace(chunk, pairs=data, checksum=google_crc32c.value(data))
 
@@ -134,19 +134,19 @@ class Rollbacks(RecurringFault):
     name = "a member's disk is set back to an earlier state"
     mean_interval = 400 * MILLISECOND
 
-    def __init__(self, strength: int, dice: Dice) -> None:
-        super().__init__(strength, dice)
+    def __init__(self, strength: int, rng: Rng) -> None:
+        super().__init__(strength, rng)
         self._images: Final[dict[NodeId, Image]] = {}
 
     def begin(self, world: Simulation) -> None:
-        traitors_of(world)
+        byzantine_nodes_of(world)
         super().begin(world)
 
     def inject(self, world: Simulation) -> None:
-        for node in sorted(world.traitors):
+        for node in sorted(world.byzantine_nodes):
             member = world.members[node]
             member.crash()
-            if node in self._images and self._dice.getrandbits(1):
+            if node in self._images and self._rng.getrandbits(1):
                 world.counts["a disk rolled back"] += 1
                 member.restore(self._images[node])
             else:
@@ -159,15 +159,15 @@ class Censors(Fault):
     name = "a member is slow, and ignores some others"
 
     def begin(self, world: Simulation) -> None:
-        traitors = traitors_of(world)
+        byzantine_nodes = byzantine_nodes_of(world)
         decode = partial(_decode_or_none, msgspec.msgpack.Decoder(world.consensus.message).decode)
-        victims = [node for node in world.nodes if roll(self._dice, 3) == 0]
+        victims = [node for node in world.nodes if roll(self._rng, 3) == 0]
         latency = (5, 20, 60)[self.strength - 1] * MILLISECOND
-        slow = {(traitor, node): latency for traitor in traitors for node in world.nodes}
+        slow = {(byzantine_node, node): latency for byzantine_node in byzantine_nodes for node in world.nodes}
         world.network.faults.link_delays = {**world.network.faults.link_delays, **slow}
 
         def ignore(link: Link, frame: bytes) -> Sequence[bytes]:
-            if link[1] not in world.traitors:
+            if link[1] not in world.byzantine_nodes:
                 return (frame,)
             decoded = wire.decode_frame(frame)
             batch = (
@@ -181,32 +181,32 @@ class Censors(Fault):
         world.network.add_rewrite(ignore)
 
 
-def alter_message(message: Any, to: NodeId, dice: Dice) -> Sequence[Any]:
+def alter_message(message: Any, to: NodeId, rng: Rng) -> Sequence[Any]:
     """Drop a message, or alter one value in it. This is a `Lie` that works with any engine."""
-    if roll(dice, 4) == 0:
+    if roll(rng, 4) == 0:
         return ()
-    return (_alter(message, dice),)
+    return (_alter(message, rng),)
 
 
-def _alter(value: Any, dice: Dice) -> Any:
+def _alter(value: Any, rng: Rng) -> Any:
     match value:
         case msgspec.Struct():
             fields = value.__struct_fields__
             if not fields:
                 return value
-            field = fields[roll(dice, len(fields))]
-            return msgspec.structs.replace(value, **{field: _alter(getattr(value, field), dice)})
+            field = fields[roll(rng, len(fields))]
+            return msgspec.structs.replace(value, **{field: _alter(getattr(value, field), rng)})
         case bool():
             return not value
         case int():
-            return max(0, value + (1, -1)[roll(dice, 2)])
+            return max(0, value + (1, -1)[roll(rng, 2)])
         case bytes() if value:
-            at = roll(dice, len(value))
-            return value[:at] + bytes([value[at] ^ 1 << roll(dice, 8)]) + value[at + 1 :]
+            at = roll(rng, len(value))
+            return value[:at] + bytes([value[at] ^ 1 << roll(rng, 8)]) + value[at + 1 :]
         case tuple() if value:
-            at = roll(dice, len(value))
-            if _is_named_tuple(value) or roll(dice, 2):
-                changed = (*value[:at], _alter(value[at], dice), *value[at + 1 :])
+            at = roll(rng, len(value))
+            if _is_named_tuple(value) or roll(rng, 2):
+                changed = (*value[:at], _alter(value[at], rng), *value[at + 1 :])
                 return type(value)(*changed) if _is_named_tuple(value) else changed
             return value[:at] + value[at + 1 :]
         case _:
@@ -219,5 +219,5 @@ def _is_named_tuple(value: tuple[Any, ...]) -> bool:
 
 Lies.lie = staticmethod(alter_message)
 
-TRAITOR_FAULTS: Final[tuple[type[Fault], ...]] = (Twins, Lies, Rollbacks, Censors)
+PROTOCOL_ATTACKS: Final[tuple[type[Fault], ...]] = (Twins, Lies, Rollbacks, Censors)
 """Faults of Byzantine members that need no false signatures."""

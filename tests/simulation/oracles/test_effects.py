@@ -9,7 +9,7 @@ from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.link_faults import DelayedRequests
-from ostraka.simulation.judges.effects import Effects
+from ostraka.simulation.oracles.effects import Effects
 
 
 def judge(steps):

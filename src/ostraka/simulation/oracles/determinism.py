@@ -14,8 +14,8 @@ from msgspec import Raw
 from ostraka.database.call_journal import EXACT
 from ostraka.embed.classes.definition import Definition, Method, encode
 from ostraka.embed.replica.objects import ReplicatedObjects
-from ostraka.simulation.judges import hash_orders
-from ostraka.simulation.judges.hash_orders import Checksums, checksums, differences, effects, new_replica
+from ostraka.simulation.oracles import hash_orders
+from ostraka.simulation.oracles.hash_orders import Checksums, checksums, differences, effects, new_replica
 
 
 class Determinism:

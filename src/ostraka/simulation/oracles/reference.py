@@ -1,6 +1,6 @@
 """The reference model of the database: a few dicts and lists, so simple that its correctness is obvious.
 
-The model keeps the whole state at every revision. The tests, and every simulated run (`simulation.judges.replay`),
+The model keeps the whole state at every revision. The tests, and every simulated run (`simulation.oracles.replay`),
 compare the database with it. Model and database share only the classes of the commands, and texts of errors.
 """
 

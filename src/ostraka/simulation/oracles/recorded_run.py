@@ -6,11 +6,11 @@ from typing import Final
 
 from ostraka.model.ids import SECOND, Epoch, Index, Instant, NodeId
 from ostraka.model.requests import Entry
-from ostraka.simulation.judges.log_recorder import name_both
+from ostraka.simulation.oracles.log_recorder import name_both
 from ostraka.simulation.tools.trace import node_name
 
 
-class RecordedRunJudge:
+class RecordedRunOracle:
     """Gets the events in the order of their times. Raises AssertionError if a rule is violated."""
 
     def __init__(self) -> None:

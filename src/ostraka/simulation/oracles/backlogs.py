@@ -15,7 +15,7 @@ CATCHING_UP_TIMEOUT: Duration = 15 * SECOND  # Ranges move one at a time, each a
 Name = tuple[str, GroupId]  # The kind of a backlog, and its group.
 
 
-class BacklogJudge:
+class BacklogOracle:
     """Reads the same backlogs as the finding, but more often."""
 
     def __init__(self, world: BaseCluster) -> None:

@@ -4,7 +4,7 @@ With one sick node, clients are back within twice their usual latency after `REA
 slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
 crosses a thin link about once, at nearly its full speed.
 
-Evidence: tests/simulation/faults/test_lasting_faults.py.
+Evidence: tests/simulation/faults/test_sustained_faults.py.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ BYTES_PER_ADDITIONAL_VOTER: Final = 250_000  # Extra bytes allowed per PBFT memb
 TRANSFER_TIME_FACTOR: Final = 1.5  # The time of a transfer, as a multiple of the shortest possible one.
 
 
-class JudgedFault(Protocol):
-    """The parts of `faults.lasting.LastingFault` that the judge reads."""
+class CheckedFault(Protocol):
+    """The parts of `faults.sustained.SustainedFault` that the judge reads."""
 
     hits_all: ClassVar[bool]
     hits_disks: ClassVar[bool]
@@ -54,7 +54,7 @@ class TimedCall(NamedTuple):
     error: str  # "": it has succeeded.
 
 
-class ServiceJudge:
+class ServiceOracle:
     """Collects what clients and nodes do before and during the fault."""
 
     def __init__(self, world: BaseCluster) -> None:
@@ -64,7 +64,7 @@ class ServiceJudge:
         self._leaders: Final[dict[tuple[GroupId, Epoch], Instant]] = {}  # The time at which each was first seen.
         self._leading_nodes: Final[dict[tuple[GroupId, Epoch], NodeId]] = {}
         self._first_priorities: Final[dict[tuple[GroupId, NodeId], int]] = {}
-        self._sick: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
+        self._degraded: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
 
     def observe(self, node: NodeId) -> None:
         """Call this after each turn of a node."""
@@ -77,9 +77,9 @@ class ServiceJudge:
                     self._leaders.setdefault((group.id, group.epoch), self._world.now)
                     self._leading_nodes[group.id, group.epoch] = node
             if host.health.condition is not Condition.HEALTHY:
-                self._sick[node] = host.health.condition
+                self._degraded[node] = host.health.condition
 
-    def check_findings(self, fault: JudgedFault) -> None:
+    def check_findings(self, fault: CheckedFault) -> None:
         """Check that each healthy member tells the operator of a stalled node."""
         for node in self._world.nodes:
             if node not in fault.victims and (server := self._world.members[node].server) is not None:
@@ -87,15 +87,17 @@ class ServiceJudge:
                 named = {name for each in found if each.what.startswith("stalled") for name in each.where}
                 assert named == {f"n{each}" for each in fault.victims}, f"the findings of n{node} are {found}"
 
-    def check_transfer(self, fault: JudgedFault, revision: int) -> None:
+    def check_transfer(self, fault: CheckedFault, revision: int) -> None:
         """Check that the victims have the burst, which ends with this revision. Call this at `transfer_deadline`."""
         for node in sorted({*fault.victims} & {*self._world.nodes}):  # Data nodes don't store the default keyspace.
             group = self._world.members[node].group
             assert group is None or group.query(ReadStatus()).revision >= revision, f"n{node} lacks the burst"
 
-    def verdict(self, fault: JudgedFault) -> None:
+    def verdict(self, fault: CheckedFault) -> None:
         """Check the bounds. Raises AssertionError."""
-        wrong = {node: each.value for node, each in self._sick.items() if fault.hits_all or node not in fault.victims}
+        wrong = {
+            node: each.value for node, each in self._degraded.items() if fault.hits_all or node not in fault.victims
+        }
         assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
         assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"
         # PBFT's backups know the speed of disks from their own. Any other delay may be that of a faulty primary.
@@ -107,7 +109,7 @@ class ServiceJudge:
             self._check_received_bytes(node)
         self._check_latency(fault)
 
-    def _count_new_leaders(self, group: GroupId, fault: JudgedFault) -> int:
+    def _count_new_leaders(self, group: GroupId, fault: CheckedFault) -> int:
         """Count the changes of leader during the fault, except those to a healthy node with a higher priority.
 
         Any replica can win a new group's first election, or the election that replaces the victim. Handovers then move
@@ -133,7 +135,7 @@ class ServiceJudge:
         sent = sum(size for (_, to), size in world.network.sent_bytes.items() if to == node)
         assert sent <= limit, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
 
-    def _check_latency(self, fault: JudgedFault) -> None:
+    def _check_latency(self, fault: CheckedFault) -> None:
         usual, judged = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)
         for call in self.calls:
             if call.called + call.lasted < fault.began:
@@ -152,7 +154,7 @@ class ServiceJudge:
             )
 
 
-def transfer_deadline(fault: JudgedFault) -> Instant:
+def transfer_deadline(fault: CheckedFault) -> Instant:
     """The time by which the victims must have the burst. They get a second to find out what they lack."""
     return fault.began + fault.absence + SECOND + int(TRANSFER_TIME_FACTOR * BURST_BYTES * SECOND / fault.bandwidth)
 

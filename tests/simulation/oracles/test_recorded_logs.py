@@ -28,8 +28,8 @@ def test_the_trace_has_the_logs_and_the_effects_of_calls(engine: str) -> None:
             for index in [index for index in log if index > event.last]:
                 del log[index]
             latest[event.node] = event
-    assert {event.committed for event in latest.values()} == {world.judge.length}
-    for index in range(1, world.judge.length + 1):
+    assert {event.committed for event in latest.values()} == {world.oracle.length}
+    for index in range(1, world.oracle.length + 1):
         known = {log[index].what for log in logs.values() if index in log} - {"not in memory", "in a snapshot"}
         assert len(known) <= 1, f"entry {index}: {known}"
     assert any("put k" in entry.what for log in logs.values() for entry in log.values())

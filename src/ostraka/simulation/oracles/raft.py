@@ -14,7 +14,7 @@ from ostraka.model.ids import Index, NodeId, Position
 from ostraka.model.requests import Members
 from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.cluster.recoverability import Damage
-from ostraka.simulation.judges.persistence_check import PersistenceCheck
+from ostraka.simulation.oracles.persistence_check import PersistenceCheck
 
 
 class _Rollback(NamedTuple):
@@ -25,8 +25,8 @@ class _Rollback(NamedTuple):
     last: Index  # The leader's last entry.
 
 
-class RaftJudge:
-    """The judge for Raft. Implements `judge.EngineJudge`."""
+class RaftOracle:
+    """The judge for Raft. Implements `oracle.EngineOracle`."""
 
     def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world

@@ -28,15 +28,15 @@ from ostraka.consensus.multipaxos.roles import Leader
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind
 from ostraka.simulation.cluster.base import BaseCluster
-from ostraka.simulation.judges.frames import decode_message
+from ostraka.simulation.oracles.frames import decode_message
 
 LOWEST_BALLOT: Final = Ballot(1, 0)  # The lowest possible ballot.
 
 _decode = msgspec.msgpack.Decoder(MultiPaxosMessage).decode
 
 
-class MultiPaxosJudge:
-    """The judge for Multi-Paxos. Implements `judge.EngineJudge`."""
+class MultiPaxosOracle:
+    """The judge for Multi-Paxos. Implements `oracle.EngineOracle`."""
 
     def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world

@@ -21,7 +21,7 @@ from ostraka.consensus.raft.messages import (
     Vote,
 )
 from ostraka.model.ids import Index, NodeId
-from ostraka.simulation.judges.frames import decode_message
+from ostraka.simulation.oracles.frames import decode_message
 
 _decode = msgspec.msgpack.Decoder(RaftMessage).decode
 

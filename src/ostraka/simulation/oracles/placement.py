@@ -19,7 +19,7 @@ SETTLING_TIMEOUT: Final[Duration] = 15 * SECOND
 AVOIDING_TIMEOUT: Final[Duration] = 60 * SECOND  # The further time in which `reports.AVOIDED_TIMEOUTS` pass.
 
 
-class PlacementJudge:
+class PlacementOracle:
     """Observes the placed replicas of all nodes."""
 
     def __init__(self, world: BaseCluster) -> None:

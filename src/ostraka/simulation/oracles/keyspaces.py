@@ -30,7 +30,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.sharding.commands import CLOSED, ListHeldRanges, ListPrepared, ReadClock
 from ostraka.simulation.cluster.base import BaseCluster
-from ostraka.simulation.judges.judge import Judge
+from ostraka.simulation.oracles.oracle import Oracle
 
 DEFAULT: Final = ""  # The name of the default keyspace, as clients give it.
 PREFIX: Final = b"k"  # Only keys with this prefix are checked.
@@ -163,10 +163,10 @@ class KeyspaceHistory:
         return str(watch.check(record, self.events, compacted=compacted) or "")
 
 
-class KeyspaceJudge:
+class KeyspaceOracle:
     """Observes all keyspaces, and checks the clients' calls at the end of a run."""
 
-    def __init__(self, world: BaseCluster, judge: Judge) -> None:
+    def __init__(self, world: BaseCluster, oracle: Oracle) -> None:
         self.calls: Final[list[KeyspaceCall]] = []  # The calls that have succeeded.
         # The revisions of the compactions that were not refused, by the name of the keyspace. The revisions before the
         # first one of a keyspace count as compacted, too.
@@ -175,7 +175,7 @@ class KeyspaceJudge:
         # executed again in a new keyspace of the same name. Only one effect in each keyspace is allowed.
         self.unbound: Final[set[str]] = set()
         self._world: Final = world
-        self._judge: Final = judge
+        self._oracle: Final = oracle
         self._histories: Final = {0: KeyspaceHistory(DEFAULT, 0, 0)}  # By the number of the keyspace.
         self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}  # The last replica of each node and group.
         self._repeatable: set[str] = set()  # The part of `unbound` that an earlier keyspace has executed.
@@ -185,11 +185,11 @@ class KeyspaceJudge:
     def applied(self, outcome: Outcome) -> None:
         """Record a newly decided entry of the default group."""
         self._histories[0].add(outcome.changes)
-        self._note_compaction(DEFAULT, self._judge.replay.compacted)
+        self._note_compaction(DEFAULT, self._oracle.replay.compacted)
         for notice in outcome.notices:
             if isinstance(notice, CreateKeyspace | CreatePlacedKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
                 name = creation_name(notice.name, isinstance(notice, DeleteKeyspace | DeleteClosedKeyspace))
-                self._judge.effects.took_effect(name, f"in entry {self._judge.length}")
+                self._oracle.effects.took_effect(name, f"in entry {self._oracle.length}")
             if isinstance(notice, DeleteClosedKeyspace):  # No workload forces a deletion.
                 assert notice.number in self._closed, f"keyspace {notice.number} is deleted, but its ledger is open"
 
@@ -262,7 +262,7 @@ class KeyspaceJudge:
                 self._histories[right[0]].has_answered(call)
 
     def _report_effects(self, history: KeyspaceHistory) -> None:
-        effects, seen = self._judge.effects, set[str]()
+        effects, seen = self._oracle.effects, set[str]()
         for revision, values in sorted(history.changes.items()):
             names = {value.decode() for value in values.values() if value is not None}
             if not names and revision <= min(history.locked_since.values(), default=NEVER):

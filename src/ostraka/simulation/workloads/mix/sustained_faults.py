@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.model.ids import SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.node.group import Group
 from ostraka.server.keyspaces.readiness import lag
 from ostraka.simulation.cluster.network import Link
@@ -24,20 +24,20 @@ ELECTION_TIME: Final[Duration] = SECOND  # The time for all groups to elect lead
 WRITTEN, ALTERED = b"call ", b"cell "  # The beginning of all values that programs put, and its damaged form.
 
 
-class LastingPartition:
+class SustainedPartition:
     """A random partition, in which every node is asked to serve every keyspace."""
 
     def __init__(self, world: Simulation, calls: PlainCalls, liveness: Liveness) -> None:
         self._world: Final = world
         self._calls: Final = calls
         self._liveness: Final = liveness
-        self._dice: Final = world.dice("lasting partition")
+        self._rng: Final = world.rng("lasting partition")
 
     def run(self) -> None:
         world, calls, liveness = self._world, self._calls, self._liveness
         if calls.tokens:
             permit_app(calls, liveness.keyspaces)  # Some may be new.
-        keys = {name: pick(self._dice, KEYS) for name in liveness.keyspaces}
+        keys = {name: pick(self._rng, KEYS) for name in liveness.keyspaces}
         for node in calls.nodes:
             liveness.watch(node, needs_leader=True)
         liveness.wait_for_watches()
@@ -49,7 +49,7 @@ class LastingPartition:
             puts = self._ask_all("KV/Put", etcd.PutRequest(key=key), name)
             if working := [node for node, put in puts.items() if put.replies]:
                 revisions[name] = max(puts[node].replies[0].header.revision for node in working)
-                self._check_leases(pick(self._dice, working), name, key)
+                self._check_leases(pick(self._rng, working), name, key)
         liveness.check_watches(revisions)
         liveness.check_ready_nodes()
         if calls.tokens:
@@ -59,11 +59,11 @@ class LastingPartition:
     def _draw_links(self) -> list[Link]:
         """Two sides, or one node that lacks only its links to the members, or only that to their leader."""
         world, nodes = self._world, self._world.all_nodes
-        if roll(self._dice, 2):
-            side = sorted(nodes, key=lambda node: self._dice.getrandbits(30))[: len(nodes) // 2]
+        if roll(self._rng, 2):
+            side = sorted(nodes, key=lambda node: self._rng.getrandbits(30))[: len(nodes) // 2]
             others = [node for node in nodes if node not in side]
         else:
-            side = [pick(self._dice, nodes)]
+            side = [pick(self._rng, nodes)]
             others = [node for node in world.nodes if world.leads(node) or side[0] not in world.nodes]
         return [link for a in side for b in others if a != b for link in ((a, b), (b, a))]
 
@@ -79,7 +79,7 @@ class LastingPartition:
             return self._calls.finish([self._calls.begin(node, method, request, keyspace, "app")])
 
         for _ in range(ATTEMPTS):
-            lease = 1 + self._dice.getrandbits(60)
+            lease = 1 + self._rng.getrandbits(60)
             call("Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=60))
             if not call("KV/Put", etcd.PutRequest(key=key, lease=lease)):
                 return
@@ -96,7 +96,7 @@ class LastingPartition:
         if not any(each.replies for each in deletions.values()):
             return
         self._world.counts["a deleted user"] += 1
-        key = pick(self._dice, KEYS)
+        key = pick(self._rng, KEYS)
         current = {"KV/Range": etcd.RangeRequest(key=key), "KV/Put": etcd.PutRequest(key=key)}
         # In the default keyspace, these methods show only the node's own state, in which the user still exists.
         current_if_sharded = {
@@ -115,7 +115,7 @@ class LastingPartition:
         assert not served, f"a deleted user is served: {served}"
 
 
-def alter_values(world: Simulation, dice: Dice) -> None:
+def alter_values(world: Simulation, rng: Rng) -> None:
     """Change the values of any replica, with valid checksums. Check that its node repairs it, or raises the alarm.
 
     If the group has lost voters and the correct ones are no longer a majority, the node must report the difference.
@@ -129,8 +129,8 @@ def alter_values(world: Simulation, dice: Dice) -> None:
     ]
     if not replicas:
         return
-    node, group = pick(dice, replicas)
-    world.judge.has_one_lineage = False  # The judge would notice it before the nodes do.
+    node, group = pick(rng, replicas)
+    world.oracle.has_one_lineage = False  # The judge would notice it before the nodes do.
     world.note(f"n{node}: the values of group {group.id} are altered")
     world.counts["a replica with altered values"] += 1
     for key, row in _rows_with(group, WRITTEN):

@@ -22,7 +22,7 @@ from ostraka.model.requests import Request
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.base import BaseCluster
-from ostraka.simulation.judges.judge import Judge
+from ostraka.simulation.oracles.oracle import Oracle
 
 INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to join, and between two checked requests.
 
@@ -30,11 +30,11 @@ INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to jo
 class DataNodes:
     """A copy of the catalog equals the members' rows at its version. A data node's request is executed at most once."""
 
-    def __init__(self, world: BaseCluster, judge: Judge) -> None:
+    def __init__(self, world: BaseCluster, oracle: Oracle) -> None:
         self.ids: Final = world.data_node_ids
-        self._judge: Final = judge
+        self._oracle: Final = oracle
         self._world: Final = world
-        self._dice: Final = world.dice("data nodes")
+        self._rng: Final = world.rng("data nodes")
         self._catalogs: Final[dict[Index, dict[bytes, bytes]]] = {}
 
     def join(self, node: NodeId) -> None:
@@ -43,7 +43,7 @@ class DataNodes:
         if node not in self.ids or self.has_joined(node):
             return
         world.at(world.now + INTERVAL, partial(self.join, node))
-        asked = world.members[world.nodes[roll(self._dice, len(world.nodes))]]
+        asked = world.members[world.nodes[roll(self._rng, len(world.nodes))]]
         if asked.group is not None and asked.group.query(ReadStatus()).knows(Feature.DATA_NODES):
             request = Request(encode(AddNode(world.members[node].describe())))
             asked.post(partial(asked.group.propose, request, lambda reply, error: None))
@@ -76,7 +76,7 @@ class DataNodes:
 
     def applied(self, group: Group) -> None:
         """Remember the catalog of a member that has executed an entry."""
-        if not self._judge.has_one_lineage:
+        if not self._oracle.has_one_lineage:
             return
         if (self.ids or self._catalogs) and group.applied not in self._catalogs:
             self._catalogs[group.applied] = catalog.rows(group.table)
@@ -89,7 +89,7 @@ class DataNodes:
 
     def are_current(self) -> bool:
         """True if all data nodes have the present catalog."""
-        expected = self._catalogs.get(self._judge.length)
+        expected = self._catalogs.get(self._oracle.length)
         groups = [self._world.members[node].group for node in self.ids]
         return all(each is not None and not each.log_damage and catalog.rows(each.table) == expected for each in groups)
 
@@ -98,9 +98,9 @@ class DataNodes:
         world = self._world
         if self.ids and not world.faults_ended:
             world.at(world.now + INTERVAL, self.send_requests)
-            member = world.members[self.ids[roll(self._dice, len(self.ids))]]
+            member = world.members[self.ids[roll(self._rng, len(self.ids))]]
             if member.group is not None:
-                member.post(partial(self._request, member.node, member.group, self._judge.length))
+                member.post(partial(self._request, member.node, member.group, self._oracle.length))
 
     def _request(self, node: NodeId, group: Group, decided: Index) -> None:
         def answered(reply: bytes | None, error: OstrakaError | None) -> None:
@@ -110,8 +110,8 @@ class DataNodes:
                 self._world.counts["a request of a data node"] += 1
 
         group.read_index(partial(answered, None))
-        unique = Request(encode(TokenRenew((b"%d" % self._dice.getrandbits(64),))))
-        self._judge.effects.propose(group, unique, answered)
+        unique = Request(encode(TokenRenew((b"%d" % self._rng.getrandbits(64),))))
+        self._oracle.effects.propose(group, unique, answered)
 
 
 def _version(group: Group) -> Index:

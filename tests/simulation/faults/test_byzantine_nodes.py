@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from ostraka.consensus.pbft import PBFT
-from ostraka.model.ids import SECOND, Dice, NodeId
+from ostraka.model.ids import SECOND, NodeId, Rng
 from ostraka.simulation.cluster.world import SeedFailed, World
+from ostraka.simulation.faults.byzantine_nodes import Lies, Twins
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.faults.traitors import Lies, Twins
-from ostraka.simulation.judges.raft import RaftJudge
+from ostraka.simulation.oracles.raft import RaftOracle
 from ostraka.simulation.tools.trace import Digest, Event, Sent
 from tests.seeds import with_long_searches
 
@@ -23,10 +23,10 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def without_invariants(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable Raft's invariants. They need the logs of all members, but the judge does not observe traitors."""
-    monkeypatch.setattr(RaftJudge, "after_turn", lambda judge, node, replica: None)
+    monkeypatch.setattr(RaftOracle, "after_turn", lambda judge, node, replica: None)
 
 
-def drop_message(message: Any, to: NodeId, dice: Dice) -> Sequence[Any]:
+def drop_message(message: Any, to: NodeId, rng: Rng) -> Sequence[Any]:
     return ()
 
 
@@ -37,7 +37,7 @@ class DroppedMessages(Lies):
 def run(seed: int, *kinds: type[Fault]) -> World:
     world = World(seed, nodes=3, faults=kinds)
     world.run()
-    assert len(world.nodes) == 2 and len({abs(traitor) for traitor in world.traitors}) == 1
+    assert len(world.nodes) == 2 and len({abs(traitor) for traitor in world.byzantine_nodes}) == 1
     return world
 
 
@@ -48,7 +48,7 @@ def test_pbft_tolerates_dropped_messages() -> None:
     assert world.counts["a lie"] > 500
 
 
-def undecodable(message: Any, to: NodeId, dice: Dice) -> Sequence[Any]:
+def undecodable(message: Any, to: NodeId, rng: Rng) -> Sequence[Any]:
     return (msgspec.structs.replace(message, **{message.__struct_fields__[0]: "nonsense"}),)
 
 

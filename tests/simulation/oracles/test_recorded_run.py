@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ostraka.model.requests import Entry
-from ostraka.simulation.judges.recorded_run import RecordedRunJudge
-from ostraka.simulation.judges.rules import violated_rule
+from ostraka.simulation.oracles.recorded_run import RecordedRunOracle
+from ostraka.simulation.oracles.rules import violated_rule
 
 
 @pytest.mark.parametrize(
@@ -19,12 +19,12 @@ from ostraka.simulation.judges.rules import violated_rule
     ],
 )
 def test_a_violation_names_its_rule(check: str, fine: list[tuple[object, ...]], wrong: tuple[object, ...]) -> None:
-    judge = RecordedRunJudge()
+    judge = RecordedRunOracle()
     for arguments in fine:
         getattr(judge, check)(*arguments)
     with pytest.raises(AssertionError) as error:
         getattr(judge, check)(*wrong)
     rule = violated_rule(error.value)
     assert (
-        rule.rule.endswith(".") and rule.paper and rule.source.startswith("ostraka/simulation/judges/recorded_run.py")
+        rule.rule.endswith(".") and rule.paper and rule.source.startswith("ostraka/simulation/oracles/recorded_run.py")
     )

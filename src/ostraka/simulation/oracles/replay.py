@@ -24,9 +24,9 @@ from ostraka.model.ids import Index
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry, Request, unpack
 from ostraka.simulation.cluster.database import NEXT_VERSION_COMMAND, SideMachine
-from ostraka.simulation.judges.auth_model import AuthModel
-from ostraka.simulation.judges.effects import Effects
-from ostraka.simulation.judges.reference import Reference, plain
+from ostraka.simulation.oracles.auth_model import AuthModel
+from ostraka.simulation.oracles.effects import Effects
+from ostraka.simulation.oracles.reference import Reference, plain
 
 _MODELLED: Final = (
     commands.Put,

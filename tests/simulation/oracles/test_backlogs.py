@@ -9,7 +9,7 @@ from ostraka.sharding.groups import range_copy
 from ostraka.sharding.moves import Moves
 from ostraka.sharding.steps import Pause
 from ostraka.simulation.cluster.world import SeedFailed, World
-from ostraka.simulation.judges import backlogs
+from ostraka.simulation.oracles import backlogs
 
 pytestmark = pytest.mark.slow
 

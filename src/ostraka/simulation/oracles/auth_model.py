@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ostraka.database import commands as c
-from ostraka.simulation.judges.reference import State
+from ostraka.simulation.oracles.reference import State
 
 READ, WRITE, READWRITE = 0, 1, 2
 NO_NAME = "etcdserver: user name is empty"

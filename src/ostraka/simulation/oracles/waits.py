@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration
-from ostraka.simulation.judges.service import TimedCall
+from ostraka.simulation.oracles.service import TimedCall
 
 ROUNDS_PER_TURN: Final = 4
 """The rounds of a log for which one writer keeps others waiting: read, lock, decide, and release."""

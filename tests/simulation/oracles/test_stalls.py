@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.model.effects import RoleChanged
 from ostraka.model.engine import Settings
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, NodeId, Rng
 from ostraka.node.group import Group
 from ostraka.simulation.cluster import world as module
 from ostraka.simulation.cluster.world import SeedFailed, World
@@ -33,8 +33,8 @@ class PermanentlyIsolatedMember(IsolatedMember):
     def end(self, world: World) -> None: ...
 
 
-def high_load(world: World, dice: Dice) -> Registers:
-    return Registers(world, world.dice("workload"), clients=12, keys=4, size=100, pause=2 * MILLISECOND)
+def high_load(world: World, rng: Rng) -> Registers:
+    return Registers(world, world.rng("workload"), clients=12, keys=4, size=100, pause=2 * MILLISECOND)
 
 
 @pytest.fixture(autouse=True)
@@ -42,8 +42,8 @@ def slow_replication(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replicate one entry at a time to each follower, and shorten the time limit."""
     draw = module.draw_settings
 
-    def drawn(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -> Settings:
-        settings = draw(dice, dice_for, acceptors)
+    def drawn(rng: Rng, rng_for: Callable[[str], Rng], acceptors: int) -> Settings:
+        settings = draw(rng, rng_for, acceptors)
         return msgspec.structs.replace(
             settings, max_entry=1, max_append=1, max_in_flight=1, tail=10**6, compact_every=10**6, linger=0
         )

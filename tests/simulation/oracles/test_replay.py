@@ -7,7 +7,7 @@ from ostraka.database import commands as c
 from ostraka.database import error_messages
 from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.requests import Request
-from ostraka.simulation.judges.replay import is_same_outcome
+from ostraka.simulation.oracles.replay import is_same_outcome
 from tests.database.large_results import database, gets
 from tests.database.local_database import entry
 

@@ -166,8 +166,7 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], contende
         f"n{leader} crashes, and n{contender} restarts. Its last entry has a later term than y=b, so it wins the "
         f"election, and replaces y=b on n{third}. So an entry of an earlier term can be lost although a majority had "
         "it. An entry of the leader's own term can't: when it is on a majority, no member without it can win an "
-        "election. "
-        "Then all entries before it are committed, too.",
+        "election. Then all entries before it are committed, too.",
         look_at=f"the log of n{third}: y=b is gone.",
         function=replication.append_missing,
         paper="Raft §5.4.2, Figure 8 (d)",

@@ -123,8 +123,8 @@ class Deploys:
             return ""
         if self.max_faulty:
             return (
-                f"no {self.max_faulty + 1} members with the active code {self._code.name} have given the same answer in "
-                "time: they are busy or down, or this is a read whose result differs between processes"
+                f"no {self.max_faulty + 1} members with the active code {self._code.name} have given the same answer "
+                "in time: they are busy or down, or this is a read whose result differs between processes"
             )
         return f"no member with the active code {self._code.name} answers: start one, or finish the deploy"
 

@@ -251,9 +251,9 @@ async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: flo
             answered += 1
         return answered
 
-    async def load(lasting: float) -> int:
+    async def load(duration: float) -> int:
         return sum(
-            await asyncio.gather(*[put(opened[each % clients], loop.time() + lasting) for each in range(callers)])
+            await asyncio.gather(*[put(opened[each % clients], loop.time() + duration) for each in range(callers)])
         )
 
     keys = cluster.keys / CLUSTER_KEYS_FILE

@@ -107,9 +107,9 @@ class ClientProcess:
                 task.cancel()
             self._turn()
 
-    def pause(self, lasting: Duration) -> None:
+    def pause(self, duration: Duration) -> None:
         """Suspend the process for this time, as SIGSTOP does."""
-        self._busy_until = max(self._busy_until, self.queue.now + lasting)
+        self._busy_until = max(self._busy_until, self.queue.now + duration)
 
     def cut_off(self, nodes: set[NodeId]) -> None:
         """Hold back all data from and to these members, until `heal`."""

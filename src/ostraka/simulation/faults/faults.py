@@ -178,8 +178,8 @@ class Partitions(RecurringFault):
             isolated = next((node for node in nodes if world.leads(node)), nodes[0])
             links = [(a, b) for a in nodes for b in nodes if a != b and isolated in (a, b)]
         world.network.cut(links)
-        lasting = self._between(50 * MILLISECOND, 800 * MILLISECOND)
-        world.at(world.now + lasting, partial(world.network.heal, links))
+        duration = self._between(50 * MILLISECOND, 800 * MILLISECOND)
+        world.at(world.now + duration, partial(world.network.heal, links))
 
     def _partial_mesh(self, nodes: list[NodeId], shape: int) -> list[tuple[NodeId, NodeId]]:
         """The cut links of a partial partition.
@@ -282,13 +282,13 @@ class Outages(RecurringFault):
     mean_interval = 4 * SECOND
 
     def inject(self, world: Simulation) -> None:
-        node, lasting = self._pick(world.all_nodes), self._between(SECOND, 5 * SECOND)
+        node, duration = self._pick(world.all_nodes), self._between(SECOND, 5 * SECOND)
         if self._rng.getrandbits(1):
-            world.pause(node, lasting)
+            world.pause(node, duration)
         else:
             links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and node in (a, b)]
             world.network.cut(links)
-            world.at(world.now + lasting, partial(world.network.heal, links))
+            world.at(world.now + duration, partial(world.network.heal, links))
 
     def end(self, world: Simulation) -> None:
         super().end(world)

@@ -101,8 +101,8 @@ class ConnectionFault(RecurringFault):
         raise NotImplementedError
 
     def _reconnect(self, world: Simulation, node: NodeId, peer: NodeId, within: Duration) -> None:
-        lasting = self._between(MILLISECOND, within)
-        world.at(world.now + lasting, partial(world.network.heal, [(node, peer), (peer, node)]))
+        duration = self._between(MILLISECOND, within)
+        world.at(world.now + duration, partial(world.network.heal, [(node, peer), (peer, node)]))
 
 
 class ClosedConnections(ConnectionFault):

@@ -270,16 +270,16 @@ class Programs:
             return
         kind = self.client_faults[self._disturbances % len(self.client_faults)]
         self._disturbances += 1
-        lasting = (10 + roll(self.rng, (300, 3000)[roll(self.rng, 2)])) * MILLISECOND
-        self.world.note(f"program {number}: {kind} for {lasting // MILLISECOND} ms")
+        duration = (10 + roll(self.rng, (300, 3000)[roll(self.rng, 2)])) * MILLISECOND
+        self.world.note(f"program {number}: {kind} for {duration // MILLISECOND} ms")
         self.world.counts[f"a fault of a program: {kind}"] += 1
         if kind == "kill":
             process.kill()
             return
         if kind == "pause":
-            process.pause(lasting)
+            process.pause(duration)
         else:
             nodes = self.world.serving_nodes
             process.cut_off(set(nodes) if roll(self.rng, 2) else {nodes[roll(self.rng, len(nodes))]})
-            self.world.at(self.world.now + lasting, process.heal)
+            self.world.at(self.world.now + duration, process.heal)
         self._schedule_fault(number)

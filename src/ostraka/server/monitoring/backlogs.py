@@ -107,7 +107,7 @@ class BacklogSampler:
         dropped = sum(each.holding == Holding.DROPPED for each in held.ranges)
         yield Pending(Job("removal", name, group.id), dropped, group.applied)  # Each entry removes some versions.
         job = Job("resolution", name, group.id)
-        holders = self._lasting(job, group.query(ListPrepared()))
+        holders = self._persistent(job, group.query(ListPrepared()))
         yield Pending(job, len(holders), (holders[:1], [group.query(ReadRemoval(each)) for each in holders]))
 
     def _due_sweep(self, job: Job, keyspace: OpenKeyspace, held: HeldRanges) -> Timestamp:
@@ -124,13 +124,13 @@ class BacklogSampler:
             yield Pending(Job("move", name, group.id, move[0]), move[1], move[2])
         job = Job("expiry", name, group.id)
         due: DueLeases = group.query(ReadDueLeases(self._cluster_time(group) - EXPIRY_GRACE, MAX_HEAP_CHECKS))
-        waiting = [*self._lasting(job, due.ending), *due.due]
+        waiting = [*self._persistent(job, due.ending), *due.due]
         is_many = due.more or len(due.ending) == MAX_HEAP_CHECKS
         yield Pending(job, due.total if is_many else len(waiting), (due.ending[:1], due.due[:1]))
         progress = group.query(ReadMirrorProgress())
         yield _uncopied(name, group, progress.state, progress.revision)
 
-    def _lasting(self, job: Job, items: Collection[Item]) -> list[Item]:
+    def _persistent(self, job: Job, items: Collection[Item]) -> list[Item]:
         """The items that the last sample had, too. Under load, there are always some new ones."""
         self._items[job] = set(items)
         return [each for each in items if each in self._earlier_items.get(job, ())]

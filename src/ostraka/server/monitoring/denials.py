@@ -110,17 +110,17 @@ class DenialLog:
         """The lasting denials. Also logs those that are due."""
         now = self._member.host.clock.now()
         self._counts = {subject: it for subject, it in self._counts.items() if now - it.last_at < KEEP_TIME}
-        lasting = {subject: it for subject, it in self._counts.items() if it.is_persistent}
-        due = [subject for subject, it in lasting.items() if it.calls > it.logged_calls and now >= it.next_line_at]
-        for subject in sorted(due, key=lambda each: lasting[each].next_line_at)[:MAX_LOGGED]:
-            self._log(subject, lasting[subject], now)
+        persistent = {subject: it for subject, it in self._counts.items() if it.is_persistent}
+        due = [subject for subject, it in persistent.items() if it.calls > it.logged_calls and now >= it.next_line_at]
+        for subject in sorted(due, key=lambda each: persistent[each].next_line_at)[:MAX_LOGGED]:
+            self._log(subject, persistent[subject], now)
         if self._omitted:
             log.warning("permission denied: %d calls of further users or methods were not listed", self._omitted)
             self._omitted = 0
         offset = self._wall_clock() - now
         return [
             Denial(max(it.last_at + offset, 0) / SECOND, it.calls, subject.method, subject.user, it.address, it.keys)
-            for subject, it in lasting.items()
+            for subject, it in persistent.items()
         ]
 
     def _free_slot(self, user: str, now: Instant) -> bool:

@@ -98,7 +98,7 @@ class HealthCheck:
         if now >= self._ask_at:
             self._ask(now, max(disk, process))
         self._answers = {peer: each for peer, each in self._answers.items() if each.asked_at in self._asked}
-        self._enter(self._judge(now, disk > process))
+        self._enter(self._diagnose(now, disk > process))
         if self._health.condition is not Condition.HEALTHY:
             self._health.avoid(self._member.id, now)
             self._give_up_leaderships(now)
@@ -143,7 +143,7 @@ class HealthCheck:
         groups = self._host.groups.values()
         return bool(peers) and 2 * sum(bool(_quorum_among(each, peers)) for each in groups) > len(groups)
 
-    def _judge(self, now: Instant, is_disk: bool) -> Condition:
+    def _diagnose(self, now: Instant, is_disk: bool) -> Condition:
         if not self.is_dispensable(self._faster()):
             return Condition.HEALTHY
         if not is_disk:

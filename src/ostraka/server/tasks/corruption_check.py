@@ -63,8 +63,8 @@ class CorruptionCheck:
         member.served.observe_replicas(self._add)
 
     def _add(self, keyspace: ServedKeyspace, group: Group) -> None:
-        compacted, judged = partial(keyspace.compacted, group), partial(self._judged, keyspace)
-        self._comparisons[group.id] = ReplicaComparison(self._host, group, compacted, judged)
+        compacted, on_verdict = partial(keyspace.compacted, group), partial(self._on_verdict, keyspace)
+        self._comparisons[group.id] = ReplicaComparison(self._host, group, compacted, on_verdict)
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
@@ -122,7 +122,7 @@ class CorruptionCheck:
         self._unchecked.discard(group.id)
         self._wrong.discard(group.id)
 
-    def _judged(self, keyspace: ServedKeyspace, comparison: ReplicaComparison, verdict: Verdict) -> None:
+    def _on_verdict(self, keyspace: ServedKeyspace, comparison: ReplicaComparison, verdict: Verdict) -> None:
         group = comparison.group
         state = f"the state of group {group.id} of the keyspace {keyspace.name}" if keyspace.name else "the state"
         if verdict is Verdict.RIGHT:

@@ -67,7 +67,7 @@ class ReplicaComparison:
         host: Host,
         group: Group,
         compacted: Callable[[], int],
-        judged: Callable[[ReplicaComparison, Verdict], None],
+        on_verdict: Callable[[ReplicaComparison, Verdict], None],
     ) -> None:
         """`compacted`: see `ServedKeyspace`."""
         self.group: Final = group
@@ -77,7 +77,7 @@ class ReplicaComparison:
         self._host: Final = host
         self._compacted: Final = compacted
         self._hashing = Task(host, self._hash)  # A new one for each comparison.
-        self._judged: Final = judged
+        self._on_verdict: Final = on_verdict
         self._hashes: dict[NodeId, int] = {}  # By the ids of replicas.
         self._copies: set[NodeId] = set()  # The replicas whose hashes don't count yet.
         self._knows_copies = True  # False below version 13, where any replica may be one.
@@ -173,13 +173,13 @@ class ReplicaComparison:
         [(right, self.agreeing)] = votes.most_common(1) or [(own, 0)]
         if 2 * self.agreeing <= len(voters):
             if votes.total() == len(voters):
-                self._judged(self, Verdict.NO_MAJORITY)
+                self._on_verdict(self, Verdict.NO_MAJORITY)
             elif len(votes) > 1:
-                self._judged(self, Verdict.UNDECIDED)
+                self._on_verdict(self, Verdict.UNDECIDED)
         elif own != right:
             agreeing = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
-            self._judged(self, Verdict.WRONG if self._knows_copies and len(agreeing) > 1 else Verdict.UNCONFIRMED)
+            self._on_verdict(self, Verdict.WRONG if self._knows_copies and len(agreeing) > 1 else Verdict.UNCONFIRMED)
         else:
             if self.agreeing == len(voters) and self.group.ids.own in self._copies:
                 self._host.attempt(partial(note_checked, self._host.descriptors, self.group.id, self._generation))
-            self._judged(self, Verdict.RIGHT)
+            self._on_verdict(self, Verdict.RIGHT)

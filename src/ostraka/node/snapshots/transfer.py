@@ -148,8 +148,8 @@ class SnapshotPull:
             try:
                 yield from self._use_source(pause)
             except (WrongPiece, msgspec.DecodeError):
-                liar = self._sources[0]
-                self._host.say(f"member {liar:x} sends another state than is certified: it is asked no more")
+                faulty_source = self._sources[0]
+                self._host.say(f"member {faulty_source:x} sends another state than is certified: it is asked no more")
             self._drop_source()
 
     def _use_source(self, pause: Duration) -> Waits[None]:

@@ -49,7 +49,7 @@ fix: install  ## format the code, and apply ruff's automatic fixes
 
 check: check-python check-js check-go  ## check format, lint, types and imports, and change nothing
 
-# With the compiled build, if `make compiled` has made it from the present source.
+# With the compiled build, if `make compiled` has made it from the current source.
 demo: $(RUNNABLE)  ## kill the leader of three busy nodes, and check that no data was lost
 	@if [ -e $(COMPILED)/.installed ] && [ -z "$$(find src -type f ! -name '*.pyc' -newer $(COMPILED)/.installed)" ]; \
 		then $(COMPILED)/bin/ostraka demo; \
@@ -115,7 +115,7 @@ endif
 # The tests start hundreds of processes. Each would compile all modules itself if Python may not write bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-# Many of the dearer tests wait for elections and timeouts, so two cores have time for four at once.
+# Many of the more expensive tests wait for elections and timeouts, so two cores have time for four at once.
 PYTEST := $(BIN)/pytest --dist worksteal
 
 # The compiled build needs less CPU time. So it runs the tests of a tier (argument 1) in some folders (argument 2). The source
@@ -132,7 +132,7 @@ test-medium: install compiled  ## run the tests of up to about two CPU seconds, 
 
 test-cluster: test-medium  # Its former name.
 
-test-slow: install compiled  ## run the dearest tests, on the compiled build where they can
+test-slow: install compiled  ## run the most expensive tests, on the compiled build where they can
 	$(call compiled_first,slow,tests)
 
 # The compiled build checks types at run time. These tests bring it each kind of request.
@@ -195,7 +195,7 @@ $(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py compiled_modules.t
 	$(LOCKED) $(COMPILED)/bin/python -m pip install --quiet --force-reinstall --no-deps $(COMPILED)/wheel/*.whl
 	@touch $@
 
-# `.venv/bin/python -m benchmarks` lists all rows. For example: make bench ROWS=etcd OPTIONS="--members 5"
+# `.venv/bin/python -m benchmarks` lists all benchmarks. For example: make bench ROWS=etcd OPTIONS="--members 5"
 ROWS := etcd cores processes audit operations restore transactions sharded-writes overlaps spreading peers failover engines consistency buckets availability clients postgresql service scale-out watches tail pauses deletions steady-state sick neighbours pods
 
 bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)  ## compare the speed with a real etcd; needs Go

@@ -25,23 +25,23 @@ joinSecret: ""
 # With data nodes: the field of a pod that names its zone.
 zoneField: metadata.labels['topology.kubernetes.io/zone']
 
-# "auto": a pod with an empty volume finds out whether to found the cluster or to join it. It founds one only if all
-# pods run, and have no data. With "new", a majority is enough, and nothing joins or is restored automatically.
+# "auto": a pod with an empty volume finds out whether to bootstrap the cluster or to join it. It bootstraps only if
+# all pods run, and have no data. With "new", a majority is enough, and nothing joins or is restored automatically.
 initialClusterState: auto
 # After the loss of a majority: the pods whose volumes survive, separated by spaces. This stops all nodes.
 recover: ""
 
-# Further ports, each for the clients of a sharded keyspace, such as orders: 2479.
+# Additional ports, each for the clients of a sharded keyspace, such as orders: 2479.
 keyspacePorts: {}
 
-# Further settings of `ostraka serve`, such as quota-backend-bytes: "4294967296".
+# Additional settings of `ostraka serve`, such as quota-backend-bytes: "4294967296".
 settings: {}
 
 storage:
   size: 8Gi
   storageClassName: ""  # Default: the cluster's default class.
 
-# Regular backups, to a volume or to S3. A new release saves the changes of each minute, and keeps a week.
+# Scheduled backups, to a volume or to S3. A new release saves the changes of each minute, and keeps a week.
 # With `helm template` or Argo CD, or with backup-interval or backup-keep in `settings`, that needs the values of
 # `ostraka init`, or backup-incremental: true and backup-retention: 7d in `settings`.
 backups:

@@ -54,7 +54,7 @@ spec:
         - --initial-advertise-peer-urls={{ include "ostraka.peerScheme" . }}://$(POD_NAME).{{ include "ostraka.domain" . }}:2380
         - --listen-metrics-urls=http://0.0.0.0:2381
         {{- if .data }}
-        {{- /* The Service has no pods during a restore, which may need the room of data nodes. */}}
+        {{- /* The Service has no pods during a restore, which may need the capacity of data nodes. */}}
         - --join={{ include "ostraka.clientScheme" . }}://{{ include "ostraka.name" .members }}.{{ .Release.Namespace }}.svc:2379,{{ include "ostraka.firstMember" .members }}
         {{- range $option, $path := include "ostraka.login" . | fromYaml }}
         - --join-{{ $option }}={{ $path }}

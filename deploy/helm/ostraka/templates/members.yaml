@@ -1,5 +1,5 @@
 # The list is not part of the pods' template. So a new replicaCount restarts no member, and a pod that has lost its
-# volume gets the present list even during an update.
+# volume gets the current list even during an update.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -260,10 +260,10 @@ class _Field:
             await self._parent.change(etcd.BucketOperation(change_map=change), timeout, replaces, omit_value)
         )
 
-    def _value_in(self, found: Any) -> Any:
+    def _value_in(self, stored: Any) -> Any:
         wanted = self._field.name, self._field.type
-        fields = () if found is None else found.fields
-        return next((each.value for each in fields if (each.name, each.value.type) == wanted), None)
+        fields = () if stored is None else stored.fields
+        return next((field.value for field in fields if (field.name, field.value.type) == wanted), None)
 
 
 class AsyncValue:
@@ -292,10 +292,10 @@ class AsyncValue:
     async def _change_only(self, timeout: Seconds | None, **operation: Any) -> None:
         await self._location.change(etcd.BucketOperation(**operation), timeout, omit_value=True)
 
-    def _checked(self, found: Any) -> Any:
-        if found is not None and found.type not in self._types:
-            raise Refused(f"{self._location.name} has the type {found.type}, and this object is for {self._types[0]}")
-        return found
+    def _checked(self, stored: Any) -> Any:
+        if stored is not None and stored.type not in self._types:
+            raise Refused(f"{self._location.name} has the type {stored.type}, and this object is for {self._types[0]}")
+        return stored
 
 
 class AsyncCounter(AsyncValue):
@@ -327,8 +327,8 @@ class AsyncFlag(AsyncValue):
 
     async def value(self, *, timeout: Seconds | None = None) -> bool:
         """True if the flag is enabled. A flag that does not exist is disabled."""
-        found = await self._read(timeout)
-        return found is not None and bool(found.flag)
+        stored = await self._read(timeout)
+        return stored is not None and bool(stored.flag)
 
 
 class AsyncSet(AsyncValue):
@@ -377,13 +377,13 @@ class AsyncRegister(AsyncValue):
 
     async def value(self, *, timeout: Seconds | None = None) -> bytes | None:
         """The value; None if the register does not exist. Raises Refused if there are several siblings."""
-        found = await self.siblings(timeout=timeout)
-        if len(found) > 1:
+        siblings = await self.siblings(timeout=timeout)
+        if len(siblings) > 1:
             raise Refused(
-                f"{self._location.name} has {len(found)} siblings, since it was written concurrently: read siblings(), "
-                "and resolve them with assign()"
+                f"{self._location.name} has {len(siblings)} siblings, since it was written concurrently: "
+                "read siblings(), and resolve them with assign()"
             )
-        return found[0] if found else None
+        return siblings[0] if siblings else None
 
 
 class AsyncMap(AsyncValue):
@@ -413,8 +413,8 @@ class AsyncMap(AsyncValue):
 
     async def value(self, *, timeout: Seconds | None = None) -> dict[bytes, Plain]:
         """All fields by name. If some have the same name and different types, the type follows: `visits:set`."""
-        found = await self._read(timeout)
-        return {} if found is None else _fields(found)
+        stored = await self._read(timeout)
+        return {} if stored is None else _fields(stored)
 
 
 class AsyncBucketScan:
@@ -467,14 +467,14 @@ def _siblings(value: Any) -> tuple[bytes, ...]:
 
 
 def _fields(value: Any) -> dict[bytes, Plain]:
-    counts = Counter(each.name for each in value.fields)
-    names = [each.name + (b":" + each.value.type.encode()) * (counts[each.name] > 1) for each in value.fields]
-    return {name: plain(each.value) for name, each in zip(names, value.fields, strict=True)}
+    counts = Counter(field.name for field in value.fields)
+    names = [field.name + (b":" + field.value.type.encode()) * (counts[field.name] > 1) for field in value.fields]
+    return {name: plain(field.value) for name, field in zip(names, value.fields, strict=True)}
 
 
 def _only(value: Any) -> Plain:
-    found = _siblings(value)
-    return found[0] if len(found) == 1 else found
+    siblings = _siblings(value)
+    return siblings[0] if len(siblings) == 1 else siblings
 
 
 _PLAIN: Final[tuple[tuple[type[AsyncValue], Callable[[Any], Plain]], ...]] = (

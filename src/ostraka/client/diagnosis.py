@@ -65,8 +65,8 @@ class Access(NamedTuple):
         """The finding of a process that waits at this node's address, if there is one."""
         with contextlib.suppress(OstrakaError, OSError, http.client.HTTPException, ValueError, msgspec.DecodeError):
             tls = self.tls() if parse_endpoint(node.url).tls else None
-            said = msgspec.json.decode(fetch(node.url, WAITING_PATH, self.timeout, tls), type=Finding)
-            return (Finding("waiting", said.what, said.advice, where=(node.name or node.id,)),)
+            finding = msgspec.json.decode(fetch(node.url, WAITING_PATH, self.timeout, tls), type=Finding)
+            return (Finding("waiting", finding.what, finding.advice, where=(node.name or node.id,)),)
         return ()
 
 
@@ -75,34 +75,36 @@ def diagnose(
 ) -> tuple[dict[str, Any], list[Finding]]:
     """Ask all endpoints. Returns the `StatusResponse` of those that answer, and the findings."""
     deadline = time.monotonic() + access.timeout
-    results = {each: _examine(each, open_client, access.timeout, deadline) for each in endpoints}
-    statuses = {each: result for each, result in results.items() if not isinstance(result, tuple | Finding)}
+    results = {endpoint: _examine(endpoint, open_client, access.timeout, deadline) for endpoint in endpoints}
+    statuses = {endpoint: result for endpoint, result in results.items() if not isinstance(result, tuple | Finding)}
     locations: dict[Finding, list[str]] = {}  # Waiting members usually say the same.
-    found = []
+    findings = []
     for endpoint, result in results.items():
         if isinstance(result, Finding):
             locations.setdefault(replace(result, where=()), []).append(endpoint)
         elif isinstance(result, tuple):
-            found.append(Finding("endpoint", result[0], result[1], where=(endpoint,)))
-    found += [replace(each, outage=not statuses, where=tuple(where)) for each, where in locations.items()]
-    if len({each.header.cluster_id for each in statuses.values()}) > 1:
-        shown = ", ".join(f"{endpoint}: {each.header.cluster_id:x}" for endpoint, each in statuses.items())
+            findings.append(Finding("endpoint", result[0], result[1], where=(endpoint,)))
+    findings += [replace(finding, outage=not statuses, where=tuple(where)) for finding, where in locations.items()]
+    if len({status.header.cluster_id for status in statuses.values()}) > 1:
+        shown = ", ".join(f"{endpoint}: {status.header.cluster_id:x}" for endpoint, status in statuses.items())
         what = f"the endpoints belong to different clusters ({shown})"
-        return statuses, [*found, Finding("endpoint", what, "give only the endpoints of one cluster")]
-    for endpoint in sorted(statuses, key=lambda each: not statuses[each].leader):
+        return statuses, [*findings, Finding("endpoint", what, "give only the endpoints of one cluster")]
+    for endpoint in sorted(statuses, key=lambda endpoint: not statuses[endpoint].leader):
         try:
             with open_client(endpoint) as client:
-                return statuses, _joined([*_of_cluster(client, list(statuses), access)], found)
+                return statuses, _joined([*_of_cluster(client, list(statuses), access)], findings)
         except OstrakaError as error:
-            found.append(Finding("endpoint", f"it does not list the nodes: {error}", "read its log", where=(endpoint,)))
-    return statuses, found
+            findings.append(
+                Finding("endpoint", f"it does not list the nodes: {error}", "read its log", where=(endpoint,))
+            )
+    return statuses, findings
 
 
 def _joined(of_cluster: list[Finding], of_endpoints: list[Finding]) -> list[Finding]:
     """Waiting nodes come first, since they explain the other findings, and their advice loses no data."""
-    named = {each.what for each in of_cluster if each.kind == "waiting"}
-    found = of_cluster + [each for each in of_endpoints if each.what not in named]
-    return sorted(found, key=lambda each: each.kind != "waiting")
+    named = {finding.what for finding in of_cluster if finding.kind == "waiting"}
+    findings = of_cluster + [finding for finding in of_endpoints if finding.what not in named]
+    return sorted(findings, key=lambda finding: finding.kind != "waiting")
 
 
 def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float, deadline: float) -> Any:
@@ -167,13 +169,15 @@ def _of_cluster(client: Client, endpoints: Sequence[str], access: Access) -> Ite
     with contextlib.suppress(OstrakaError):
         members = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest(linearizable=False)).members
     nodes = ask_nodes(client, members, access)
-    if not all(each.health.has_leader and all(each.health.links.values()) for each in nodes if each.health):
+    if not all(node.health.has_leader and all(node.health.links.values()) for node in nodes if node.health):
         time.sleep(SETTLING_TIME + 1)  # Nodes report once a second.
         nodes = ask_nodes(client, members, access)
     yield from find(nodes)
     with contextlib.suppress(OstrakaError):  # Earlier releases list the problems of placement only here, without kinds.
         listed = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).findings
-        yield from [Finding("placement", each.what, each.advice, each.outage) for each in listed if not each.kind]
+        yield from [
+            Finding("placement", finding.what, finding.advice, finding.outage) for finding in listed if not finding.kind
+        ]
     yield from _clones(endpoints, access) if len(members) == 1 else _closed_ports(members, access.timeout)
 
 
@@ -183,12 +187,12 @@ def ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[No
         nodes = list_nodes(client)
     except NotSupported:  # etcd, or an early release.
         status = client.call(_STATUS, etcd.StatusRequest())
-        return [_without_reports(each, status, access) for each in members]
-    asked = [each for each in nodes if each.health is None or not each.health.version]
+        return [_without_reports(member, status, access) for member in members]
+    asked = [node for node in nodes if node.health is None or not node.health.version]
     with ThreadPoolExecutor(2 * MAX_ASKED) as threads:
-        waiting = [threads.submit(access.waiting, each) for each in asked]
-        for node, own, said in zip(asked, threads.map(access.health, asked), waiting, strict=True):
-            node.findings += said.result()
+        waiting = [threads.submit(access.waiting, node) for node in asked]
+        for node, own, reported in zip(asked, threads.map(access.health, asked), waiting, strict=True):
+            node.findings += reported.result()
             if node.health and own:  # Earlier releases neither report these fields, nor pass them on.
                 node.health = replace(node.health, version=own.version, tolerated_faults=own.tolerated_faults)
             node.health = node.health or own
@@ -208,21 +212,21 @@ def _without_reports(member: Any, status: Any, access: Access) -> NodeStatus:
 
 
 def _closed_ports(members: Sequence[Any], timeout: float) -> Iterator[Finding]:
-    for each in members:
-        closed = [url for url in each.peerURLs[:1] if is_closed(url, timeout)]
-        if closed and any(answers(url, timeout) for url in each.clientURLs):
-            what = f"member {each.name} ({each.ID:x}) runs, but nothing listens at its peer URL {closed[0]}"
+    for member in members:
+        closed = [url for url in member.peerURLs[:1] if is_closed(url, timeout)]
+        if closed and any(answers(url, timeout) for url in member.clientURLs):
+            what = f"member {member.name} ({member.ID:x}) runs, but nothing listens at its peer URL {closed[0]}"
             yield Finding("endpoint", what, "correct its --listen-peer-urls, or run `ostraka member update`")
 
 
 def _clones(endpoints: Sequence[str], access: Access) -> Iterator[Finding]:
     """Find two processes with the id of a cluster's only member. In a larger cluster, the other nodes notice that."""
     first: dict[str, tuple[str, str]] = {}  # For each id, an endpoint and the start of its process.
-    for each in endpoints if endpoints[1:] else ():
-        page = access.metrics(each)
+    for endpoint in endpoints if endpoints[1:] else ():
+        page = access.metrics(endpoint)
         node, start = (re.search(f"^{name}.*", page, re.MULTILINE) for name in ("etcd_server_id", "process_start"))
-        if node and start and first.setdefault(node[0], (each, start[0]))[1] != start[0]:
-            what = f"{first[node[0]][0]} and {each} are two databases with one id: one is a clone"
+        if node and start and first.setdefault(node[0], (endpoint, start[0]))[1] != start[0]:
+            what = f"{first[node[0]][0]} and {endpoint} are two databases with one id: one is a clone"
             yield Finding("history", what, "save a backup of each, and stop one of them", outage=True)
 
 

@@ -52,10 +52,10 @@ def defaults(config: File = None, has_address: bool = False) -> Defaults:
     """
     path = config or os.environ.get(CONFIG_VARIABLE)
     in_file = _read_file(Path(path)) if path else {}
-    found = {name: (None if config else option(name)) or in_file.get(name) or None for name in VARIABLES}
+    settings = {name: (None if config else option(name)) or in_file.get(name) or None for name in VARIABLES}
     if not config and not has_address and option("endpoints") and in_file.get("endpoints"):
-        _warn_of_two_addresses(found["endpoints"], str(path), in_file["endpoints"])
-    return found | {"endpoints": found["endpoints"] or DEFAULT_ENDPOINTS}
+        _warn_of_two_addresses(settings["endpoints"], str(path), in_file["endpoints"])
+    return settings | {"endpoints": settings["endpoints"] or DEFAULT_ENDPOINTS}
 
 
 @cache
@@ -74,8 +74,8 @@ def _warn_of_two_addresses(exported: str, path: str, in_file: str) -> None:
 
 def _endpoints(address: str) -> list[str]:
     """The whole path of a directory, or endpoints without their schemes. Raises ValueError."""
-    found = parse_address(address)
-    return [str(found)] if isinstance(found, Path) else [each.rpartition("://")[2] for each in found]
+    parsed = parse_address(address)
+    return [str(parsed)] if isinstance(parsed, Path) else [endpoint.rpartition("://")[2] for endpoint in parsed]
 
 
 def _read_file(path: Path) -> dict[str, str]:
@@ -90,13 +90,13 @@ def _read_file(path: Path) -> dict[str, str]:
     advice = f"give a YAML map with {', '.join(_FILE_KEYS)}, such as a client.yaml of `ostraka init`"
     if not isinstance(document, dict):
         raise ConfigurationError(f"{path} has no settings of a client: {advice}")
-    found = {}
+    settings = {}
     for key, value in document.items():
         parts = value if isinstance(value, list) else [value]
         if key.lower() not in _FILE_KEYS or not all(isinstance(part, str) for part in parts):
             raise ConfigurationError(f"{path}: {key!r} is no valid setting of a client: {advice}")
-        found[_FILE_KEYS[key.lower()]] = ",".join(parts).replace(CONFIG_DIR, str(path.parent.absolute()))
-    return found
+        settings[_FILE_KEYS[key.lower()]] = ",".join(parts).replace(CONFIG_DIR, str(path.parent.absolute()))
+    return settings
 
 
 def complete_tls(given: Defaults, ca_cert: File, cert: File, cert_key: File, verify: object) -> tuple[File, File, File]:

@@ -108,10 +108,10 @@ class Holder:
         await self.clean_up()  # A program may try again at once, with the same object.
         if acquisition.is_abandoned:
             raise asyncio.CancelledError
-        answer = await acquisition.run(call)
-        if answer is not False:
+        result = await acquisition.run(call)
+        if result is not False:
             self.current = acquisition
-        return answer
+        return result
 
     async def release(self, acquisition: Acquisition | None, call: Callable[[], Awaitable[None]]) -> None:
         """Await a call that releases the handle. Once begun, it must do so even if it is cancelled."""

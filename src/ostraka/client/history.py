@@ -32,12 +32,12 @@ def shown(time: datetime) -> str:
 
 def revision_at(client: Client, time: datetime) -> PastRevision:
     """The keyspace's revision at a time. Raises Compacted if no record is old enough; OstrakaError."""
-    found = _median_record(client, time) if arguments_of(client)["cluster_keys"] else _record(client, time)
-    recorded = datetime.fromtimestamp(found.time / SECOND, time.tzinfo)
-    if not found.revision:
-        known = f"the earliest known time is {shown(recorded)}" if found.time else "it has recorded no times yet"
-        raise Compacted(f"the keyspace knows no revision for {shown(time)}; {known}")
-    return PastRevision(found.revision, time, recorded)
+    record = _median_record(client, time) if arguments_of(client)["cluster_keys"] else _record(client, time)
+    recorded = datetime.fromtimestamp(record.time / SECOND, time.tzinfo)
+    if not record.revision:
+        hint = f"the earliest known time is {shown(recorded)}" if record.time else "it has recorded no times yet"
+        raise Compacted(f"the keyspace knows no revision for {shown(time)}; {hint}")
+    return PastRevision(record.revision, time, recorded)
 
 
 def _record(client: Client, time: datetime) -> Any:
@@ -58,6 +58,6 @@ def _median_record(client: Client, time: datetime) -> Any:
         except OstrakaError as error:
             failures.append(str(error))
         if len(records) > 2 * tolerated:
-            return sorted(records, key=lambda each: each.revision)[tolerated]
+            return sorted(records, key=lambda record: record.revision)[tolerated]
     advice = f"{2 * tolerated + 1} members must look up a time: give the endpoints of all, or --rev"
     raise NotExecuted("; ".join([*failures, advice]))

@@ -96,13 +96,13 @@ class AsyncLoss:
 
     async def wait(self, timeout: Seconds | None = None) -> bool:
         """Wait for the loss, for at most `timeout` seconds. Returns False after the timeout."""
-        events = [each._event for each in (self, self._cause) if each is not None]
+        events = [loss._event for loss in (self, self._cause) if loss is not None]
         waiting = [asyncio.ensure_future(event.wait()) for event in events]
         try:
             await asyncio.wait(waiting, timeout=in_seconds(timeout), return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for each in waiting:
-                each.cancel()
+            for task in waiting:
+                task.cancel()
         return self.is_set()
 
     def set(self, reason: str) -> None:

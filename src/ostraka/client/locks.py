@@ -54,12 +54,12 @@ async def read_first(
     read: Callable[[Get], Awaitable[RangeResult]], query: Get, belongs: Callable[[bytes], bool]
 ) -> tuple[list[KeyValue], int]:
     """The first `query.limit` pairs of a range whose keys pass `belongs`, and the present revision."""
-    wanted = query.limit
+    limit = query.limit
     while True:
-        found = await read(query)
-        pairs = [pair for pair in found.kvs if belongs(pair.key)]
-        if len(pairs) >= wanted or not found.more:
-            return pairs[:wanted], found.revision
+        listing = await read(query)
+        pairs = [pair for pair in listing.kvs if belongs(pair.key)]
+        if len(pairs) >= limit or not listing.more:
+            return pairs[:limit], listing.revision
         query = msgspec.structs.replace(query, limit=16 * query.limit)
 
 
@@ -95,7 +95,7 @@ def timeout_error(name: bytes, seconds: float) -> TimeoutError:
 
 async def wait_for_any(*waits: Coroutine[Any, Any, object]) -> None:
     """Wait until one of these ends, and cancel the others."""
-    tasks = [asyncio.ensure_future(each) for each in waits]
+    tasks = [asyncio.ensure_future(wait) for wait in waits]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in tasks:
@@ -204,9 +204,9 @@ class AsyncQueuedKey:
         if done.succeeded:
             self.token = self._changed_at = done.revision
             return
-        (found,) = _range(done, 0).kvs
-        self.token, self._changed_at = found.create_revision, found.mod_revision
-        if found.value != self._value:
+        (pair,) = _range(done, 0).kvs
+        self.token, self._changed_at = pair.create_revision, pair.mod_revision
+        if pair.value != self._value:
             await self._proclaim(self._value)
 
     async def _await_turn(self) -> int:
@@ -244,13 +244,13 @@ class AsyncQueuedKey:
         while not self.lost.is_set():
             try:
                 await wait_for_any(wait_for_event(self._calls, revision, self.key), self.lost.wait())
-                found = await self._read(Get(self.key))
+                listing = await self._read(Get(self.key))
             except OstrakaError:
                 await clocks.sleep(RETRY_PAUSE)  # The loss of the lease is still detected.
                 continue
-            if not found.kvs or found.kvs[0].create_revision != self.token:
+            if not listing.kvs or listing.kvs[0].create_revision != self.token:
                 self.lost.set("its key was deleted by another client")
-            revision = found.revision
+            revision = listing.revision
         self.lost.set(self.lost.reason)
 
     async def _stop_loss_watch(self) -> None:
@@ -303,10 +303,10 @@ class AsyncQueuedKey:
         while True:
             try:
                 if not token:
-                    found = await self._read(Get(key))
-                    if not found.kvs:
-                        return found.revision
-                    token = found.kvs[0].create_revision
+                    listing = await self._read(Get(key))
+                    if not listing.kvs:
+                        return listing.revision
+                    token = listing.kvs[0].create_revision
                 if (done := await self._commit(Txn().when(CreateRevision(key) == token).then(Delete(key)))).succeeded:
                     return done.revision
                 token = 0  # A late request may have added the key again.
@@ -350,14 +350,14 @@ class AsyncQueuedKey:
             if done.succeeded:
                 self._changed_at = done.revision
                 break
-            found = _range(done, 0).kvs
-            if not found or found[0].create_revision != token:
+            pairs = _range(done, 0).kvs
+            if not pairs or pairs[0].create_revision != token:
                 self.lost.set("its key was deleted by another client")
                 if unknown:
                     raise Interrupted(f"{self.name!r} is lost, but its value may have been changed before")
                 raise NotOwner(f"{self.name!r} is lost")
-            self._changed_at = found[0].mod_revision
-            if is_doubtful and found[0].value == value:
+            self._changed_at = pairs[0].mod_revision
+            if is_doubtful and pairs[0].value == value:
                 break
         self._value = value
 
@@ -457,8 +457,8 @@ class AsyncLock(AsyncQueuedKey):
         return await self._is_locked()
 
     async def _is_locked(self) -> bool:
-        found, _ = await read_first(self._read_once, Get(prefix=self._blockers, limit=1, keys_only=True), self._blocks)
-        return bool(found)
+        pairs, _ = await read_first(self._read_once, Get(prefix=self._blockers, limit=1, keys_only=True), self._blocks)
+        return bool(pairs)
 
     async def _read_once(self, get: Get) -> RangeResult:
         return results.range_result(await self._calls.unary(RANGE, get.message(), writes=False))

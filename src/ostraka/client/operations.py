@@ -256,7 +256,7 @@ class Txn(_Operation, frozen=True):
 
     def when(self, *comparisons: Comparison) -> Self:
         """Add comparisons, which must all be true."""
-        if wrong := [each for each in comparisons if not isinstance(each, Comparison)]:
+        if wrong := [comparison for comparison in comparisons if not isinstance(comparison, Comparison)]:
             raise TypeError(f'when() takes comparisons such as Version("k") == 0, not {wrong[0]!r}')
         return msgspec.structs.replace(self, compares=self.compares + comparisons)
 
@@ -271,16 +271,16 @@ class Txn(_Operation, frozen=True):
     def message(self) -> Any:
         """The request as `etcd.TxnRequest`."""
         return etcd.TxnRequest(
-            compare=[each.message() for each in self.compares],
-            success=[_request_op(each) for each in self.success],
-            failure=[_request_op(each) for each in self.failure],
+            compare=[comparison.message() for comparison in self.compares],
+            success=[_request_op(operation) for operation in self.success],
+            failure=[_request_op(operation) for operation in self.failure],
         )
 
     def only_reads(self) -> bool:
         """True if no operation writes."""
         return all(
-            isinstance(each, Get) or (isinstance(each, Txn) and each.only_reads())
-            for each in (*self.success, *self.failure)
+            isinstance(operation, Get) or (isinstance(operation, Txn) and operation.only_reads())
+            for operation in (*self.success, *self.failure)
         )
 
 

@@ -148,16 +148,16 @@ def txn_result(reply: Any) -> TxnResult:
 
 def _txn_result(reply: Any, revision: int) -> TxnResult:
     responses: list[Response] = []
-    for each in reply.responses:
-        match each.WhichOneof("response"):
+    for response in reply.responses:
+        match response.WhichOneof("response"):
             case "response_range":
-                responses.append(range_result(each.response_range))
+                responses.append(range_result(response.response_range))
             case "response_put":
-                responses.append(put_result(each.response_put))
+                responses.append(put_result(response.response_put))
             case "response_delete_range":
-                responses.append(delete_result(each.response_delete_range))
+                responses.append(delete_result(response.response_delete_range))
             case "response_txn":
-                responses.append(_txn_result(each.response_txn, revision))
+                responses.append(_txn_result(response.response_txn, revision))
     return TxnResult(revision, reply.succeeded, tuple(responses))
 
 

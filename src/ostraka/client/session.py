@@ -222,9 +222,9 @@ class SessionPool:
     def _choose(self, queue: WriteQueue) -> _PooledSession:
         """A session for a write that has its turn in this queue."""
         # Each free place is reused at once, so a burst registers sessions only at its start.
-        for each in self._sessions:
-            if each.accepts(queue) or self._is_single:
-                return each
+        for writer in self._sessions:
+            if writer.accepts(queue) or self._is_single:
+                return writer
         self._sessions.append(_PooledSession(self._calls))
         return self._sessions[-1]
 
@@ -237,11 +237,11 @@ class SessionPool:
         forks.reset_if_forked()
         deadline = loop_time() + ACKNOWLEDGE_TIMEOUT
         with suppress(OstrakaError, TimeoutError):
-            for each in filter(None, (self._borrow(), *self._sessions)):
-                if each.session is not None and (key := each.session.key_of_large_reply):
+            for writer in filter(None, (self._borrow(), *self._sessions)):
+                if writer.session is not None and (key := writer.session.key_of_large_reply):
                     request = etcd.TxnRequest(failure=[{"request_delete_range": {"key": key}}])
                     async with asyncio.timeout_at(deadline):
-                        await each.write(TXN, request, ACKNOWLEDGE_TIMEOUT)
+                        await writer.write(TXN, request, ACKNOWLEDGE_TIMEOUT)
 
 
 class _PooledSession:
@@ -355,8 +355,8 @@ def _not_sent(calls: Calls, reason: str) -> Unavailable:
 def _written_keys(request: Any) -> Iterator[bytes]:
     """The keys of a request's puts and deletions, in all branches."""
     if isinstance(request, etcd.TxnRequest):
-        for each in (*request.success, *request.failure):
-            if kind := each.WhichOneof("request"):
-                yield from _written_keys(getattr(each, kind))
+        for operation in (*request.success, *request.failure):
+            if kind := operation.WhichOneof("request"):
+                yield from _written_keys(getattr(operation, kind))
     elif isinstance(request, etcd.PutRequest | etcd.DeleteRangeRequest):
         yield request.key

@@ -16,7 +16,7 @@ def may_run_handler() -> bool:
     if threading.get_ident() != threading.main_thread().ident:  # `current_thread` would hide a handler's KeyError.
         return False
     handlers = filter(callable, map(_signal.getsignal, _NUMBERS))  # `signal` would convert each to an enum, slowly.
-    return any(each is not signal.default_int_handler for each in handlers)
+    return any(handler is not signal.default_int_handler for handler in handlers)
 
 
 def is_from_signal(error: BaseException) -> bool:

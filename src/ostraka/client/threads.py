@@ -164,8 +164,8 @@ class LoopThread:
         try:
             move = context.run(inline.begin, coroutine)
         except StopIteration as end:
-            answer: Result = end.value
-            return answer
+            result: Result = end.value
+            return result
         except StopAsyncIteration:
             raise StopIteration from None
         return self._finish(_Job(coroutine, context, move.if_closed))
@@ -219,8 +219,8 @@ class LoopThread:
                 with contextlib.suppress(SystemExit, KeyboardInterrupt):  # They end only the task that raises them.
                     runner.run(_until(stopping))
         self._refuse_jobs()
-        for each in self.companions:
-            each.loop.call_soon_threadsafe(each._stopping.set)
+        for companion in self.companions:
+            companion.loop.call_soon_threadsafe(companion._stopping.set)
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -382,12 +382,12 @@ class ExclusiveShare(ThreadShare):
                 if not (self._is_contended or self._is_busy):
                     self._is_busy = True  # It stays after an interrupt, since the loop may still run that call.
                     try:
-                        answer = execute(coroutine)
+                        result = execute(coroutine)
                     except StopIteration:
                         self._is_busy = False
                         raise
                     self._is_busy = False
-                    return answer
+                    return result
         return self._share.wait(coroutine)
 
 

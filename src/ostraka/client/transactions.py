@@ -286,7 +286,7 @@ class AsyncTransaction(AsyncBasicKV):
         if not (spoiled := self._outside_writes.conflicting(self._snapshot, self._reads)):
             return
         earlier = self._attempts.own_conflicts
-        again = [key for start, key in spoiled.items() if any(start in each for each in earlier)]
+        again = [key for start, key in spoiled.items() if any(start in attempt for attempt in earlier)]
         if again or len(earlier) == MAX_OWN_CONFLICTS:
             key, *_ = again or spoiled.values()
             raise SelfConflict(
@@ -349,11 +349,11 @@ class AsyncTransaction(AsyncBasicKV):
     async def _get_all(self, keys: Sequence[bytes]) -> list[KeyValue | None]:
         """The pairs of different keys, usually with one request. Own writes may be missing from them."""
         await self._load(keys)
-        found = {key: self._take_loaded(key) for key in keys if key in self._loaded}
-        if rest := [key for key in keys if key not in found]:
+        values = {key: self._take_loaded(key) for key in keys if key in self._loaded}
+        if rest := [key for key in keys if key not in values]:
             await to_loop()
-            found.update(zip(rest, await asyncio.gather(*map(self.get, rest)), strict=True))
-        return [found[key] for key in keys]
+            values.update(zip(rest, await asyncio.gather(*map(self.get, rest)), strict=True))
+        return [values[key] for key in keys]
 
     async def _load(self, keys: Sequence[bytes]) -> None:
         """Fetch keys for `_value` and `_get_all` with one request. Only those that are used count as read.
@@ -435,7 +435,7 @@ class AsyncTransaction(AsyncBasicKV):
             granted = etcd.ReserveResponse(reservation=0 if self._is_sharded else 1)
         if len(hot_keys) > MAX_HOT_KEYS:
             hot_keys.clear()
-        hot_keys.difference_update(each.key for each in reads)
+        hot_keys.difference_update(read.key for read in reads)
         hot_keys.update(pair.key for pair in granted.kvs if pair.mod_revision > snapshot)
         return granted
 
@@ -475,8 +475,8 @@ class AsyncTransaction(AsyncBasicKV):
     async def _check_kept_leases(self) -> None:
         """Raise Conflict if a key that keeps its lease has expired. A sharded keyspace checks leases before reads."""
         for lease, key in {write.lease: key for key, write in self._writes.items() if write.keeps_lease}.items():
-            found = await self._calls.unary(RANGE, etcd.RangeRequest(key=key, keys_only=True), writes=False)
-            if not found.kvs or found.kvs[0].lease != lease:
+            response = await self._calls.unary(RANGE, etcd.RangeRequest(key=key, keys_only=True), writes=False)
+            if not response.kvs or response.kvs[0].lease != lease:
                 raise Conflict(f"the key {key[:64]!r} has expired after this transaction had read it") from None
 
     async def _send_commit(self, reads: list[Any], leases: Mapping[int, int]) -> int:
@@ -527,26 +527,26 @@ class AsyncTransaction(AsyncBasicKV):
         reply = etcd.PutResponse(header=etcd.ResponseHeader(revision=UNCOMMITTED))
         value, lease, keeps_lease = request.value, request.lease, False
         if request.prev_kv or request.ignore_value or request.ignore_lease:
-            found = (await self._range(etcd.RangeRequest(key=request.key), timeout)).kvs
-            if request.prev_kv and found:
-                reply.prev_kv.CopyFrom(found[0])
-            if not found and (request.ignore_value or request.ignore_lease):
+            pairs = (await self._range(etcd.RangeRequest(key=request.key), timeout)).kvs
+            if request.prev_kv and pairs:
+                reply.prev_kv.CopyFrom(pairs[0])
+            if not pairs and (request.ignore_value or request.ignore_lease):
                 raise KeyNotFound(f"the key {request.key!r} does not exist, so its value or lease can't be kept")
-            value = found[0].value if request.ignore_value else value
+            value = pairs[0].value if request.ignore_value else value
             if request.ignore_lease:
-                last = self._writes.get(request.key, _Write(None, keeps_lease=bool(found[0].lease)))
-                lease, ttl, keeps_lease = found[0].lease, last.ttl, last.keeps_lease
+                last = self._writes.get(request.key, _Write(None, keeps_lease=bool(pairs[0].lease)))
+                lease, ttl, keeps_lease = pairs[0].lease, last.ttl, last.keeps_lease
         self._writes[request.key] = _Write(value, lease, ttl, keeps_lease=keeps_lease)
         return reply
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         assert path == DELETE, "`_put` handles puts"
         query = etcd.RangeRequest(key=request.key, range_end=request.range_end, keys_only=not request.prev_kv)
-        found = (await self._range(query, timeout)).kvs
-        self._before.update({pair.key: pair for pair in found if pair.key not in self._writes})
-        self._writes.update({pair.key: _Write(None) for pair in found})  # An interrupt leaves all or none.
+        pairs = (await self._range(query, timeout)).kvs
+        self._before.update({pair.key: pair for pair in pairs if pair.key not in self._writes})
+        self._writes.update({pair.key: _Write(None) for pair in pairs})  # An interrupt leaves all or none.
         header = etcd.ResponseHeader(revision=UNCOMMITTED)
-        return etcd.DeleteRangeResponse(header=header, deleted=len(found), prev_kvs=found if request.prev_kv else ())
+        return etcd.DeleteRangeResponse(header=header, deleted=len(pairs), prev_kvs=pairs if request.prev_kv else ())
 
     async def _range(self, request: Any, timeout: Seconds | None, is_page: bool = False) -> Any:
         """Answer a query, and record its range as read.
@@ -571,10 +571,10 @@ class AsyncTransaction(AsyncBasicKV):
         """Replace each `add` to one of these written keys by a read and a put."""
         for key in keys:
             if self._writes[key].amount is not None:
-                found = (await self._read_snapshot(etcd.RangeRequest(key=key), timeout)).kvs
+                pairs = (await self._read_snapshot(etcd.RangeRequest(key=key), timeout)).kvs
                 self._reads[key, b""] = None
                 if (amount := self._writes[key].amount) is not None:  # Another task may have written it meanwhile.
-                    value, lease = (found[0].value, found[0].lease) if found else (None, 0)
+                    value, lease = (pairs[0].value, pairs[0].lease) if pairs else (None, 0)
                     self._writes[key] = _Write(_sum(key, value, amount), lease, keeps_lease=bool(lease))
 
     async def _read_with_own_writes(self, query: etcd.RangeRequest, timeout: Seconds | None, is_page: bool) -> Any:
@@ -590,13 +590,13 @@ class AsyncTransaction(AsyncBasicKV):
         if query.limit > 0:
             wider.limit += len(own)  # Own writes may replace or delete that many keys.
         wider.keys_only = query.keys_only and query.sort_target != SortBy.VALUE
-        found = await self._read_snapshot(wider, timeout, is_page)
-        if len(found.kvs) == found.count or (is_page and not found.more):
-            pairs = {pair.key: pair for pair in found.kvs}
+        response = await self._read_snapshot(wider, timeout, is_page)
+        if len(response.kvs) == response.count or (is_page and not response.more):
+            pairs = {pair.key: pair for pair in response.kvs}
             self._before.update((key, pairs.get(key)) for key in own)
         else:
             await self._read_before([key for key in own if key not in self._before], timeout)
-        reply = with_own_writes(query, found, own, self._before)
+        reply = with_own_writes(query, response, own, self._before)
         for pair in reply.kvs:
             if pair.key in own:
                 pair.lease = self._writes[pair.key].lease

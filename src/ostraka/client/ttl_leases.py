@@ -54,11 +54,11 @@ _by_client: Final[WeakKeyDictionary[Calls, OrderedDict[int, _KeyLeases]]] = Weak
 
 
 def _leases_of(calls: Calls, keys: list[bytes]) -> _KeyLeases:
-    known, name = _by_client.setdefault(calls, OrderedDict()), hash(frozenset(keys))
-    known[name] = found = known.pop(name, None) or _KeyLeases()
-    if len(known) > MAX_REMEMBERED_KEYS:
-        known.popitem(last=False)
-    return found
+    cache, name = _by_client.setdefault(calls, OrderedDict()), hash(frozenset(keys))
+    cache[name] = entry = cache.pop(name, None) or _KeyLeases()
+    if len(cache) > MAX_REMEMBERED_KEYS:
+        cache.popitem(last=False)
+    return entry
 
 
 async def write_with_ttls(
@@ -71,19 +71,19 @@ async def write_with_ttls(
     if not keys_by_ttl:
         return await write({})
     await to_loop()
-    known = {ttl: _leases_of(calls, keys) for ttl, keys in keys_by_ttl.items()}
+    leases_by_ttl = {ttl: _leases_of(calls, keys) for ttl, keys in keys_by_ttl.items()}
 
     async def grant(ttls: list[int]) -> dict[int, int]:
-        granted = await asyncio.gather(*(known[ttl].grant(calls, ttl, timeout) for ttl in ttls))
+        granted = await asyncio.gather(*(leases_by_ttl[ttl].grant(calls, ttl, timeout) for ttl in ttls))
         return dict(zip(ttls, granted, strict=True))
 
-    reused = {ttl: number for ttl, each in known.items() if (number := each.find(ttl))}
-    new = await grant([ttl for ttl in known if ttl not in reused])
+    reused = {ttl: number for ttl, leases in leases_by_ttl.items() if (number := leases.find(ttl))}
+    new = await grant([ttl for ttl in leases_by_ttl if ttl not in reused])
     try:
         return await write(new | reused)
     except LeaseNotFound:
         if not reused:
             raise
     for ttl in reused:  # Somebody may have revoked them.
-        known[ttl].leases.clear()
+        leases_by_ttl[ttl].leases.clear()
     return await write(new | await grant(list(reused)))

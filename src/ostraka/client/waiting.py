@@ -35,19 +35,19 @@ async def waiting_findings(client: AsyncClient, consent: Consent | None = None) 
     """`ask_waiting` for asyncio."""
     given: dict[str, Any] = dict(client._arguments)
     tls = None
-    addresses = [parse_endpoint(each) for each in client.endpoints]
-    if any(each.tls for each in addresses):  # Loading the certificates must not count toward a timeout.
+    addresses = [parse_endpoint(endpoint) for endpoint in client.endpoints]
+    if any(address.tls for address in addresses):  # Loading the certificates must not count toward a timeout.
         tls = Tls(given["ca_cert"], given["cert"], given["cert_key"], given["server_name"], given["verify"])
         tls.context()
-    responses = await asyncio.gather(*[_ask(each, tls if each.tls else None, consent) for each in addresses])
-    return [each for each in responses if each is not None]
+    responses = await asyncio.gather(*[_ask(address, tls if address.tls else None, consent) for address in addresses])
+    return [response for response in responses if response is not None]
 
 
 def persistent_wait(client: Client, deadline: float) -> Finding | None:
     """The finding of the client's endpoint if it waits for an operator, or still waits at this monotonic time."""
-    while found := ask_waiting(client):
-        if found[0].outage or time.monotonic() >= deadline:
-            return found[0]
+    while findings := ask_waiting(client):
+        if findings[0].outage or time.monotonic() >= deadline:
+            return findings[0]
         time.sleep(POLL_INTERVAL)  # A node that is just starting will answer soon.
     return None
 

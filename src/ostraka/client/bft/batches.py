@@ -68,7 +68,7 @@ class Batches:
     def _send(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        batch = [each for each in self._waiting if not each.reply.done()]
+        batch = [queued for queued in self._waiting if not queued.reply.done()]
         self._waiting, self._size, self._timer = [], 0, None
         if self._calls.endpoints.closed:
             _answer(batch, [None] * len(batch))
@@ -77,15 +77,15 @@ class Batches:
             self._calls.in_background(self._run(batch)).add_done_callback(lambda _: self._ended(batch))
 
     async def _run(self, batch: list[_Waiting]) -> None:
-        command = CommandBatch(tuple([each.payload for each in batch]))
+        command = CommandBatch(tuple([queued.payload for queued in batch]))
         try:
-            done = await self._execute(encode(command), max([each.deadline for each in batch]))
+            done = await self._execute(encode(command), max([queued.deadline for queued in batch]))
         except OstrakaError as error:
             _fail(batch, error)
             return
         if isinstance(done, BatchDone):
             replies = map(decode_reply, done.replies)
-            _answer(batch, [None if each == error_messages.TOO_MANY_REQUESTS else each for each in replies])
+            _answer(batch, [None if reply == error_messages.TOO_MANY_REQUESTS else reply for reply in replies])
         else:  # A refusal may concern only one of the commands.
             _answer(batch, [done if isinstance(done, Failure) and done.outcome_unknown else None] * len(batch))
 
@@ -97,12 +97,12 @@ class Batches:
 
 
 def _answer(batch: list[_Waiting], replies: Iterable[Reply | None]) -> None:
-    for each, reply in zip(batch, replies, strict=True):
-        if not each.reply.done():
-            each.reply.set_result(reply)
+    for queued, reply in zip(batch, replies, strict=True):
+        if not queued.reply.done():
+            queued.reply.set_result(reply)
 
 
 def _fail(batch: list[_Waiting], error: OstrakaError) -> None:
-    for each in batch:
-        if not each.reply.done():
-            each.reply.set_exception(type(error)(str(error)))
+    for queued in batch:
+        if not queued.reply.done():
+            queued.reply.set_exception(type(error)(str(error)))

@@ -120,18 +120,18 @@ class Gateway:
         _refuse(call, b"")
         return _KeepAlives(self, call)  # The call has ended, so this object gets no messages.
 
-    def ask(self, call: ServerCall, message: bytes, answer: Callable[[bytes], None]) -> None:
+    def ask(self, call: ServerCall, message: bytes, on_reply: Callable[[bytes], None]) -> None:
         """Pass a request to the cluster. `answer` gets the confirmed reply; after an error, the call ends."""
         request = parsed(call, message)
         if request is not None:
-            self._calls.in_background(self._ask(call, request, answer))
+            self._calls.in_background(self._ask(call, request, on_reply))
 
-    async def _ask(self, call: ServerCall, request: Any, answer: Callable[[bytes], None]) -> None:
+    async def _ask(self, call: ServerCall, request: Any, on_reply: Callable[[bytes], None]) -> None:
         outcome = await self.outcome(call, call.path, request, call.metadata)
         if outcome.status:
             call.fail(outcome.status, outcome.message)
         else:
-            answer(outcome.body)
+            on_reply(outcome.body)
 
     async def outcome(self, call: ServerCall, path: str, message: Any, metadata: Mapping[str, str]) -> Outcome:
         """The confirmed reply to a request, or an error that tells if it was executed."""

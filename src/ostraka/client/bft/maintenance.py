@@ -90,50 +90,58 @@ class Maintenance:
         return bytes(kind(status=kind.SERVING).SerializeToString())
 
     async def _status(self, request: etcd.StatusRequest, timeout: float) -> bytes:
-        found, sizes = await asyncio.gather(self._describe(timeout), self._sizes(min(timeout / 2, SIZES_TIMEOUT)))
-        voters = Members(tuple([each.id for each in found.members if not each.learner]))
+        description, sizes = await asyncio.gather(self._describe(timeout), self._sizes(min(timeout / 2, SIZES_TIMEOUT)))
+        voters = Members(tuple([member.id for member in description.members if not member.learner]))
         response = etcd.StatusResponse(
             version=SERVER_VERSION,
             storageVersion=STORAGE_VERSION,
-            dbSize=max(median_low(each.dbSize for each in sizes), 1),  # etcdctl divides by it.
-            dbSizeInUse=median_low(each.dbSizeInUse for each in sizes),
-            dbSizeQuota=median_low(each.dbSizeQuota for each in sizes),
+            dbSize=max(median_low(size.dbSize for size in sizes), 1),  # etcdctl divides by it.
+            dbSizeInUse=median_low(size.dbSizeInUse for size in sizes),
+            dbSizeQuota=median_low(size.dbSizeQuota for size in sizes),
             downgradeInfo=etcd.DowngradeInfo(),
-            leader=Configuration(0, 0, voters).primary(found.view),
-            raftIndex=found.index,
-            raftAppliedIndex=found.index,
-            raftTerm=found.view,
-            errors=[f"memberID:{member} alarm:{AlarmKind(kind).name} " for kind, member in found.alarms],
+            leader=Configuration(0, 0, voters).primary(description.view),
+            raftIndex=description.index,
+            raftAppliedIndex=description.index,
+            raftTerm=description.view,
+            errors=[f"memberID:{member} alarm:{AlarmKind(kind).name} " for kind, member in description.alarms],
         )
-        return self._packed(found.revision, response)
+        return self._packed(description.revision, response)
 
     async def _sizes(self, timeout: float) -> list[etcd.StatusResponse]:
         """The members' own statuses; one with zeros if they are so few that faulty members could choose a median."""
-        calls, found = self._calls, []
+        calls, statuses = self._calls, []
         asked = [
-            call_member(each, STATUS, b"", timeout, calls.sign_call(STATUS, b"", ())) for each in calls.endpoints.each
+            call_member(endpoint, STATUS, b"", timeout, calls.sign_call(STATUS, b"", ()))
+            for endpoint in calls.endpoints.each
         ]
         for outcome in await asyncio.gather(*asked):
             if not outcome.status:
                 with suppress(DecodeError):
-                    found.append(etcd.StatusResponse.FromString(outcome.body))
-        return found if len(found) > 2 * calls.faulty else [etcd.StatusResponse()]
+                    statuses.append(etcd.StatusResponse.FromString(outcome.body))
+        return statuses if len(statuses) > 2 * calls.faulty else [etcd.StatusResponse()]
 
     async def _members(self, request: etcd.MemberListRequest, timeout: float) -> bytes:
         """List the members, each with the gateway's URL. With their own URLs, a client would believe a single one."""
         members = [
             etcd.Member(
-                ID=each.id, name=each.name, peerURLs=each.peer_urls, clientURLs=[self.url], isLearner=each.learner
+                ID=member.id,
+                name=member.name,
+                peerURLs=member.peer_urls,
+                clientURLs=[self.url],
+                isLearner=member.learner,
             )
-            for each in (await self._describe(timeout)).members
+            for member in (await self._describe(timeout)).members
         ]
         return self._packed(0, etcd.MemberListResponse(members=members))
 
     async def _alarm(self, request: etcd.AlarmRequest, timeout: float) -> bytes:
         raises = request.action == etcd.AlarmRequest.ACTIVATE
         if request.action == etcd.AlarmRequest.GET:
-            found = await self._describe(timeout)
-            revision, alarms = found.revision, [each for each in found.alarms if request.alarm in (0, each[0])]
+            description = await self._describe(timeout)
+            revision, alarms = (
+                description.revision,
+                [alarm for alarm in description.alarms if request.alarm in (0, alarm[0])],
+            )
         elif request.alarm not in tuple(AlarmKind) or not (raises or request.action == etcd.AlarmRequest.DEACTIVATE):
             raise Refused("there is no alarm or action of this kind; nothing was done")
         else:

@@ -43,10 +43,12 @@ async def respond(calls: QuorumCalls, target: str) -> tuple[int, str]:
         return 503 if reason else 200, msgspec.json.encode(body).decode()
     if kind not in _CHECKS or name not in ("", *_CHECKS[kind]):
         return 404, "this gateway serves gRPC, /health, /livez, /readyz and /version\n"
-    names = [name] if name else [each for each in _CHECKS[kind] if each not in excluded]
+    names = [name] if name else [check for check in _CHECKS[kind] if check not in excluded]
     error, alarms = await _read_alarms(calls) if {*names} - {"serializable_read"} else ("", [])
     failed = {"linearizable_read": error, "data_corruption": "alarm activated: CORRUPT" if "CORRUPT" in alarms else ""}
-    lines = "".join(f"[-]{each} failed: {failed[each]}\n" if failed.get(each) else f"[+]{each} ok\n" for each in names)
+    lines = "".join(
+        f"[-]{check} failed: {failed[check]}\n" if failed.get(check) else f"[+]{check} ok\n" for check in names
+    )
     if any(map(failed.get, names)):
         return 503, f"{lines}\n"
     return 200, f"{lines}ok\n" if "verbose" in options else "ok\n"
@@ -54,17 +56,19 @@ async def respond(calls: QuorumCalls, target: str) -> tuple[int, str]:
 
 async def _health_problem(calls: QuorumCalls, excluded: list[str]) -> str:
     error, alarms = await _read_alarms(calls)
-    return f"RANGE ERROR:{error}" if error else next((f"ALARM {each}" for each in alarms if each not in excluded), "")
+    return (
+        f"RANGE ERROR:{error}" if error else next((f"ALARM {alarm}" for alarm in alarms if alarm not in excluded), "")
+    )
 
 
 async def _read_alarms(calls: QuorumCalls) -> tuple[str, list[str]]:
     """The error of a confirmed read or "", and the names of the alarms."""
     try:
-        found = await calls.administer(DescribeCluster(), calls.timeout)
+        description = await calls.administer(DescribeCluster(), calls.timeout)
     except OstrakaError as error:
         return str(error), []
-    assert isinstance(found, ClusterDescription), "a correct member has signed it"
-    return "", [AlarmKind(kind).name for kind, _ in found.alarms]
+    assert isinstance(description, ClusterDescription), "a correct member has signed it"
+    return "", [AlarmKind(kind).name for kind, _ in description.alarms]
 
 
 class ProbeConnection(asyncio.Protocol):

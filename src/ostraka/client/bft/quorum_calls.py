@@ -210,10 +210,14 @@ class QuorumCalls(Calls):
         if isinstance(reply, Failure):
             return Outcome(translation.refused_as or reply.code, reply.message, answered=True)
         try:
-            answer = translation.response(self.packer, reply, command)
+            response = translation.response(self.packer, reply, command)
         except (AttributeError, TypeError):  # The caller has used this number for another method.
             return _INVALID_NUMBERS
-        return Outcome(0, body=answer, answered=True) if isinstance(answer, bytes) else Outcome(*answer, answered=True)
+        return (
+            Outcome(0, body=response, answered=True)
+            if isinstance(response, bytes)
+            else Outcome(*response, answered=True)
+        )
 
     async def administer(self, command: Command, timeout: Seconds) -> Reply:
         """Execute a command of `execution.signed` that is no method of etcd. Raises OstrakaError."""
@@ -233,7 +237,7 @@ class QuorumCalls(Calls):
             if _SESSION_METADATA[0] not in metadata or is_read(command):
                 return await self.session.execute(command, deadline)
             texts = [metadata.get(name, "") for name in _SESSION_METADATA]
-            if not all(each.isdecimal() and len(each) < 20 and int(each) < 1 << 63 for each in texts):
+            if not all(text.isdecimal() and len(text) < 20 and int(text) < 1 << 63 for text in texts):
                 return _INVALID_NUMBERS
             client, number, acked = map(int, texts)
             return await self.session.execute_as(encode(command), (client, number, acked), deadline)

@@ -77,16 +77,20 @@ class Unconfirmed:
 def next_confirmed(unconfirmed: Collection[Unconfirmed], confirmed_to: int, faulty: int) -> NextEvents | None:
     """The next events after `confirmed_to` that more than `faulty` members have reported. None: there are none yet."""
     reported: dict[NextEvents, set[bytes]] = {}
-    for each in unconfirmed:
-        while each.next and each.next[0].revision <= confirmed_to:
-            each.next.popleft()
-        if each.next:
-            alike = reported.setdefault(each.next[0], set())
-            alike.add(each.key)
+    for reports in unconfirmed:
+        while reports.next and reports.next[0].revision <= confirmed_to:
+            reports.next.popleft()
+        if reports.next:
+            alike = reported.setdefault(reports.next[0], set())
+            alike.add(reports.key)
             if len(alike) > faulty:
-                return each.next[0]
+                return reports.next[0]
     no_events_to = highest_confirmed(
-        ((each.key, each.next[0].revision - 1 if each.next else each.complete_to) for each in unconfirmed), faulty
+        (
+            (reports.key, reports.next[0].revision - 1 if reports.next else reports.complete_to)
+            for reports in unconfirmed
+        ),
+        faulty,
     )
     return NextEvents(no_events_to) if no_events_to > confirmed_to else None
 
@@ -203,7 +207,7 @@ class QuorumWatch:
             self.end(Outcome(Status.UNIMPLEMENTED if unsupported else Status.UNAVAILABLE, text, answered=unsupported))
         else:
             current = highest_confirmed(
-                ((each.unconfirmed.key, each.unconfirmed.begun_at) for each in self._members), calls.faulty
+                ((watch.unconfirmed.key, watch.unconfirmed.begun_at) for watch in self._members), calls.faulty
             )
             self._deliver(current if request.start_revision else self.confirmed_to, CREATED)
             self._created = True
@@ -212,9 +216,9 @@ class QuorumWatch:
     def _follow_members(self) -> None:
         """Watch at the present endpoints, and forget the reports of former members."""
         keys = {b"", *self.calls.trusted.voters.keys}
-        kept = {each.endpoint: each for each in self._members if each.unconfirmed.key in keys}
+        kept = {watch.endpoint: watch for watch in self._members if watch.unconfirmed.key in keys}
         before = self._members
-        self._members = [kept.get(each) or MemberWatch(self, each) for each in self.calls.endpoints.each]
+        self._members = [kept.get(endpoint) or MemberWatch(self, endpoint) for endpoint in self.calls.endpoints.each]
         for member in (*before, *self._members):
             if member not in self._members:
                 member.close()
@@ -251,20 +255,20 @@ class QuorumWatch:
         """Deliver the confirmed events. Then read the next message of members without unconfirmed events."""
         unconfirmed, faulty = [member.unconfirmed for member in self._members], self.calls.faulty
         most = min(len(unconfirmed), self.calls.members - faulty)  # Lagging members may lack a new permission.
-        for reason in sorted({each.refusal[1] for each in self._members} - {""}):
-            if len({each.refusal for each in self._members if each.refusal[1] == reason}) >= most and not self.ended:
+        for reason in sorted({watch.refusal[1] for watch in self._members} - {""}):
+            if len({watch.refusal for watch in self._members if watch.refusal[1] == reason}) >= most and not self.ended:
                 self._refuse(reason)
-        if len({each.key for each in unconfirmed if each.begun_at}) > faulty:
+        if len({reports.key for reports in unconfirmed if reports.begun_at}) > faulty:
             self._begun.set()
-        while self._delivering and (found := next_confirmed(unconfirmed, self.confirmed_to, faulty)) is not None:
-            self.confirmed_to = found.revision
-            if found.events:
-                self._deliver_events(found)
+        while self._delivering and (confirmed := next_confirmed(unconfirmed, self.confirmed_to, faulty)) is not None:
+            self.confirmed_to = confirmed.revision
+            if confirmed.events:
+                self._deliver_events(confirmed)
             elif self._request.progress_notify:
                 self._deliver(self.confirmed_to)
         if not self._delivering:
             return
-        compacted = highest_confirmed(((each.key, each.compacted) for each in unconfirmed), faulty)
+        compacted = highest_confirmed(((reports.key, reports.compacted) for reports in unconfirmed), faulty)
         if compacted > self.confirmed_to + 1:
             self._close()
             self._deliver(0, CANCELED + b"(" + varint(compacted))
@@ -282,12 +286,14 @@ class QuorumWatch:
     def _delivering(self) -> bool:
         return self._created and not self._paused and not self.ended
 
-    def _deliver_events(self, found: NextEvents) -> None:
+    def _deliver_events(self, confirmed: NextEvents) -> None:
         if self._request.fragment:
-            for part in split_watch_response(self._response_head(found.revision), found.events, MAX_REQUEST_BYTES):
+            for part in split_watch_response(
+                self._response_head(confirmed.revision), confirmed.events, MAX_REQUEST_BYTES
+            ):
                 self._caller.on_message(part)
         else:
-            self._deliver(found.revision, b"".join(found.events))
+            self._deliver(confirmed.revision, b"".join(confirmed.events))
 
     def _response_head(self, revision: int) -> bytes:
         return self.calls.packer.header(revision) + pack_watch_id(self._request.watch_id)

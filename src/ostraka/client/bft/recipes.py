@@ -126,12 +126,12 @@ class Observer:
         """
         calls, prefix = self._calls, key_prefix(name)
         oldest = Get(prefix=prefix, limit=1, order=Order.ASCEND, sort_by=SortBy.CREATE_REVISION)
-        found = await calls.unary(RANGE, oldest.message(), writes=False)
+        listing = await calls.unary(RANGE, oldest.message(), writes=False)
         leader = b""
-        for pair in found.kvs:
+        for pair in listing.kvs:
             leader = pair.key
-            yield found.header.revision, key_value(pair)
-        request = create_request(None, None, prefix, found.header.revision + 1, False, True, True)
+            yield listing.header.revision, key_value(pair)
+        request = create_request(None, None, prefix, listing.header.revision + 1, False, True, True)
         async with AsyncWatch[Event](calls, request, False) as changes:
             async for event in changes:
                 if event.is_put and leader in (b"", event.key):

@@ -54,7 +54,7 @@ class Replies:
     async def agreed(self, request: Request, deadline: float) -> Reply | Outcome:
         """The reply of f + 1 members, or their unsigned refusal to propose the request. Raises OutcomeUnknown."""
         loop, endpoints, members = self._calls.loop, self._calls.endpoints, self._members
-        first = [each for each in self._first if each.connected]
+        first = [endpoint for endpoint in self._first if endpoint.connected]
         asks_all = len(first) <= members.voters.faulty
         replies = ReplyCollector(self._calls, members, request, deadline)
         asked: dict[Endpoint, asyncio.Task[None]] = {}
@@ -62,20 +62,22 @@ class Replies:
         until = began + min(self._timeout, max(FIRST_MEMBERS_TIMEOUT, (deadline - began) / 2))
         try:
             while loop.time() < deadline and not endpoints.closed:
-                for each in endpoints.each if asks_all else first:
-                    if each not in asked:
-                        asked[each] = loop.create_task(replies.ask(each, not asks_all and each is not first[0]))
+                for endpoint in endpoints.each if asks_all else first:
+                    if endpoint not in asked:
+                        asked[endpoint] = loop.create_task(
+                            replies.ask(endpoint, not asks_all and endpoint is not first[0])
+                        )
                 pending = [task for task in asked.values() if not task.done()]
                 timeout = min(until, deadline) - loop.time()
                 if pending:
                     await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-                if (found := replies.agreed()) is not None:
-                    reply, signers = found
+                if (agreement := replies.agreed()) is not None:
+                    reply, signers = agreement
                     self._learn(signers, loop.time() - began, is_broadcast)
                     if asks_all and not is_broadcast:
                         self._first, self._slow = [], first
                     return decode_reply(reply)
-                silent = [each for each, task in asked.items() if each.connected and not task.done()]
+                silent = [endpoint for endpoint, task in asked.items() if endpoint.connected and not task.done()]
                 if asks_all and len(silent) <= members.voters.faulty and (refusal := replies.refusal()) is not None:
                     return refusal
                 if asks_all and not pending:
@@ -98,7 +100,7 @@ class Replies:
             max(3 * took, FIRST_MEMBERS_TIMEOUT), MAX_FIRST_MEMBERS_TIMEOUT if is_broadcast else self._timeout
         )
         if is_broadcast:  # A member that has failed to propose may still be the fastest to reply.
-            self._first = sorted(signers, key=lambda each: each in self._slow[:1])
+            self._first = sorted(signers, key=lambda endpoint: endpoint in self._slow[:1])
 
 
 class ReplyCollector:
@@ -127,7 +129,7 @@ class ReplyCollector:
 
     def refusal(self) -> Outcome | None:
         """The most frequent refusal, if f + 1 members have sent it."""
-        for refusal, count in Counter([(each.status, each.message) for each in self._refusals]).most_common(1):
+        for refusal, count in Counter([(refusal.status, refusal.message) for refusal in self._refusals]).most_common(1):
             if count > self._members.voters.faulty:
                 return Outcome(*refusal, answered=True)
         return None
@@ -155,11 +157,11 @@ class ReplyCollector:
     async def _add(self, endpoint: Endpoint, body: bytes) -> None:
         members = self._members
         with contextlib.suppress(DecodeError, NotExecuted):  # NotExecuted: the client was closed.
-            answer = etcd.SignedReply.FromString(body)
-            reply = answer.reply
-            verify = partial(members.signer_of, endpoint, reply_to_sign(self._request, reply), answer.signature)
+            signed = etcd.SignedReply.FromString(body)
+            reply = signed.reply
+            verify = partial(members.signer_of, endpoint, reply_to_sign(self._request, reply), signed.signature)
             key = verify()
-            if answer.configured > members.voters.since:
+            if signed.configured > members.voters.since:
                 survey = members.refresh()
                 if key is None:
                     await asyncio.wait([survey])

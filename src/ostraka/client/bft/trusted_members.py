@@ -87,12 +87,16 @@ class TrustedMembers:
         await clocks.sleep(self._next_survey - loop.time())
         self._next_survey, deadline = loop.time() + SURVEY_INTERVAL, loop.time() + SURVEY_TIMEOUT
         survey = _Survey(self.voters._replace(cluster=self.founded or self.voters.cluster), endpoints.each)
-        addresses = [each.address for each in endpoints.each]
+        addresses = [endpoint.address for endpoint in endpoints.each]
         asked: dict[Endpoint, asyncio.Task[None]] = {}
         try:
             while survey.result is None:
                 endpoints.replace([*addresses, *survey.hints])
-                asked |= {each: loop.create_task(survey.ask(each)) for each in endpoints.each if each not in asked}
+                asked |= {
+                    endpoint: loop.create_task(survey.ask(endpoint))
+                    for endpoint in endpoints.each
+                    if endpoint not in asked
+                }
                 pending = [task for task in asked.values() if not task.done()]
                 if not pending or loop.time() >= deadline:
                     break
@@ -146,23 +150,23 @@ class _Survey:
         if (voters.since > self._known.since or lacks_endpoints) and endpoint in self._clusters:
             self.hints.extend(addresses)
         key = voters.signer_of(members_to_sign(self._nonce, signed.reply), signed.signature)
-        since = max([each.meta.index for each in changes], default=0)
+        since = max([change.meta.index for change in changes], default=0)
         if key is not None and since == voters.since:
             confirmed = self._confirmed.setdefault(voters, {})
             confirmed[key] = addresses if since else []
             if len(confirmed) > 2 * voters.faulty:
-                named = Counter([address for each in confirmed.values() for address in each])
-                self.result, self.addresses = voters, [each for each in named if named[each] > voters.faulty]
+                named = Counter([address for addresses in confirmed.values() for address in addresses])
+                self.result, self.addresses = voters, [address for address in named if named[address] > voters.faulty]
         self._add_cluster(endpoint, history.cluster_id)
 
 
 def _addresses_of(urls: Iterable[str]) -> list[Address]:
-    found = {}
+    addresses = {}
     for url in urls:
         with contextlib.suppress(ValueError):  # A member may advertise any text.
             if url.startswith("http"):
-                found[parse_endpoint(url)] = True
-    return list(found)
+                addresses[parse_endpoint(url)] = True
+    return list(addresses)
 
 
 async def call_member(

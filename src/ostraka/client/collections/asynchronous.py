@@ -120,7 +120,9 @@ class AsyncCollection(Generic[Row]):
         self.name: Final = name
         self._client: Final = client
         self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)], values)
-        declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
+        declared = [
+            IndexSchema(self._type.key_fields(_names_of(index)), isinstance(index, Unique)) for index in indexes
+        ]
         self._indexes: Final = Indexes(client, name, self._type, declared)
         self._new_rows: Final = NewRows(client, self._indexes)
         self._building = asyncio.Lock()
@@ -369,7 +371,7 @@ class AsyncCollection(Generic[Row]):
         return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
 
     def _ranges(self, index: IndexSchema | None, selection: Selection, deletes: bool = False) -> Ranges:
-        fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]
+        fields = [self._type.searched[field.name] for field in (self._type.key if index is None else index.fields)]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
         ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
         if deletes:
@@ -377,7 +379,7 @@ class AsyncCollection(Generic[Row]):
             named = as_tuple(selection["index"]) if "index" in selection else ()
             compared = compared_fields(selection, fields)
             if len(named) != len(compared):
-                firsts = [self._type.searched[each.fields[0].name].name for each in self._indexes.declared]
+                firsts = [self._type.searched[index.fields[0].name].name for index in self._indexes.declared]
                 self._warn(base, f"{named} {compared}", advice_on_names(selection, named, compared, firsts))
         for bound in ranges.idle_bounds:
             self._warn(base, bound, advice_on_bound(selection, bound, len(fields)))
@@ -392,7 +394,7 @@ class AsyncCollection(Generic[Row]):
         return RowReader(self._client, self._type, self._indexes, t)
 
     def _spellings(self, key: RowKey) -> list[bytes]:
-        fields = [self._type.searched[each.name] for each in self._type.key]
+        fields = [self._type.searched[field.name] for field in self._type.key]
         return spellings(fields, key, len(fields))
 
     async def _change(
@@ -548,8 +550,8 @@ class AsyncRowWatch(Generic[Row]):
         pairs = (event.kv if event.kind == EventKind.PUT else None, event.previous)
         try:
             row, previous = [
-                None if each is None else (await self._reader.row(each.key, each.value, each.mod_revision))[0]
-                for each in pairs
+                None if pair is None else (await self._reader.row(pair.key, pair.value, pair.mod_revision))[0]
+                for pair in pairs
             ]
         except ValueError:  # The row will never fit, so the next call continues after it.
             self._pending = None

@@ -196,9 +196,9 @@ class Indexes(IndexEntries):
     async def is_validated(self, revision: int) -> bool:
         """True if a row of this revision was validated before it was stored. All clients that do so create `@forms`."""
         if not self._first_validated and self._last_unvalidated < revision < UNCOMMITTED:
-            found = await self._client.get_prefix(self._forms_key)
-            self._first_validated = found.kvs[0].create_revision if found.kvs else 0
-            self._last_unvalidated = found.revision
+            listing = await self._client.get_prefix(self._forms_key)
+            self._first_validated = listing.kvs[0].create_revision if listing.kvs else 0
+            self._last_unvalidated = listing.revision
         return revision >= (self._first_validated or UNCOMMITTED)
 
     async def stored(self, t: AsyncTransaction, declared: IndexSchema) -> IndexSchema:
@@ -242,13 +242,13 @@ class Indexes(IndexEntries):
             keys.append(self.row_prefix + key)
             with suppress(ValueError):  # `write_row` raises it.
                 keys += [self.entry(index, key, row) for index in self.declared if index.unique and row is not None]
-        await t._load([each for each in keys if each not in t._pairs and each not in t._writes])
+        await t._load([key for key in keys if key not in t._pairs and key not in t._writes])
 
     async def load_for_lookup(self, t: AsyncTransaction, entries: PairScan, count: int) -> None:
         """Fetch the first entries, their rows and the schema: with one request if the server maps ranges, or two."""
         t._load_with_first_read(self.row_prefix, self._schema_key)
         first = await entries.peek(count)
-        await t._load([self._schema_key, *(self.row_prefix + each.value for each in first)])
+        await t._load([self._schema_key, *(self.row_prefix + pair.value for pair in first)])
 
     async def checked_schema(self, t: AsyncTransaction) -> Schema:
         """The stored schema. Raises Refused unless this class may write rows for it."""

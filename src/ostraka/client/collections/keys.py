@@ -59,8 +59,10 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
         try:
             encoded += f"{_encode(field.kind, value)}#".encode()
         except (ArithmeticError, ValueError):
-            wanted = "a string, a number or a bool" if field.kind == "json" else f"a finite {field.kind}"
-            raise ValueError(f"{field.name} is in a key or index, so it must be {wanted}, not {value!r:.80}") from None
+            expected = "a string, a number or a bool" if field.kind == "json" else f"a finite {field.kind}"
+            raise ValueError(
+                f"{field.name} is in a key or index, so it must be {expected}, not {value!r:.80}"
+            ) from None
         if len(encoded) > MAX_KEY_BYTES:
             raise ValueError(f"{field.name} is too long for a key or index, which has at most {MAX_KEY_BYTES} bytes")
     return encoded
@@ -69,7 +71,7 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
 def key_as_text(encoded: bytes) -> str:
     """An encoded key for a message, as a program would give it to `get`."""
     try:
-        texts = [_value_as_text(each) for each in encoded.decode().split("#")[:-1]]
+        texts = [_value_as_text(part) for part in encoded.decode().split("#")[:-1]]
     except (ArithmeticError, ValueError):
         texts = []
     if not texts:  # A plain put has written it.
@@ -114,9 +116,9 @@ def read_as_local(time: Any, other: Any, fold: int) -> Any:
 
 def seconds_of(duration: str) -> Decimal:
     """The length of a duration in ISO 8601, as msgspec and pydantic write it. Raises ValueError."""
-    if (found := _DURATION.fullmatch(duration)) is None:
+    if (match := _DURATION.fullmatch(duration)) is None:
         raise ValueError("it is no duration")
-    sign, *parts = found.groups("0")
+    sign, *parts = match.groups("0")
     seconds = sum(Decimal(part) * unit for part, unit in zip(parts, (365 * 86_400, 86_400, 3600, 60, 1), strict=True))
     return Decimal(-seconds if sign == "-" else seconds)
 
@@ -130,7 +132,7 @@ def _encode(kind: Kind, value: Any) -> str:
         case ("number", str()) | ("json" | "number", int() | float()):
             return _encode_number(Decimal(str(value)))
         case "json", str():
-            return "s:" + _ESCAPED.sub(lambda found: f"%{ord(found[0]):02X}", value)
+            return "s:" + _ESCAPED.sub(lambda match: f"%{ord(match[0]):02X}", value)
         case "time", str():
             time = datetime.fromisoformat(value)
             time = time.astimezone(UTC).replace(tzinfo=None) if time.tzinfo else time

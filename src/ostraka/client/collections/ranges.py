@@ -74,7 +74,9 @@ class Ranges:
         if self._has_bounds or self._ranked:
             self._set_bounds()
         else:
-            self._bounds = sorted((base + each, prefix_end(base + each)) for each in spellings(fields, prefix))
+            self._bounds = sorted(
+                (base + spelling, prefix_end(base + spelling)) for spelling in spellings(fields, prefix)
+            )
 
     def _set_bounds(self) -> None:
         base = self._base
@@ -82,7 +84,7 @@ class Ranges:
         start, end = self._start, self._end
         fixed = encode_values(fields, self._prefix)
         starts, ends = (
-            encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
+            encode_values(fields, () if bound is None else bound, bounds_from=len(fixed)) for bound in (start, end)
         )
         self._bound_values = (starts, ends)
         self.has_values = bool(fixed or starts or ends)
@@ -121,7 +123,7 @@ class Ranges:
         """The prefixes of the keys that have null in this field, where the selection compares it or begins with it."""
         given = (encode_values(self._fields, self._prefix), *self._bound_values)
         earlier = {b"".join(values[:position]) for values in given if position < max(len(values), 1)}
-        return [self._base + each + NULL for each in sorted(earlier)]
+        return [self._base + spelling + NULL for spelling in sorted(earlier)]
 
     def assume_default(self, position: int) -> None:
         """Let `end` take null in this field for the field's default, which the program can't store."""
@@ -173,16 +175,16 @@ class Ranges:
             pair = [value, limit]
             if field.kind == "time":
                 pair = [read_as_local(value, limit, fold), read_as_local(limit, value, fold)]
-            rank, bound_rank = (self._rank_at(position, encode_key([field], [each])) for each in pair)
+            rank, bound_rank = (self._rank_at(position, encode_key([field], [value])) for value in pair)
             if rank != bound_rank:
                 return rank < bound_rank
         return False
 
     def _values(self, key: bytes) -> list[bytes]:
-        return [each + b"#" for each in key.removeprefix(self._base).split(b"#")[:-1]]
+        return [part + b"#" for part in key.removeprefix(self._base).split(b"#")[:-1]]
 
     def _ranks(self, values: Sequence[bytes]) -> list[bytes]:
-        return [self._rank_at(position, each) for position, each in enumerate(values)]
+        return [self._rank_at(position, value) for position, value in enumerate(values)]
 
     def _rank_at(self, position: int, value: bytes) -> bytes:
         return in_order(value, self._ranked[position]) if position in self._ranked else value
@@ -199,7 +201,7 @@ class Ranges:
         if self._ranked:
             return PairScan([partial(_page_of_one, self._sorted(t, after, reverse))])
         bounds = reversed(self._bounds) if reverse else self._bounds
-        return PairScan([t.scan(*each, after=after, reverse=reverse, page=page)._next_pairs for each in bounds])
+        return PairScan([t.scan(*bound, after=after, reverse=reverse, page=page)._next_pairs for bound in bounds])
 
     async def count(self, t: AsyncTransaction) -> int:
         """The number of keys in these ranges. The cluster counts them, unless a bound needs their ranks."""
@@ -214,7 +216,7 @@ class Ranges:
 
     async def _sorted(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
         async for group in self._groups(t, after, reverse):
-            for pair in sorted(group, key=lambda each: self._rank(each.key), reverse=reverse):
+            for pair in sorted(group, key=lambda pair: self._rank(pair.key), reverse=reverse):
                 if after is None or (pair.key != after and (self._rank(pair.key) < self._rank(after)) == reverse):
                     yield pair
 

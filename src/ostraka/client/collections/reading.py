@@ -248,7 +248,7 @@ class RowReader(Generic[Row]):
         )
 
     def _warn_of_missed_rows(self, index: IndexSchema) -> None:
-        names = ", ".join(each.name for each in index.fields)
+        names = ", ".join(field.name for field in index.fields)
         warn_once(
             f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without an indexed "
             "field, since it can't store the default: call rewrite() as a user who may write"
@@ -271,7 +271,7 @@ def _as_stored(read: Any, completed: Any, stored: Any) -> Any:
     """The JSON that was read, with the stored values of its missing fields. The stored row may be a later version."""
     match read, completed, stored:
         case dict(), dict(), dict():
-            merged = {key: _as_stored(each, completed[key], stored.get(key)) for key, each in read.items()}
+            merged = {key: _as_stored(part, completed[key], stored.get(key)) for key, part in read.items()}
             for name in (key for key in completed if key not in read and not is_correction(key, completed)):
                 source = stored if name in stored else completed
                 merged |= {key: source[key] for key in (name, name + SUFFIX) if key in source}

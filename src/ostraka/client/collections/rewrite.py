@@ -104,7 +104,7 @@ class Rewrite(Generic[Row]):
         if self._indexes.row_prefix + key != pair.key:
             raise ValueError("a rewrite can't change the key of a row: copy the rows to a new collection")
         document = msgspec.json.decode(replacing(pair.value))
-        kept = {name: each for name, each in document.items() if name.removesuffix(SUFFIX) not in self._removed}
+        kept = {name: value for name, value in document.items() if name.removesuffix(SUFFIX) not in self._removed}
         if (data := msgspec.json.encode(kept)) != pair.value:
             await self._indexes.write_row(t, key, data)
 

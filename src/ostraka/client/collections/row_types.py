@@ -47,10 +47,16 @@ class RowType(Generic[Row]):
                 )
         self.row_class: Final = row_class
         self._fields: Final = fields_of(row_class) or {}
-        searched = {name: SearchField(row_class, name) for each in (key, *indexes) for name in as_tuple(each)}
-        self.searched: Final = {each.stored.name: each for each in searched.values()}  # By their names in JSON.
+        searched = {
+            name: SearchField(row_class, name)
+            for names_of_index in (key, *indexes)
+            for name in as_tuple(names_of_index)
+        }
+        self.searched: Final = {field.stored.name: field for field in searched.values()}  # By their names in JSON.
         self._defaulted: Final = [
-            each.stored for each in searched.values() if each.has_default or each.is_optional or each.may_be_computed
+            field.stored
+            for field in searched.values()
+            if field.has_default or field.is_optional or field.may_be_computed
         ]
         self.key: Final = self.key_fields(key)
         self.key_names: Final = as_tuple(key)
@@ -169,12 +175,12 @@ class RowType(Generic[Row]):
         unvalidated values. A row that does not fit the class may be from before a change of the field's type. It can be
         replaced, unless this field is in its key. Returns False if no row has the field.
         """
-        names = {field.stored_name: each for each, field in self._fields.items()}
+        names = {field.stored_name: attribute for attribute, field in self._fields.items()}
         try:
             field = self.searched.get(name) or SearchField(self.row_class, names[name])
         except (KeyError, TypeError, ValueError):  # Only other programs have this field.
             return True
-        is_key, has_field, has_other_form = any(each.name == name for each in self.key), False, False
+        is_key, has_field, has_other_form = any(field.name == name for field in self.key), False, False
         for data, is_validated in rows:
             with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
                 if (stored := msgspec.json.decode(data, type=dict).get(name)) is not None:

@@ -55,17 +55,17 @@ class SearchField:
         if name not in fields:
             raise ValueError(f"{row_class.__name__} has no field {name!r}, only {', '.join(fields)}")
         declared = fields[name]
-        classes = [_PYDANTIC_CLASSES.get(each.__name__, real_class(each)) for each in classes_of(declared.types)]
+        classes = [_PYDANTIC_CLASSES.get(cls.__name__, real_class(cls)) for cls in classes_of(declared.types)]
         self._row_class: Final = row_class
         self._is_model: Final = is_model(row_class)
         self.name: Final = name
-        self._classes: Final[list[Any]] = [each for each in classes if each is not NoneType]
-        self._enums: Final[list[Any]] = [each for each in classes if isinstance(each, EnumType)]
-        if all(each in (tuple, list, set, frozenset, dict) for each in classes):
+        self._classes: Final[list[Any]] = [cls for cls in classes if cls is not NoneType]
+        self._enums: Final[list[Any]] = [cls for cls in classes if isinstance(cls, EnumType)]
+        if all(cls in (tuple, list, set, frozenset, dict) for cls in classes):
             raise ValueError(f'{name} has several values: give each its own field, and name them as ("a", "b")')
         default = None if declared.default is None else self._serialized(declared.default)
         self.stored: Final = KeyField(declared.stored_name, _kind_of(declared.annotation), default)
-        self.number_of: Final = next(filter(None, (_NUMBERS_IN_TEXT.get(each.__name__) for each in classes)), None)
+        self.number_of: Final = next(filter(None, (_NUMBERS_IN_TEXT.get(cls.__name__) for cls in classes)), None)
         self.has_default: Final = declared.has_factory or default is not None
         self.is_optional: Final = NoneType in classes or Any in classes
         # For a row that lacks this field, the class may compute another value than the default.
@@ -142,7 +142,7 @@ class SearchField:
         """The JSON type of an encoded value, and True if it is a string for the field's class, such as a date."""
         if self.number_of:
             return json_type(encoded), in_order(encoded, self.number_of) != encoded
-        patterns = (_ENCODED_FORMS[each] for each in self._classes if each in _ENCODED_FORMS)
+        patterns = (_ENCODED_FORMS[cls] for cls in self._classes if cls in _ENCODED_FORMS)
         return json_type(encoded), any(pattern.match(encoded) for pattern in patterns)
 
     def _typed(self, value: Any) -> Any:
@@ -196,13 +196,13 @@ def _converted(value: Any, kind: Any) -> Any:
     if kind in _NUMBERS:
         number = Decimal(str(plain))
         return kind(number) if Decimal(str(kind(number))) == number else number  # 2.5 is a valid bound for integers.
-    return msgspec.convert(plain, kind, strict=False, dec_hook=lambda custom, each: custom(each))
+    return msgspec.convert(plain, kind, strict=False, dec_hook=lambda custom, value: custom(value))
 
 
 def _family(value: Any) -> type:
     """A common class for values that can be compared with each other, such as all numbers."""
     plain = value.value if isinstance(value, Enum) else value
-    return next((each for each in (bool, Number, date, str) if isinstance(plain, each)), type(plain))
+    return next((cls for cls in (bool, Number, date, str) if isinstance(plain, cls)), type(plain))
 
 
 def _plain(value: Any) -> Any:
@@ -232,5 +232,5 @@ def _kind_of(annotation: Any) -> Kind:
         return "time"
     if annotation in _NUMBERS:
         return "number"
-    kinds = {_kind_of(each) for each in get_args(annotation) if each is not NoneType}
+    kinds = {_kind_of(arg) for arg in get_args(annotation) if arg is not NoneType}
     return kinds.pop() if len(kinds) == 1 else "json"

@@ -70,7 +70,7 @@ class Channel(asyncio.Protocol):
     def _is_crowded(self) -> bool:
         """True if half of the calls that the server allows are streaming calls, which may last long."""
         limit = self.http2.max_streams // 2
-        return len(self._streaming) >= limit and sum(not each.over for each in self._streaming) >= limit
+        return len(self._streaming) >= limit and sum(not call.over for call in self._streaming) >= limit
 
     @property
     def is_probed(self) -> bool:
@@ -129,7 +129,7 @@ class Channel(asyncio.Protocol):
         call = self.http2.stream(path, caller, now(), None, metadata)
         self._streaming.append(call)
         if len(self._streaming) >= self.http2.max_streams // 2:
-            self._streaming = [each for each in self._streaming if not each.over]
+            self._streaming = [call for call in self._streaming if not call.over]
         self._start_timers()
         return call
 

@@ -86,11 +86,11 @@ def parse_endpoint(endpoint: str) -> Address:
         return Address(UNIX + rest, 0, scheme == "unixs")
     if has_login(endpoint):
         raise ValueError(_LOGIN_ERROR)
-    if any(each.isspace() for each in endpoint):
+    if any(character.isspace() for character in endpoint):
         raise ValueError(f"{endpoint!r} is not an endpoint: omit the spaces, and put commas between endpoints")
     host, colon, port = rest.rstrip("/").rpartition(":")
-    known = scheme in ("http", "https") or not separator
-    if not known or not colon or not host or not port.isdigit() or int(port) > 65535 or "/" in host:
+    has_valid_scheme = scheme in ("http", "https") or not separator
+    if not has_valid_scheme or not colon or not host or not port.isdigit() or int(port) > 65535 or "/" in host:
         advice = "; a directory needs ostraka.connect" if endpoint.startswith(DIRECTORY_PREFIXES) else ""
         raise ValueError(f"{endpoint!r} is not an endpoint: give host:port, such as 127.0.0.1:2379{advice}")
     return Address(host.strip("[]"), int(port), scheme == "https" if separator else None)
@@ -268,7 +268,7 @@ class Endpoint:
 
     def open_streams(self) -> list[ClientCall]:
         """The calls of `stream` that have not ended. Their callers can continue at another endpoint."""
-        self._streams = [each for each in self._streams if not each.over]
+        self._streams = [stream for stream in self._streams if not stream.over]
         self._open_count = len(self._streams)
         return self._streams
 
@@ -347,12 +347,14 @@ class Endpoints:
         forks.register(self)
 
     def _after_fork(self) -> None:
-        self.each, self._removed = [self._create(each.address) for each in self.each], []
+        self.each, self._removed = [self._create(endpoint.address) for endpoint in self.each], []
 
     def copy(self) -> Endpoints:
         """The same endpoints, without their connections."""
         other = Endpoints(self.names, self._tls)
-        other.each = [other._create(each.address) for each in self.each]  # A name does not show that it has no TLS.
+        other.each = [
+            other._create(endpoint.address) for endpoint in self.each
+        ]  # A name does not show that it has no TLS.
         other.expects_restart = self.expects_restart
         return other
 
@@ -363,11 +365,11 @@ class Endpoints:
 
     @property
     def names(self) -> list[str]:
-        return [each.name for each in self.each]
+        return [endpoint.name for endpoint in self.each]
 
     def names_for_other_programs(self) -> list[str]:
         """The names, with a short path for each socket whose own path is too long for a program such as etcdctl."""
-        return [self._shorten(each.address) for each in self.each]
+        return [self._shorten(endpoint.address) for endpoint in self.each]
 
     def _shorten(self, address: Address) -> str:
         if self.closed or not address.host.startswith(UNIX):
@@ -404,15 +406,20 @@ class Endpoints:
             now = loop.time()
             self.reconnect(loop, now)
             probes = {} if heard_since is None else self._probe(heard_since)
-            found = self._pick(avoid, probes, preferred)
-            if found is not None:
-                return found
+            endpoint = self._pick(avoid, probes, preferred)
+            if endpoint is not None:
+                return endpoint
             # An attempt from before this call proves nothing: it may time out after the server has come back.
-            have_failed = all(each.failed_at >= began for each in self.each)
+            have_failed = all(endpoint.failed_at >= began for endpoint in self.each)
             if now >= deadline or (have_failed and not self.expects_restart):
                 raise self.unavailable()
-            pending = [*probes.values(), *(each.connecting for each in self.each if each.connecting is not None)]
-            retries = [each.retry_at for each in self.each if each.connecting is None and not each.connected]
+            pending = [
+                *probes.values(),
+                *(endpoint.connecting for endpoint in self.each if endpoint.connecting is not None),
+            ]
+            retries = [
+                endpoint.retry_at for endpoint in self.each if endpoint.connecting is None and not endpoint.connected
+            ]
             pause = max(min([deadline, *retries]) - now, 0.001)
             if pending:
                 await asyncio.wait(pending, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
@@ -435,33 +442,36 @@ class Endpoints:
     def _probe(self, since: float) -> dict[Endpoint, asyncio.Future[None]]:
         """Probe the connected endpoints that have been silent since this time, if there is a choice."""
         return {
-            each: each.channel.probe()
-            for each in self.each
-            if len(self.each) > 1 and each.channel is not None and each.channel.last_received < since and each.connected
+            endpoint: endpoint.channel.probe()
+            for endpoint in self.each
+            if len(self.each) > 1
+            and endpoint.channel is not None
+            and endpoint.channel.last_received < since
+            and endpoint.connected
         }
 
     def _pick(
         self, avoid: Endpoint | None, silent: Container[Endpoint], preferred: Sequence[Endpoint]
     ) -> Endpoint | None:
-        connected = [each for each in self.each if each.connected and each not in silent]
+        connected = [endpoint for endpoint in self.each if endpoint.connected and endpoint not in silent]
         if not connected:
             return None
         if len(connected) > 1:
-            good = [each for each in connected if not each.is_avoided and each is not avoid]
+            good = [endpoint for endpoint in connected if not endpoint.is_avoided and endpoint is not avoid]
             if not good:
-                ranks = {each: each.rank(avoid) for each in connected}
+                ranks = {endpoint: endpoint.rank(avoid) for endpoint in connected}
                 best = min(ranks.values())
-                good = [each for each in connected if ranks[each] == best]
+                good = [endpoint for endpoint in connected if ranks[endpoint] == best]
             connected = good
-        if preferred and (owners := [each for each in preferred if each in connected]):
+        if preferred and (owners := [owner for owner in preferred if owner in connected]):
             return random.choice(owners)  # Without using up a turn, so that the other calls reach all endpoints.
         self._next_index += 1
         return connected[self._next_index % len(connected)]
 
     def unavailable(self) -> Unavailable:
         """The error if no endpoint can be reached."""
-        failures = "; ".join(f"{each.name}: {each.failure or 'no answer yet'}" for each in self.each)
-        if any(each.tls_failed for each in self.each):
+        failures = "; ".join(f"{endpoint.name}: {endpoint.failure or 'no answer yet'}" for endpoint in self.each)
+        if any(endpoint.tls_failed for endpoint in self.each):
             return TlsError(f"no connection to any endpoint: {failures}")
         if process := describe_process(self.each[0].name):
             return Unavailable(f"no connection to any endpoint ({failures}){process}")
@@ -480,17 +490,17 @@ class Endpoints:
 
         If all given endpoints use TLS, addresses without TLS are ignored, to keep passwords and data secret.
         """
-        known = {each.address: each for each in self.each}
+        by_address = {endpoint.address: endpoint for endpoint in self.each}
         secret = all(address.tls for address in self._given)
-        wanted = dict.fromkeys(
-            [*(each for each in map(self._complete, addresses) if each.tls or not secret), *self._given]
+        new_addresses = dict.fromkeys(
+            [*(address for address in map(self._complete, addresses) if address.tls or not secret), *self._given]
         )
-        for address, endpoint in known.items():
-            if address not in wanted:
+        for address, endpoint in by_address.items():
+            if address not in new_addresses:
                 self._removed.append(endpoint)
                 if endpoint.channel is not None:
                     endpoint.channel.drain()
-        self.each = [known.get(address) or self._create(address) for address in wanted]
+        self.each = [by_address.get(address) or self._create(address) for address in new_addresses]
 
     def drain(self) -> None:
         """Close each connection after its pending calls, without waiting for that."""
@@ -505,4 +515,4 @@ class Endpoints:
         self.closed = True
         if self._shared_paths is not None:
             self._shared_paths.close()
-        await asyncio.gather(*(each.close() for each in (*self.each, *self._removed)))
+        await asyncio.gather(*(endpoint.close() for endpoint in (*self.each, *self._removed)))

@@ -60,9 +60,9 @@ def reset_if_forked() -> None:
         if _resetting != process:  # A reset may create and register objects.
             _resetting = process
             for reference in list(_registered.values()):
-                if (each := reference()) is not None:
-                    _inherited.append(vars(each).copy())
-                    each._after_fork()
+                if (instance := reference()) is not None:
+                    _inherited.append(vars(instance).copy())
+                    instance._after_fork()
             _process = process
 
 

@@ -44,7 +44,7 @@ class Login:
             raise ValueError("give either user and password, or a token")
         if not token.isascii() or not token.isprintable():
             raise ValueError("the token contains invalid characters: check for a line break at its end")
-        if any("\ud800" <= each <= "\udfff" for each in user + password):
+        if any("\ud800" <= character <= "\udfff" for character in user + password):
             raise ValueError("the user or the password contains invalid characters: give them in UTF-8")
         self.user: Final = user
         self._password: Final = password
@@ -79,7 +79,7 @@ class Login:
             running = self._running
             await asyncio.wait([running], timeout=max(deadline - calls.loop.time(), 0))
             if not running.done():
-                if not any(each.connected for each in calls.endpoints.each):
+                if not any(endpoint.connected for endpoint in calls.endpoints.each):
                     raise calls.endpoints.unavailable()
                 raise NotExecuted(f"the login of the user {self.user!r} got no answer in time; nothing else was sent")
             if running.cancelled():

@@ -201,7 +201,7 @@ class OutlierDetector:
         if self._round is not None and not self._round.done():
             return
         sole = self._endpoints.sole
-        if sole is None and any(each.endpoint.is_avoided for each in self._pending):
+        if sole is None and any(attempt.endpoint.is_avoided for attempt in self._pending):
             # Otherwise only new calls connect. After a rolling restart, a client that only watches would have no rival
             # for its stalled endpoint.
             self._endpoints.reconnect(loop, now)
@@ -231,11 +231,15 @@ class OutlierDetector:
 
     def _runners(self, now: float) -> list[Endpoint]:
         """The endpoints for the next race; none if no race is due."""
-        connected = [each for each in self._endpoints.each if each.connected]
-        used = [each for each in connected if not each.is_avoided]
+        connected = [endpoint for endpoint in self._endpoints.each if endpoint.connected]
+        used = [endpoint for endpoint in connected if not endpoint.is_avoided]
         if not used:
             return connected
-        due = [each for each in connected if each.is_avoided and (each.probe_at <= now or _has_stuck_streams(each))]
+        due = [
+            endpoint
+            for endpoint in connected
+            if endpoint.is_avoided and (endpoint.probe_at <= now or _has_stuck_streams(endpoint))
+        ]
         if self._slow in used and (due or now >= self._slow_round_at()):
             due.append(used.pop(used.index(self._slow)))
         return due and [*due, *random.sample(used, min(BASELINE_ENDPOINTS, len(used)))]
@@ -257,9 +261,9 @@ class OutlierDetector:
         began = loop.time()
         round_trips: dict[Endpoint, float] = {}
         totals: dict[Endpoint, float] = {}
-        probes = [self._start(self._probe(each, round_trips, totals)) for each in runners]
+        probes = [self._start(self._probe(endpoint, round_trips, totals)) for endpoint in runners]
         try:
-            while pending := [each for each in probes if not each.done()]:
+            while pending := [probe for probe in probes if not probe.done()]:
                 limit = slow_after(min(totals.values())) + STALL if totals else ROUND_TIMEOUT
                 left = began + limit - loop.time()
                 if not (await asyncio.wait(pending, timeout=max(left, 0), return_when=asyncio.FIRST_COMPLETED))[0]:
@@ -268,7 +272,7 @@ class OutlierDetector:
             for probe in probes:
                 probe.cancel()
         # The way to the leader can be most of the total, so the client's own way is compared, too.
-        fast = keeping_up({each: round_trips[each] for each in keeping_up(totals)})
+        fast = keeping_up({endpoint: round_trips[endpoint] for endpoint in keeping_up(totals)})
         for endpoint in runners:
             if endpoint in fast:
                 endpoint.keep_up(loop.time())
@@ -307,7 +311,7 @@ class OutlierDetector:
 
     async def _list_members(self, channel: Channel, linearizable: bool) -> Outcome:
         request = etcd.MemberListRequest(linearizable=linearizable).SerializeToString()
-        token = [each for each in self._token if each[0] == "token"]
+        token = [header for header in self._token if header[0] == "token"]
         return await channel.unary(MEMBER_LIST, request, None, token)
 
     def _move_calls(self, endpoint: Endpoint) -> None:

@@ -60,14 +60,14 @@ class Routing:
         """True if `refresh` would ask an endpoint."""
         if self._since_question < CALLS_PER_QUESTION:
             return False
-        return any(self._next_question.get(each, 0) <= now and each.connected for each in endpoints)
+        return any(self._next_question.get(endpoint, 0) <= now and endpoint.connected for endpoint in endpoints)
 
     def refresh(self, endpoints: list[Endpoint], now: Instant, metadata: Metadata) -> None:
         """Ask the next endpoint for its keys, if that is due. No call waits for the answer."""
         if self._since_question < CALLS_PER_QUESTION:
             return
         self._since_question = 0
-        due = {each: self._next_question.get(each, 0) for each in endpoints if each.connected}
+        due = {endpoint: self._next_question.get(endpoint, 0) for endpoint in endpoints if endpoint.connected}
         endpoint = min(due, key=due.__getitem__, default=None)
         if endpoint is not None and endpoint.channel is not None and due[endpoint] <= now:
             self._next_question[endpoint] = deadline = now + REFRESH_INTERVAL
@@ -80,8 +80,8 @@ class Routing:
     def _answered(self, endpoint: Endpoint, outcome: Outcome) -> None:
         self.forget(endpoint)
         if outcome.status == Status.OK:  # Older nodes and proxies don't have the method.
-            found = etcd.LocalKeysResponse.FromString(outcome.body)
-            self._bounds[endpoint] = list(found.reads), list(found.writes)
+            response = etcd.LocalKeysResponse.FromString(outcome.body)
+            self._bounds[endpoint] = list(response.reads), list(response.writes)
 
 
 def routing_key(path: str, request: Any) -> bytes:
@@ -90,7 +90,7 @@ def routing_key(path: str, request: Any) -> bytes:
     if path in _WITH_KEY:
         key = request.key
     elif path == "/etcdserverpb.KV/Txn":
-        written = (each.request_put.key or each.request_delete_range.key for each in request.success)
+        written = (operation.request_put.key or operation.request_delete_range.key for operation in request.success)
         key = next(filter(None, written), b"")
     elif path == "/ostraka.v1.Transactions/Commit" and request.writes:
         key = request.writes[0].key

@@ -91,8 +91,8 @@ def tls_fault(error: BaseException | None, in_handshake: bool = False) -> TlsFau
             return TlsFault(_INVALID_CERTIFICATES.get(error.verify_code, cause))
         case ssl.SSLError():
             reason = error.reason or str(error)
-            known = next((text for alert, text in _ALERTS.items() if reason.endswith(alert)), None)
-            return TlsFault(known or (f"{_NO_TLS} ({reason})" if in_handshake else f"TLS failed: {reason}"))
+            explanation = next((text for alert, text in _ALERTS.items() if reason.endswith(alert)), None)
+            return TlsFault(explanation or (f"{_NO_TLS} ({reason})" if in_handshake else f"TLS failed: {reason}"))
         case ConnectionResetError() if in_handshake:
             return TlsFault(f"{CLOSED_IN_HANDSHAKE}. It is stopping or has too many connections, or {_NO_TLS}")
     return None

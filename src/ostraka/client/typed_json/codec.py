@@ -103,28 +103,28 @@ class Codec:
         """
         given = node_of(value)
         result = self._validated(data := msgspec.json.encode(given.json))
-        found = list(changes(value, result, self._types))
+        changed = list(changes(value, result, self._types))
         old = None
         with suppress(ValueError):
             old = node_of(self.decode(stored)) if stored and self._has_derived else None
         computed, unstable = node_of(result), {path for path, _ in self._unstable(result)}
         kept: list[Difference] = []
         verdicts: Verdicts = {}
-        for each in found:
-            path, field = each.path, _derived_field(given, each.path)
-            if not field and is_loss(each, value, result):
-                raise ValueError(str(each))
-            stays = is_same_data(each.before, each.after) or bool(path and path[0] in self._key)
+        for change in changed:
+            path, field = change.path, _derived_field(given, change.path)
+            if not field and is_loss(change, value, result):
+                raise ValueError(str(change))
+            stays = is_same_data(change.before, change.after) or bool(path and path[0] in self._key)
             stays = stays or (_is_stamp(given, computed, path, data) and self._has_same_inputs(stored, computed, path))
             if field and not stays:
                 stays = self._stays(field, given, computed, old, data, path in unstable)
                 verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
             if stays or (path in unstable and not field):
-                kept.append(each)
+                kept.append(change)
         if self._has_derived:
             remember(value, verdicts)
-        for each in kept:
-            result = with_part(result, each.path, each.before)
+        for change in kept:
+            result = with_part(result, change.path, change.before)
         # Without its correction, an assignment to an indexed field would look outdated at the next write.
         return self._unindexed._corrected(result, node_of(result).json)
 
@@ -157,9 +157,9 @@ class Codec:
 
     def warn_if_changed(self, value: Any, data: bytes) -> None:
         """Advise an explicit rule if a value does not return from its result of `encode`."""
-        for each in changes(value, self.decode(data), self._types) if self._guesses else ():
-            if not is_same_data(each.before, each.after):
-                steps = zip(node_of(value).along(each.path), each.path, strict=False)
+        for change in changes(value, self.decode(data), self._types) if self._guesses else ():
+            if not is_same_data(change.before, change.after):
+                steps = zip(node_of(value).along(change.path), change.path, strict=False)
                 if fields := [(type(node.value), str(step)) for node, step in steps if node.fields]:
                     self._advise(*fields[-1])
                     return
@@ -186,12 +186,12 @@ class Codec:
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
         decoded = self.decode(msgspec.json.encode(json))
-        if found := list(changes(value, decoded, self._types)):
-            add_corrections(Node(decoded, json), found)
+        if changed := list(changes(value, decoded, self._types)):
+            add_corrections(Node(decoded, json), changed)
             decoded = self.decode(msgspec.json.encode(json))
-            for each in changes(value, decoded, self._types):
-                if is_loss(each, value, decoded):
-                    raise ValueError(str(each))
+            for change in changes(value, decoded, self._types):
+                if is_loss(change, value, decoded):
+                    raise ValueError(str(change))
         return msgspec.json.encode(json)
 
     def with_unknown_fields(self, data: bytes, stored: bytes, reader: Codec | None = None) -> bytes:
@@ -217,8 +217,8 @@ class Codec:
             return data
         if not self._add(new, unknown):
             # A validator reads one of them, such as the former name of a field. That one would undo the new value.
-            for each in unknown:
-                self._add(new, [each])
+            for field in unknown:
+                self._add(new, [field])
         return self._corrected(new.value, json) if _CORRECTION in data else msgspec.json.encode(json)
 
     def _add(self, new: Node, unknown: list[UnknownField]) -> bool:
@@ -314,9 +314,9 @@ class Codec:
     def _unstable(self, value: Any) -> Iterator[tuple[Steps, Types]]:
         """The parts of a class's result that it changes again, such as a hash. Only their first result is right."""
         with suppress(ValueError):  # For example, a default does not fit its type.
-            for each in list(differences(value, self._validated(plain.encode(value)), self._types)):
-                if not is_same_data(each.before, each.after):
-                    yield each.path, each.types
+            for difference in list(differences(value, self._validated(plain.encode(value)), self._types)):
+                if not is_same_data(difference.before, difference.after):
+                    yield difference.path, difference.types
 
     def _unvalidated(self, part: Node, types: Types) -> Any:
         """A stored part with its declared type, but without its field's validators. Without such a type: as it is."""
@@ -325,7 +325,7 @@ class Codec:
             return type(part.value)(part.json if isinstance(part.value.get_secret_value(), str) else part.json.encode())
         if type(part.json) is type(part.value) is str:  # A type such as `EmailStr` is itself a validator.
             return part.json
-        for kind in sorted(types, key=lambda each: classes_of((each,)) != [type(part.value)]):
+        for kind in sorted(types, key=lambda candidate: classes_of((candidate,)) != [type(part.value)]):
             with suppress(TypeError, ValueError):
                 return type(self)(kind).decode(data)
         return part.value
@@ -339,7 +339,7 @@ class Codec:
                 if self._allowed and isinstance(json, dict) and not json.keys() <= self._allowed:
                     with suppress(ValueError, msgspec.DecodeError):  # A validator may take the other keys.
                         return self._decode(data)
-                    data = msgspec.json.encode({key: each for key, each in json.items() if key in self._allowed})
+                    data = msgspec.json.encode({key: value for key, value in json.items() if key in self._allowed})
             return self._decode(data)
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from None
@@ -361,7 +361,7 @@ class Codec:
             if field.stored_name not in record.json
         ]
         own, is_changed = node_of(stored.value), False
-        paths = [each.path for each in differences(stored.value, self.decode(data), self._types)]
+        paths = [difference.path for difference in differences(stored.value, self.decode(data), self._types)]
         varying = {path[:length] for path in paths for length in range(len(path) + 1)}
         for record, field, path in missing:
             is_needed = path in varying or (record is stored and field.stored_name in also)
@@ -410,7 +410,7 @@ def _is_stamp(given: Node, computed: Node, path: Steps, data: bytes) -> bool:
     if not (path and before and after and _is_later(after.json, before.json)):
         return False
     *outer, record, _ = given.along(path)
-    kinds = [type(each.value) for each in outer if each.fields]
+    kinds = [type(part.value) for part in outer if part.fields]
     if not (_is_today(after, data) or any(sets_from_clock(kind, str(path[-1])) for kind in kinds)):
         return False
     return path[-1] in record.fields and not (
@@ -429,7 +429,7 @@ def _compare(stored: Any, own: Any, added: dict[str, Any]) -> bool:
                 _compare({}, own[key], added)
         if stored.items() <= own.items():
             return False
-        return sum(_compare(each, own[key], added) for key, each in stored.items() if key in own) > 0
+        return sum(_compare(part, own[key], added) for key, part in stored.items() if key in own) > 0
     if type(stored) is type(own) is list and len(stored) == len(own):
         return sum(map(_compare, stored, own, [added] * len(own))) > 0
     return True
@@ -442,7 +442,7 @@ def _is_generated(json: Any) -> bool:
 
 def _may_vary(field: DeclaredField, part: Node) -> bool:
     if part.fields:
-        return field.has_factory and any(_may_vary(part.fields[str(name)], each) for name, each in part.parts.items())
+        return field.has_factory and any(_may_vary(part.fields[str(name)], child) for name, child in part.parts.items())
     return field.has_factory and _is_generated(part.json)
 
 

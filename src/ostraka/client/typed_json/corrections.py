@@ -33,14 +33,14 @@ _AS_STORED: Final = encode_corrections([])  # For an assigned value that a corre
 def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:
     """Add corrections to the JSON of a decoded value. A part that can't have one returns as its class reads it."""
     by_field: dict[tuple[Node, Node], list[Difference]] = {}
-    for each in found:
-        nodes = decoded.along(each.path)
+    for change in found:
+        nodes = decoded.along(change.path)
         depths = [depth for depth, node in enumerate(nodes[:-1]) if node.fields]
-        is_same = is_same_data(each.before, each.after)
-        if depths and (is_same or any(each.path[at] in derived_fields(type(nodes[at].value)) for at in depths)):
-            part = each._replace(path=each.path[depths[-1] + 1 :])
+        is_same = is_same_data(change.before, change.after)
+        if depths and (is_same or any(change.path[at] in derived_fields(type(nodes[at].value)) for at in depths)):
+            part = change._replace(path=change.path[depths[-1] + 1 :])
             # A correction must not reveal what a serializer has hidden.
-            is_named = _can_encode(part) and (is_same or is_same_data(each.before, nodes[-1].json))
+            is_named = _can_encode(part) and (is_same or is_same_data(change.before, nodes[-1].json))
             if is_named or not is_same:
                 by_field.setdefault((nodes[depths[-1]], nodes[depths[-1] + 1]), []).extend([part] * is_named)
     for (record, field), parts in by_field.items():
@@ -76,7 +76,7 @@ def apply_corrections(decoded: Node, as_stored: Callable[[Node, Types], Any]) ->
 def without_corrections(json: Any) -> Any:
     """A copy of parsed JSON without corrections."""
     if isinstance(json, dict):
-        return {key: without_corrections(each) for key, each in json.items() if not is_correction(key, json)}
+        return {key: without_corrections(part) for key, part in json.items() if not is_correction(key, json)}
     return [*map(without_corrections, json)] if isinstance(json, list) else json
 
 

@@ -129,7 +129,7 @@ def _first_uses(kind: Any, method: Any, name: str, callers: tuple[Any, ...] = ()
             else:
                 here = _first_uses(kind, inspect.getattr_static(kind, step.argval, None), name, (*callers, method))
         elif operands(step)[:1] == code.co_varnames[:1] and after.opname not in _ATTRIBUTES:  # `helpers.reset(self)`
-            callee = [each for each in steps[max(position - 2, 0) : position] if each.opname.startswith("LOAD_")]
+            callee = [step for step in steps[max(position - 2, 0) : position] if step.opname.startswith("LOAD_")]
             for function in named_functions(kind, method, names_in(callee))[:1]:
                 here = _first_uses(kind, function, name, (*callers, method))
         uses |= here if step.opname.startswith("RETURN_") else here - {"none"}

@@ -60,20 +60,20 @@ class ExactCodec(Codec):
         try:
             value = (reader or self)._validated(stored)
         except Exception as error:  # noqa: BLE001 - a validator may raise anything.
-            known = _failures(error)
+            old_failures = _failures(error)
         else:
             if not (self._has_unions and any(misread_parts(Node(value, msgspec.json.decode(stored))))):
                 return self
-            known = set()
+            old_failures = set()
         codec = copy(self._without_checks())
-        codec.check = partial(self._refuse_new_failures, known)
+        codec.check = partial(self._refuse_new_failures, old_failures)
         return codec
 
-    def _refuse_new_failures(self, known: set[str], value: Any) -> None:
+    def _refuse_new_failures(self, old_failures: set[str], value: Any) -> None:
         try:
             self._validated(msgspec.json.encode(node_of(value).json))
         except Exception as error:
-            if not _failures(error) <= known:
+            if not _failures(error) <= old_failures:
                 raise
 
     def encode_unchanged(self, value: Any) -> bytes | None:
@@ -104,12 +104,12 @@ class ExactCodec(Codec):
     def encode_changed(self, value: Any, stored: bytes | None) -> bytes:
         # The decoded value is stored, so that indexes see converted parts as readers do.
         result = self._decoded_copy(value)
-        found = list(changes(value, result, self._types))
-        for each in found:
-            if is_loss(each, value, result) or not is_same_data(each.before, each.after):
-                raise ValueError(str(each))
-        for each in found:
-            result = with_part(result, each.path, each.before)
+        changed = list(changes(value, result, self._types))
+        for change in changed:
+            if is_loss(change, value, result) or not is_same_data(change.before, change.after):
+                raise ValueError(str(change))
+        for change in changed:
+            result = with_part(result, change.path, change.before)
         return self._corrected(result, node_of(result).json)
 
     def _put_back(self, stored: Node, data: bytes, is_changed: bool, is_validated: bool) -> tuple[Any, bool]:
@@ -168,15 +168,18 @@ def _needs_pydantic(kind: Any) -> bool:
     """True for a dataclass of pydantic with a type that msgspec can't decode, such as `FutureDatetime`."""
     if is_model(kind) or not hasattr(kind, "__pydantic_validator__"):
         return False
-    types = [each for field in (fields_of(kind) or {}).values() for each in (*field.types, *item_types(field.types))]
-    return any(each.__module__.startswith("pydantic.") for each in types)
+    types = [cls for field in (fields_of(kind) or {}).values() for cls in (*field.types, *item_types(field.types))]
+    return any(cls.__module__.startswith("pydantic.") for cls in types)
 
 
 def _failures(error: Exception) -> set[str]:
     """A text for each failed check. Only pydantic continues after the first, and tells the refused values."""
     if not type(error).__module__.startswith("pydantic_core") or not hasattr(error, "errors"):
         return {repr(error)}
-    return {repr((each["msg"], None if isinstance(each["input"], dict) else each["input"])) for each in error.errors()}
+    return {
+        repr((detail["msg"], None if isinstance(detail["input"], dict) else detail["input"]))
+        for detail in error.errors()
+    }
 
 
 def _outer_records(node: Node) -> Iterator[Node]:

@@ -22,24 +22,32 @@ def hooks_of(kind: Any) -> list[Any]:
     own = [base for base in reversed(kind.__mro__) if not base.__module__.startswith("pydantic.main")]
     hooks = [vars(base)[name] for base in own for name in _HOOKS if name in vars(base)]
     validators = kind.__pydantic_decorators__.model_validators.values() if is_model(kind) else ()
-    return hooks + [each.func for each in validators]
+    return hooks + [validator.func for validator in validators]
 
 
 def validators_of(kind: Any, name: str) -> list[Any]:
     """The functions with which pydantic validates one field."""
     if not is_model(kind) or name not in kind.model_fields:
         return []
-    decorated = [each for each in kind.__pydantic_decorators__.field_validators.values() if name in each.info.fields]
-    annotated = [each for each in kind.model_fields[name].metadata if type(each).__name__.endswith("Validator")]
-    return [getattr(each, "func", None) for each in (*decorated, *annotated)]
+    decorated = [
+        validator
+        for validator in kind.__pydantic_decorators__.field_validators.values()
+        if name in validator.info.fields
+    ]
+    annotated = [
+        validator for validator in kind.model_fields[name].metadata if type(validator).__name__.endswith("Validator")
+    ]
+    return [getattr(validator, "func", None) for validator in (*decorated, *annotated)]
 
 
 def statements_of(kind: Any, callers: Iterable[Any]) -> Iterator[tuple[FunctionType, list[dis.Instruction]]]:
     """The statements of these functions, and of all that they may call. Each includes the conditions before it."""
-    found = _functions(callers)
-    for function in islice(found, MAX_FUNCTIONS):
+    functions = _functions(callers)
+    for function in islice(functions, MAX_FUNCTIONS):
         steps, start = list(dis.get_instructions(function)), 0
-        found += [each for each in named_functions(kind, function, names_in(steps)) if each not in found]
+        functions += [
+            function for function in named_functions(kind, function, names_in(steps)) if function not in functions
+        ]
         for end in range(1, len(steps) + 1):
             if end == len(steps) or (_is_effect(steps[end - 1]) and steps[end].starts_line):
                 yield function, steps[start:end]
@@ -54,14 +62,16 @@ def named_functions(kind: Any, caller: FunctionType, names: Collection[Any]) -> 
             scope[name] = cell.cell_contents
     variables = [scope[name] for name in sorted(names) if name in scope]
     owners = (*variables, *records_in((kind,)))
-    return _functions(variables + [inspect.getattr_static(it, name, None) for it in owners for name in sorted(names)])
+    return _functions(
+        variables + [inspect.getattr_static(owner, name, None) for owner in owners for name in sorted(names)]
+    )
 
 
 def names_in(steps: Iterable[dis.Instruction]) -> set[str]:
     """All names and texts in these steps, also in comprehensions and lambdas."""
-    found = [each for step in steps for each in operands(step)]
-    inner = [names_in(dis.get_instructions(each)) for each in found if isinstance(each, CodeType)]
-    return {each for each in found if isinstance(each, str)}.union(*inner)
+    all_operands = [operand for step in steps for operand in operands(step)]
+    inner = [names_in(dis.get_instructions(operand)) for operand in all_operands if isinstance(operand, CodeType)]
+    return {operand for operand in all_operands if isinstance(operand, str)}.union(*inner)
 
 
 def operands(step: dis.Instruction) -> tuple[Any, ...]:
@@ -76,5 +86,5 @@ def _is_effect(step: dis.Instruction) -> bool:
 def _functions(values: Iterable[Any]) -> list[FunctionType]:
     """The functions among these values. `isinstance` would run the code of proxies, such as Flask's `request`."""
     inner = {MethodType: "__func__", classmethod: "__func__", staticmethod: "__func__", property: "fget"}
-    found = [getattr(each, inner[type(each)]) if type(each) in inner else each for each in values]
-    return [each for each in found if type(each) is FunctionType]
+    unwrapped = [getattr(value, inner[type(value)]) if type(value) in inner else value for value in values]
+    return [value for value in unwrapped if type(value) is FunctionType]

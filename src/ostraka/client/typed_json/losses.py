@@ -15,18 +15,19 @@ from ostraka.model.shapes import get_field
 
 def changes(value: Any, decoded: Any, types: Types, path: Steps = ()) -> Iterator[Difference]:
     """As `differences`, but a subclass that adds no data counts as its base class."""
-    for each in differences(value, decoded, types, path):
-        own, declared = fields_of(type(each.before)), fields_of(type(each.after))
-        if own is None or declared is None or type(each.before) is type(each.after):
-            yield each
-        elif isinstance(each.before, type(each.after)) and not any(
-            _has_data(get_field(each.before, name, None), own[name].default) for name in own.keys() - declared.keys()
+    for difference in differences(value, decoded, types, path):
+        own, declared = fields_of(type(difference.before)), fields_of(type(difference.after))
+        if own is None or declared is None or type(difference.before) is type(difference.after):
+            yield difference
+        elif isinstance(difference.before, type(difference.after)) and not any(
+            _has_data(get_field(difference.before, name, None), own[name].default)
+            for name in own.keys() - declared.keys()
         ):
             for name, field in declared.items():
-                one, other = get_field(each.before, name, None), get_field(each.after, name, None)
-                yield from changes(one, other, field.types, (*each.path, name))
+                one, other = get_field(difference.before, name, None), get_field(difference.after, name, None)
+                yield from changes(one, other, field.types, (*difference.path, name))
         else:
-            yield each
+            yield difference
 
 
 def is_loss(change: Difference, value: Any, decoded: Any) -> bool:
@@ -34,8 +35,8 @@ def is_loss(change: Difference, value: Any, decoded: Any) -> bool:
     before, after = change.before, change.after
     if isinstance(before, dict) and fields_of(type(after)) is not None:
         return True
-    if all(isinstance(each, Enum) or fields_of(type(each)) is not None for each in (before, after)):
-        own, returned = (sum(type(part) is type(before) for part in parts_of(each)) for each in (value, decoded))
+    if all(isinstance(value, Enum) or fields_of(type(value)) is not None for value in (before, after)):
+        own, returned = (sum(type(part) is type(before) for part in parts_of(value)) for value in (value, decoded))
         return type(before) is not type(after) and returned < own  # A validator may have sorted a list.
     if isinstance(before, dict) and len({*map(str, before)}) < len(before):  # Such as the keys 1 and "1".
         return True

@@ -104,16 +104,16 @@ def may_omit_defaults(value: Any) -> bool:
 def _positions(items: list[Any], json: list[Any]) -> list[int]:
     """The position of each item in the JSON. A set, or a validator that sorts, gives records another order."""
     unchanged = list(range(len(json)))
-    if len(json) < 2 or not all(fields_of(type(each)) for each in items):
+    if len(json) < 2 or not all(fields_of(type(item)) for item in items):
         return unchanged
     own = msgspec.json.decode(plain.encode(items))
-    if own == json or not all(isinstance(each, dict) for each in (*own, *json)):
+    if own == json or not all(isinstance(item, dict) for item in (*own, *json)):
         return unchanged
-    names = [name for name in json[0] if all(isinstance(each.get(name), str | int | float) for each in (*own, *json))]
+    names = [name for name in json[0] if all(isinstance(item.get(name), str | int | float) for item in (*own, *json))]
     positions: dict[tuple[Any, ...], list[int]] = {}
     for position in reversed(unchanged):
         positions.setdefault(tuple(json[position][name] for name in names), []).append(position)
     try:
-        return [positions[tuple(each[name] for name in names)].pop() for each in own]
+        return [positions[tuple(item[name] for name in names)].pop() for item in own]
     except LookupError:
         return unchanged

@@ -61,7 +61,7 @@ def _value(json: Any, kind: types.Type) -> Any:
             return _value(json, inner)
         case types.UnionType(types=choices), _:
             # As in msgspec, 1 is an int in `float | int`.
-            for choice in sorted(choices, key=lambda each: _SCALARS.get(type(each)) is not type(json)):
+            for choice in sorted(choices, key=lambda choice: _SCALARS.get(type(choice)) is not type(json)):
                 with suppress(ValueError, msgspec.DecodeError):
                     return _value(json, choice)
         case types.LiteralType(values=values), _ if json in values:
@@ -71,15 +71,15 @@ def _value(json: Any, kind: types.Type) -> Any:
         case types.CustomType(cls=cls) | types.EnumType(cls=cls), _:
             return plain.decode(msgspec.json.encode(json), cls)
         case types.CollectionType(item_type=item), list():
-            return _COLLECTIONS[type(kind)](_value(each, item) for each in json)
+            return _COLLECTIONS[type(kind)](_value(element, item) for element in json)
         case types.TupleType(item_types=items), list():
-            return tuple(_value(each, item) for each, item in zip(json, items, strict=True))
+            return tuple(_value(element, item) for element, item in zip(json, items, strict=True))
         case types.DictType(key_type=keys, value_type=item), dict():
-            return {_key(key, keys): _value(each, item) for key, each in json.items()}
+            return {_key(key, keys): _value(element, item) for key, element in json.items()}
         case types.TypedDictType(fields=fields), dict():
             return _fields(json, fields)
         case types.NamedTupleType(cls=cls, fields=fields), list():
-            return cls(**_fields(dict(zip([each.encode_name for each in fields], json, strict=False)), fields))
+            return cls(**_fields(dict(zip([field.encode_name for field in fields], json, strict=False)), fields))
         case types.DataclassType(cls=cls, fields=fields), dict():
             return _record(cls, _fields(json, fields))
         case types.StructType() as struct, _ if isinstance(json, list if struct.array_like else dict):
@@ -96,7 +96,7 @@ def _key(text: str, kind: types.Type) -> Any:
 
 
 def _struct(json: Any, kind: types.StructType) -> Any:
-    names = [each.encode_name for each in kind.fields]
+    names = [field.encode_name for field in kind.fields]
     if kind.tag_field:
         names.insert(0, kind.tag_field)
     if kind.array_like:

@@ -49,10 +49,10 @@ def _validator(model: Any, catches: bool) -> Any:
 
 
 def _unchecked(schema: Schema, catches: bool) -> Schema:
-    copy = {key: each for key, each in schema.items() if key not in _CONSTRAINTS and key != "ref"}
+    copy = {key: value for key, value in schema.items() if key not in _CONSTRAINTS and key != "ref"}
     for key in _INNER.intersection(copy):
         if key in ("fields", "choices") and isinstance(copy[key], dict):
-            copy[key] = {name: _all_unchecked(each, catches) for name, each in copy[key].items()}
+            copy[key] = {name: _all_unchecked(part, catches) for name, part in copy[key].items()}
         else:
             copy[key] = _all_unchecked(copy[key], catches)
     match schema.get("type"):
@@ -78,7 +78,7 @@ def _unchecked(schema: Schema, catches: bool) -> Schema:
 
 def _all_unchecked(part: Any, catches: bool) -> Any:
     if isinstance(part, list | tuple):
-        return type(part)(_all_unchecked(each, catches) for each in part)
+        return type(part)(_all_unchecked(item, catches) for item in part)
     return _unchecked(part, catches) if isinstance(part, dict) else part
 
 

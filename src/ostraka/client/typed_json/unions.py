@@ -26,13 +26,13 @@ from ostraka.model.differences import SETS, Steps
 def has_unions(types: Types) -> bool:
     """True if pydantic may have to choose. msgspec allows only unions whose JSON decides."""
     records = records_in(types)
-    if not any(hasattr(each, "__pydantic_validator__") for each in records):
+    if not any(hasattr(record, "__pydantic_validator__") for record in records):
         return False
-    found = [field.types for kind in records for field in (fields_of(kind) or {}).values()]
-    for each in found:
-        if (inner := item_types(each)) not in found:
-            found.append(inner)
-    return any(len(_members(each)) > 1 for each in found)
+    annotations = [field.types for kind in records for field in (fields_of(kind) or {}).values()]
+    for annotation in annotations:
+        if (inner := item_types(annotation)) not in annotations:
+            annotations.append(inner)
+    return any(len(_members(types)) > 1 for types in annotations)
 
 
 def add_classes(root: Node) -> None:
@@ -41,7 +41,9 @@ def add_classes(root: Node) -> None:
         for name, field in record.parts.items():
             key = f"{field.slot}{SUFFIX}"
             choices = _choices(field, record.fields[str(name)].types, ())
-            checksums = [checksum_of(part) for _, part, others in choices if any(_fits(part, it) for it in others)]
+            checksums = [
+                checksum_of(part) for _, part, others in choices if any(_fits(part, other) for other in others)
+            ]
             if checksums and str not in map(type, record.json.get(key, ())):
                 record.json[key] = checksums
 
@@ -63,7 +65,7 @@ def _choices(part: Node, types: Types, path: Steps) -> Iterator[tuple[Steps, Nod
     """A field and the items in it, each with the other members of its union."""
     members = _members(types)
     if len(members) > 1:
-        yield path, part, tuple(each for each in members if classes_of((each,)) != [type(part.value)])
+        yield path, part, tuple(member for member in members if classes_of((member,)) != [type(part.value)])
     if not part.fields and not isinstance(part.value, SETS):
         for step, item in part.parts.items():
             yield from _choices(item, item_types(types), (*path, step))
@@ -71,7 +73,7 @@ def _choices(part: Node, types: Types, path: Steps) -> Iterator[tuple[Steps, Nod
 
 def _members(types: Types) -> Types:
     """The members of a union, except those that a value equals in any case."""
-    return tuple(_value_class(each) for each in types if each not in (Any, NoneType, bool, int, float))
+    return tuple(_value_class(kind) for kind in types if kind not in (Any, NoneType, bool, int, float))
 
 
 def _value_class(kind: Any) -> Any:

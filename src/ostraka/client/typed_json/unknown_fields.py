@@ -58,7 +58,7 @@ def _all_unknown(node: Node) -> list[tuple[str, Any]]:
     if node.is_scalar:
         return []
     own = [(name, node.json[name]) for name in _unknown_names(node)]
-    return own + [each for part in node.parts.values() for each in _all_unknown(part)]
+    return own + [field for part in node.parts.values() for field in _all_unknown(part)]
 
 
 def _paired_items(old: Node, new: Node) -> list[tuple[Node, Node]]:
@@ -74,11 +74,11 @@ def _paired_items(old: Node, new: Node) -> list[tuple[Node, Node]]:
         for description, group in _grouped(olds, describe).items():
             others = successors.get(description, [])
             is_unchanged = describe is _contents and len(group) <= len(others)
-            if is_unchanged or all(_all_unknown(each) == _all_unknown(group[0]) for each in group[1:]):
+            if is_unchanged or all(_all_unknown(item) == _all_unknown(group[0]) for item in group[1:]):
                 pairs += zip(group, others, strict=False) if describe is _contents or len(others) <= len(group) else ()
-        paired = {each for pair in pairs for each in pair}
-        olds, news = [each for each in olds if each not in paired], [each for each in news if each not in paired]
-    if news and (lost := [name for each in olds for name, _ in _all_unknown(each)]):
+        paired = {item for pair in pairs for item in pair}
+        olds, news = [old for old in olds if old not in paired], [new for new in news if new not in paired]
+    if news and (lost := [name for old in olds for name, _ in _all_unknown(old)]):
         raise ValueError(
             f"an item of `{old.slot or '$'}` has the stored field `{lost[0]}`, which its class lacks, and it is "
             "unclear which new item must keep it: add the field to the class, or leave each item's id or first field "

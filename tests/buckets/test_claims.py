@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ostraka.buckets.messages import AskRequest, Compare, Forwarded, Store, Write
+from ostraka.buckets.messages import Compare, Forwarded, RetryCheckRequest, Store, Write
 from ostraka.buckets.operations import Add
 from ostraka.buckets.requests import Change, Changed, Get
 from ostraka.buckets.state import request_ids
@@ -63,7 +63,7 @@ def test_a_forwarder_claims_for_the_owner():
     cluster = ready(4, replace(bucket(COUNTER, 1, 1, 1), available=True))
     homes = owners(cluster, b"key")
     (other,) = cluster.members.keys() - homes
-    cluster.lose(AskRequest, Forwarded)
+    cluster.lose(RetryCheckRequest, Forwarded)
     assert isinstance(cluster.ask(other, ADD), OutcomeUnknown)
     cluster.divide(homes, [other])
     assert isinstance(cluster.ask(other, ADD), OutcomeUnknown)

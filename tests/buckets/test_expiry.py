@@ -75,7 +75,7 @@ def test_an_outdated_owner_does_not_delete_a_renewed_key(quorums):
 def test_another_ttl_revives_no_expired_value(ttls):
     cluster = with_ttl()
     change(cluster, 1, X)
-    cluster.lose(messages.AskDeleted)
+    cluster.lose(messages.TombstonesRequest)
     cluster.run(8)
     change(cluster, 1, X, b"young")
     cluster.run(3)
@@ -293,7 +293,7 @@ def test_replacing_an_expired_value_at_a_slower_clock_does_not_revive_it(kind, f
 def expired(kind, first):
     """A cluster with an expired value that it can't remove."""
     cluster = with_ttl(kind)
-    cluster.lose(messages.AskDeleted)
+    cluster.lose(messages.TombstonesRequest)
     change(cluster, 1, first)
     cluster.run(10.1)
     return cluster
@@ -382,7 +382,7 @@ def test_rows_keep_their_format_until_all_members_are_upgraded(kind, writes, las
     cluster = with_ttl(kind)
     cluster.records_lifetimes = False
     cluster.tell_all()
-    cluster.lose(messages.AskDeleted)
+    cluster.lose(messages.TombstonesRequest)
     cluster.run(1)
     change(cluster, 1, writes[0])
     cluster.run(11)

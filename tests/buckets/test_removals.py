@@ -7,7 +7,7 @@ import tracemalloc
 import msgspec
 import pytest
 
-from ostraka.buckets.messages import AskDeleted, RowsRead, Store
+from ostraka.buckets.messages import RowsRead, Store, TombstonesRequest
 from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Found, Get, Scan, Session
@@ -272,4 +272,4 @@ def test_long_keys_do_not_make_messages_large(monkeypatch):
     cluster.ask(2, Scan(1, 0, read=2))
     cluster.run(30)
     assert not rows(cluster, 2)
-    assert {RowsRead, AskDeleted, Store} <= sizes.keys() and max(sizes.values()) < 1_500_000, sizes
+    assert {RowsRead, TombstonesRequest, Store} <= sizes.keys() and max(sizes.values()) < 1_500_000, sizes

@@ -262,7 +262,7 @@ def test_a_dependency_stays_while_an_owner_lacks_it():
     for key in [*(b"%d" % each for each in range(20)), b"key"]:
         session = change(cluster, 1, Add(1), key, session=session).session
         cluster.run(0.2)
-    assert cluster.bytes["ClocksRead"]
+    assert cluster.bytes["ClocksResponse"]
     reader = cluster.ask(3, Get(1, b"key", session=Session()))
     assert reader.value == 1 and isinstance(cluster.ask(3, Get(1, b"0", session=reader.session)), TooFewReplicas)
 

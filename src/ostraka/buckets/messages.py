@@ -196,8 +196,8 @@ class Compared(Message, frozen=True, tag=14):
     equal: bool = False  # In step 0: both have the same summary.
 
 
-class AskDeleted(Message, frozen=True, tag=15):
-    """Ask an owner if it has the same tombstones. The answer is `Deleted`."""
+class TombstonesRequest(Message, frozen=True, tag=15):
+    """Ask an owner if it has the same tombstones. The answer is `TombstonesResponse`."""
 
     number: Count
     epoch: Count
@@ -206,7 +206,7 @@ class AskDeleted(Message, frozen=True, tag=15):
     is_whole_bucket: bool = False  # The bucket was deleted. The receiver deletes it before it answers.
 
 
-class Deleted(Message, frozen=True, tag=16):
+class TombstonesResponse(Message, frozen=True, tag=16):
     """The owner has these tombstones on its disk."""
 
     number: Count
@@ -221,7 +221,7 @@ class Purge(Message, frozen=True, tag=17):
     rows: tuple[tuple[bytes, int], ...]
 
 
-class AskRequest(Message, frozen=True, tag=18):
+class RetryCheckRequest(Message, frozen=True, tag=18):
     """Ask an owner if it knows a request that is repeated. If not, it refuses all earlier attempts from then on."""
 
     number: Count
@@ -233,8 +233,8 @@ class AskRequest(Message, frozen=True, tag=18):
     age: Duration  # As in `Change`.
 
 
-class RequestKnown(Message, frozen=True, tag=19):
-    """The answer to `AskRequest`."""
+class RetryCheckResponse(Message, frozen=True, tag=19):
+    """The answer to `RetryCheckRequest`."""
 
     number: Count
     dot: Dot | None  # The request's write; None: the replica does not know the request.
@@ -243,8 +243,8 @@ class RequestKnown(Message, frozen=True, tag=19):
     claimants: tuple[NodeId, ...] = ()  # As in `Remembered`.
 
 
-class AskRights(Message, frozen=True, tag=20):
-    """Ask an owner for rights to decrease a bounded counter. It transfers them by a write. Answer: `RightsGiven`."""
+class RightsRequest(Message, frozen=True, tag=20):
+    """Ask an owner for rights to decrease a bounded counter. It transfers them by a write."""
 
     number: Count
     epoch: Count
@@ -255,8 +255,8 @@ class AskRights(Message, frozen=True, tag=20):
     place: EntryPath = ()  # The place of the counter in a map.
 
 
-class RightsGiven(Message, frozen=True, tag=21):
-    """The answer to `AskRights`: the row, with the transfer if the owner had rights to give."""
+class RightsResponse(Message, frozen=True, tag=21):
+    """The answer to `RightsRequest`: the row, with the transfer if the owner had rights to give."""
 
     number: Count
     row: Row | None
@@ -303,31 +303,31 @@ class HandOff(Message, frozen=True, tag=25):
     seen: Context  # In the last batch: the sender's own writes, all of which the receiver now has.
 
 
-class AskHinted(Message, frozen=True, tag=26):
-    """Ask a member for the partitions in which it keeps durable hints. The answer is `Hinted`."""
+class HintsRequest(Message, frozen=True, tag=26):
+    """Ask a member for the partitions in which it keeps durable hints. The answer is `HintsResponse`."""
 
     number: Count
     epoch: Count
     bucket: Count
 
 
-class Hinted(Message, frozen=True, tag=27):
-    """The answer to `AskHinted`."""
+class HintsResponse(Message, frozen=True, tag=27):
+    """The answer to `HintsRequest`."""
 
     number: Count
     partitions: tuple[int, ...]
 
 
-class AskClocks(Message, frozen=True, tag=28):
-    """Ask which writes a member has on its disk. The answer is `ClocksRead`."""
+class ClocksRequest(Message, frozen=True, tag=28):
+    """Ask which writes a member has on its disk. The answer is `ClocksResponse`."""
 
     number: Count
     epoch: Count
     partitions: tuple[tuple[Count, int], ...]  # Each with its bucket.
 
 
-class ClocksRead(Message, frozen=True, tag=29):
-    """The answer to `AskClocks`: `Knowledge.seen` of each partition; empty if the member lacks its data."""
+class ClocksResponse(Message, frozen=True, tag=29):
+    """The answer to `ClocksRequest`: `Knowledge.seen` of each partition; empty if the member lacks its data."""
 
     number: Count
     clocks: tuple[Context, ...]
@@ -355,21 +355,21 @@ AnyMessage = (
     | NewerRing
     | Compare
     | Compared
-    | AskDeleted
-    | Deleted
+    | TombstonesRequest
+    | TombstonesResponse
     | Purge
-    | AskRequest
-    | RequestKnown
-    | AskRights
-    | RightsGiven
+    | RetryCheckRequest
+    | RetryCheckResponse
+    | RightsRequest
+    | RightsResponse
     | Beat
     | ReadHint
     | KeepHint
     | HandOff
-    | AskHinted
-    | Hinted
-    | AskClocks
-    | ClocksRead
+    | HintsRequest
+    | HintsResponse
+    | ClocksRequest
+    | ClocksResponse
     | Bundle
 )
 """All messages, for `msgspec.msgpack.Decoder`."""

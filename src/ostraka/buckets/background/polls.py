@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
-from ostraka.buckets.messages import AskHinted, Hinted, NewerRing
+from ostraka.buckets.messages import HintsRequest, HintsResponse, NewerRing
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.tasks import Task
@@ -93,11 +93,11 @@ def find_unhinted(
         then(free)
 
     if all(map(replica.is_reachable, nodes)):
-        poll(replica, nodes, lambda number, _: AskHinted(number, replica.epoch, bucket.number), conclude, timeout)
+        poll(replica, nodes, lambda number, _: HintsRequest(number, replica.epoch, bucket.number), conclude, timeout)
     else:
         then(())
 
 
-def on_ask_hinted(replica: BucketReplica, sender: NodeId, message: AskHinted) -> None:
+def on_hints_request(replica: BucketReplica, sender: NodeId, message: HintsRequest) -> None:
     partitions = [partition for bucket, partition in replica.durable_hints.counts if bucket == message.bucket]
-    replica.send(sender, Hinted(message.number, tuple(partitions)))
+    replica.send(sender, HintsResponse(message.number, tuple(partitions)))

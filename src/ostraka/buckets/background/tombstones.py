@@ -18,7 +18,7 @@ from ostraka.buckets.background.handover import delete_bucket
 from ostraka.buckets.background.polls import Responses, find_unhinted, poll
 from ostraka.buckets.contexts import includes, joined
 from ostraka.buckets.expiry import has_garbage
-from ostraka.buckets.messages import AskDeleted, Deleted, Purge, Row
+from ostraka.buckets.messages import Purge, Row, TombstonesRequest, TombstonesResponse
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import digest_of
@@ -79,8 +79,8 @@ class Purging(Task):
             self._continue()
             return
 
-        def question(number: Count, owner: NodeId) -> AskDeleted:
-            return AskDeleted(number, replica.epoch, self._bucket, rows)
+        def question(number: Count, owner: NodeId) -> TombstonesRequest:
+            return TombstonesRequest(number, replica.epoch, self._bucket, rows)
 
         poll(replica, owners, question, partial(self._purge, owners, rows))
 
@@ -106,12 +106,12 @@ class Purging(Task):
 
 
 def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, responses: Responses) -> Digests:
-    """The rows that all owners have confirmed in their answers to `AskDeleted`."""
+    """The rows that all owners have confirmed in their answers to `TombstonesRequest`."""
     confirmed = [set(responses[each].keys if each in responses else ()) for each in owners]
     return tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
 
 
-def on_ask_deleted(replica: BucketReplica, sender: NodeId, message: AskDeleted) -> None:
+def on_tombstones_request(replica: BucketReplica, sender: NodeId, message: TombstonesRequest) -> None:
     """Confirm the rows that this replica has, too. The answer waits until they are on disk."""
     if message.is_whole_bucket:
         delete_bucket(replica, message.bucket)
@@ -124,7 +124,7 @@ def on_ask_deleted(replica: BucketReplica, sender: NodeId, message: AskDeleted) 
             known = replica.data.knowledge(message.bucket, partition_of(key))
             known.purged = joined(known.purged, row.cell.context)
             replica.data.changed(message.bucket, partition_of(key))
-    replica.send(sender, Deleted(message.number, tuple(keys)))
+    replica.send(sender, TombstonesResponse(message.number, tuple(keys)))
 
 
 def _may_purge(replica: BucketReplica, bucket: Bucket, key: bytes, digest: int) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ostraka.buckets.background.handover import delete_bucket
-from ostraka.buckets.messages import AskDeleted, Deleted
+from ostraka.buckets.messages import TombstonesRequest, TombstonesResponse
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.tasks import Task
 from ostraka.model.events import Message
@@ -43,11 +43,11 @@ class _Announcement(Task):
             replica.when_saved(self._then)
             return
         for node in sorted(self._missing):
-            replica.send(node, AskDeleted(self.number, replica.epoch, self._bucket, (), is_whole_bucket=True))
+            replica.send(node, TombstonesRequest(self.number, replica.epoch, self._bucket, (), is_whole_bucket=True))
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 
     def on_response(self, sender: NodeId, message: Message) -> None:
-        if isinstance(message, Deleted):
+        if isinstance(message, TombstonesResponse):
             self._missing.discard(sender)
             if not self._missing:
                 self.on_due()

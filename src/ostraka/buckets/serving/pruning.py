@@ -16,7 +16,7 @@ import msgspec
 from ostraka.buckets.background.polls import Responses, find_unhinted, poll
 from ostraka.buckets.causality import Context
 from ostraka.buckets.contexts import common, joined
-from ostraka.buckets.messages import AskClocks, ClocksRead, ReadDone
+from ostraka.buckets.messages import ClocksRequest, ClocksResponse, ReadDone
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Session
@@ -50,12 +50,12 @@ def unstable_part(replica: BucketReplica, after: Session) -> Session:
             pruned.add(bucket)
     prunable = [(bucket, part) for bucket, part, _ in rest if bucket in replica.buckets and part != RECEIPTS]
     if 2 * len(prunable) >= MAX_DEPENDENCIES and replica.is_upgraded and not replica.asks_clocks:
-        _ask_clocks(replica, prunable)
+        _request_clocks(replica, prunable)
     receipts = [(bucket, RECEIPTS, replica.receipts.get(bucket, {})) for bucket in sorted(pruned)]
     return join(Session(tuple(rest)), Session(tuple(receipts)))
 
 
-def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> None:
+def _request_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> None:
     """Find the stable writes of those partitions whose owners can all be reached."""
     owners = {each: replica.owners(replica.buckets[each[0]], each[1]).everyone for each in partitions}
     asked = tuple([each for each in partitions if all(map(replica.is_reachable, owners[each]))])
@@ -75,15 +75,15 @@ def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> 
 
     replica.asks_clocks = True
     nodes = {node for each in asked for node in owners[each]}
-    poll(replica, nodes, lambda number, _: AskClocks(number, replica.epoch, asked), note)
+    poll(replica, nodes, lambda number, _: ClocksRequest(number, replica.epoch, asked), note)
 
 
-def on_ask_clocks(replica: BucketReplica, sender: NodeId, message: AskClocks) -> None:
+def on_clocks_request(replica: BucketReplica, sender: NodeId, message: ClocksRequest) -> None:
     known = [replica.knowledge(bucket, partition) for bucket, partition in message.partitions]
     clocks = tuple([dict(each.seen) if each.whole else {} for each in known])
     buckets = sorted({bucket for bucket, _ in message.partitions if bucket in replica.buckets})
     receipts = {each: issue_receipt(replica, replica.buckets[each]) for each in buckets}
-    replica.send(sender, ClocksRead(message.number, clocks, receipts))
+    replica.send(sender, ClocksResponse(message.number, clocks, receipts))
 
 
 def without_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell, delta: Delta) -> Delta:

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ostraka.buckets.causality import Dot
-from ostraka.buckets.messages import AskRequest, NewerRing, RequestKnown, Row
+from ostraka.buckets.messages import NewerRing, RetryCheckRequest, RetryCheckResponse, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change, quorum_sizes
@@ -92,7 +92,9 @@ class _Inquiry(Task):
             return
         request, number = self._request, self._bucket.number
         age = request.age + replica.now - self._began if request.age else 0
-        question = AskRequest(self.number, replica.epoch, number, request.key, request.request, self._attempt, age)
+        question = RetryCheckRequest(
+            self.number, replica.epoch, number, request.key, request.request, self._attempt, age
+        )
         for owner in self._owners():
             if owner not in self._unaware:
                 replica.send(owner, question)
@@ -114,7 +116,7 @@ class _Inquiry(Task):
     def on_response(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, NewerRing):
             self._replica.tasks.wake(self, self._replica.now)
-        if not isinstance(message, RequestKnown):
+        if not isinstance(message, RetryCheckResponse):
             return
         if message.dot is not None:
             if message.row is None or self._adopt(message.row):
@@ -209,7 +211,7 @@ class _Claim(_Inquiry):
         return is_majority_now and 2 * len(nodes.intersection(owners.coordinators)) > len(owners.coordinators)
 
 
-def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) -> None:
+def on_retry_check_request(replica: BucketReplica, sender: NodeId, message: RetryCheckRequest) -> None:
     """Tell another owner if this one knows a request. If not, refuse all earlier attempts."""
     request_key = request_key_of(message.bucket, message.key, message.request)
     found = replica.requests.find(request_key)
@@ -218,10 +220,10 @@ def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) 
     if found is not None and found.dot is not None:
         bucket = replica.buckets.get(message.bucket)
         row = None if bucket is None else replica.row_with_hint(bucket, message.key)
-        replica.send(sender, RequestKnown(message.number, found.dot, row, forgotten=False))
+        replica.send(sender, RetryCheckResponse(message.number, found.dot, row, forgotten=False))
         return
     forgotten = _may_have_forgotten(replica, request_key, message.age)
     if message.age:
         replica.requests.note_retry(request_key)
     claimants = replica.requests.claim(request_key, sender, message.attempt, replica.now)
-    replica.send(sender, RequestKnown(message.number, None, None, forgotten, claimants))
+    replica.send(sender, RetryCheckResponse(message.number, None, None, forgotten, claimants))

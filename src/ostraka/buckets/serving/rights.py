@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.buckets.causality import Actor
-from ostraka.buckets.messages import AskRights, NewerRing, ReadDone, RightsGiven
+from ostraka.buckets.messages import NewerRing, ReadDone, RightsRequest, RightsResponse
 from ostraka.buckets.operations import Add, AnyOperation, ChangeMap, TakeOver, Transfer
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
@@ -92,13 +92,13 @@ class Rights:
         else:
             then()
 
-    def give(self, sender: NodeId, message: AskRights) -> None:
+    def give(self, sender: NodeId, message: RightsRequest) -> None:
         """Transfer the requested amount and half of the rest, or all rights if there are too few."""
         replica, own = self.replica, self.held()
         given = min(own, message.amount + max(0, own - message.amount) // 2)
         if given > 0 and replica.id in replica.owners(self.bucket, self.partition).now:  # See `spends`.
             self._write(Transfer(given, message.actor))
-        replica.send(sender, RightsGiven(message.number, replica.data.row(self.bucket.number, self.key)))
+        replica.send(sender, RightsResponse(message.number, replica.data.row(self.bucket.number, self.key)))
 
     def _write(self, operation: AnyOperation) -> None:
         for index in reversed(range(0, len(self.path), 2)):
@@ -133,21 +133,21 @@ class _Gathering(Task):
             replica.tasks.end(self)
             self._then()
             return
-        question = AskRights(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.path)
+        question = RightsRequest(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.path)
         replica.send(others[0], question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 
     def on_response(self, sender: NodeId, message: Message) -> None:
         own, replica = self._own, self._own.replica
-        if isinstance(message, RightsGiven):
+        if isinstance(message, RightsResponse):
             self._answered.add(sender)
             if message.row is not None:
                 replica.data.absorb(own.bucket.number, own.key, message.row, self._purges)
-        if isinstance(message, RightsGiven | NewerRing):
+        if isinstance(message, RightsResponse | NewerRing):
             replica.tasks.wake(self, replica.now)
 
 
-def on_ask_rights(replica: BucketReplica, sender: NodeId, message: AskRights) -> None:
+def on_rights_request(replica: BucketReplica, sender: NodeId, message: RightsRequest) -> None:
     """Transfer rights to another owner."""
     bucket = replica.buckets.get(message.bucket)
     if bucket is not None and message.amount > 0:

@@ -63,9 +63,9 @@ class AsyncBarrier:
 
     async def _until_open(self) -> None:
         created = 0  # Another create revision shows that the barrier was open between two reads.
-        while (found := await self._client.range(self.name)).kvs and created in (0, found.kvs[0].create_revision):
-            created = found.kvs[0].create_revision
-            await wait_for_event(self._client._calls, found.revision, self.name)
+        while (listing := await self._client.range(self.name)).kvs and created in (0, listing.kvs[0].create_revision):
+            created = listing.kvs[0].create_revision
+            await wait_for_event(self._client._calls, listing.revision, self.name)
 
     async def _watch(self, lost: AsyncLoss) -> None:
         """Set `lost` when the barrier is open, or if nobody can tell."""
@@ -143,9 +143,9 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
         while True:
             if self.lost.is_set():
                 raise NotOwner(f"the place at {self.name!r} was lost: {self.lost.reason}")
-            found = await self._read(Get(prefix=self.name + b"/"))
-            opened = next((pair.create_revision for pair in found.kvs if pair.key == self._ready), 0)
-            waiting = sorted(pair.create_revision for pair in found.kvs if is_key_of(self.prefix, pair.key))
+            listing = await self._read(Get(prefix=self.name + b"/"))
+            opened = next((pair.create_revision for pair in listing.kvs if pair.key == self._ready), 0)
+            waiting = sorted(pair.create_revision for pair in listing.kvs if is_key_of(self.prefix, pair.key))
             if self.token not in waiting:
                 raise NotOwner(f"the key of this client at {self.name!r} was deleted by another client")
             if opened > self.token or (not opened and len(waiting) >= self._clients):
@@ -153,14 +153,14 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
                     return 0, len(waiting)
                 if opened:
                     self._opened = opened
-                    return found.revision, len(waiting)
+                    return listing.revision, len(waiting)
                 is_waiting = CreateRevision(self.key) == self.token  # A late attempt must not begin the next round.
                 await self._commit(Txn().when(is_waiting, Version(self._ready) == 0).then(Put(self._ready)))
             elif opened and waiting[0] > opened:
                 await self._end_round(opened)  # The clients of the last round have died.
             else:  # In the last round, the oldest key is the last one to go.
-                awaited = next(pair.key for pair in found.kvs if pair.create_revision == waiting[0])
-                changed = wait_for_event(self._calls, found.revision, awaited if opened else self._ready, puts=True)
+                awaited = next(pair.key for pair in listing.kvs if pair.create_revision == waiting[0])
+                changed = wait_for_event(self._calls, listing.revision, awaited if opened else self._ready, puts=True)
                 await wait_for_any(changed, self.lost.wait())
 
     async def leave(self) -> None:
@@ -190,9 +190,9 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
     async def _remaining(self) -> list[bytes]:
         """The keys of this round's clients that have not left, the oldest first."""
         order, by = Order.ASCEND, SortBy.CREATE_REVISION
-        found = await self._read(Get(prefix=self.prefix, order=order, sort_by=by, max_create_revision=self._opened))
-        self._read_at = found.revision
-        return [pair.key for pair in found.kvs if is_key_of(self.prefix, pair.key)]
+        listing = await self._read(Get(prefix=self.prefix, order=order, sort_by=by, max_create_revision=self._opened))
+        self._read_at = listing.revision
+        return [pair.key for pair in listing.kvs if is_key_of(self.prefix, pair.key)]
 
     async def _end_round(self, opened: int, *operations: Delete) -> None:
         """Let the next round begin."""

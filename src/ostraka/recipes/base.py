@@ -45,9 +45,9 @@ class Cancellation(threading.Event):
         return self.wait(0)
 
     def wait(self, timeout: float | None = None) -> bool:
-        if found := super().wait(timeout):
+        if is_set := super().wait(timeout):
             self.was_seen = True
-        return found
+        return is_set
 
 
 def time_after(seconds: float) -> int:
@@ -77,7 +77,7 @@ def error_text(error: BaseException, prefix: str = "") -> str:
     text = f"{prefix}{type(error).__name__}"
     with contextlib.suppress(Exception):  # This runs the user's `__str__`.
         text = f"{text}: {error}"[:MAX_FAILURE_BYTES]
-    text = "".join(each if each.isprintable() else " " for each in text)
+    text = "".join(character if character.isprintable() else " " for character in text)
     return text.encode()[:MAX_FAILURE_BYTES].decode(errors="ignore")
 
 

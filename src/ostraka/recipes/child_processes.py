@@ -32,8 +32,8 @@ def with_own_signals() -> Iterator[None]:
 
 def _signals_of_loop() -> list[int]:
     """The signals that were given to `loop.add_signal_handler`."""
-    modules = {each: getattr(signal.getsignal(each), "__module__", "") for each in signal.valid_signals()}
-    return [each for each, module in modules.items() if module in ("asyncio.unix_events", "uvloop.loop")]
+    modules = {signum: getattr(signal.getsignal(signum), "__module__", "") for signum in signal.valid_signals()}
+    return [signum for signum, module in modules.items() if module in ("asyncio.unix_events", "uvloop.loop")]
 
 
 def _block() -> None:
@@ -50,8 +50,8 @@ def _unblock() -> None:
 def _reset_in_child() -> None:
     if threading.get_ident() in _masks:
         signal.set_wakeup_fd(-1)
-        for each in _signals_of_loop():
-            signal.signal(each, signal.SIG_DFL)
+        for signum in _signals_of_loop():
+            signal.signal(signum, signal.SIG_DFL)
     _unblock()
 
 

@@ -23,10 +23,10 @@ def async_client(client: AsyncClient | Client, recipe: object) -> AsyncClient:
 
 def own_transaction(client: AsyncClient, transaction: AsyncTransaction | Transaction) -> AsyncTransaction:
     """A transaction that a recipe of this client can join. That of another client may be in another keyspace."""
-    found = transaction._wrapped if isinstance(transaction, Transaction) else transaction
-    if not isinstance(found, AsyncTransaction) or found._calls.endpoints is not client._calls.endpoints:
+    inner = transaction._wrapped if isinstance(transaction, Transaction) else transaction
+    if not isinstance(inner, AsyncTransaction) or inner._calls.endpoints is not client._calls.endpoints:
         raise ValueError("the transaction must come from transaction() or transactional of the recipe's own client")
-    return found
+    return inner
 
 
 def inner_client(client: Client | AsyncClient, recipe: object) -> AsyncClient:

@@ -41,8 +41,8 @@ class AsyncCounter:
 
     async def get(self) -> int:
         """The present value; 0 if the counter does not exist."""
-        found = await self._read()
-        return int(found.value) if found else 0
+        pair = await self._read()
+        return int(pair.value) if pair else 0
 
     async def add(self, amount: int = 1) -> int:
         """Add a number, which may be negative, and return the new value.
@@ -52,11 +52,11 @@ class AsyncCounter:
         amount = operator.index(amount)  # After a fraction, nobody could read the counter.
         async with time_limit(time_for_requests(self._timeout, self._client), self.name):
             while True:
-                found = await self._read()
-                if found is None:  # A comparison with "does not exist" could become true again later.
+                pair = await self._read()
+                if pair is None:  # A comparison with "does not exist" could become true again later.
                     await self._client.commit(Txn().when(Version(self.name) == 0).then(Put(self.name, "0")))
                     continue
-                value, revision, change = int(found.value) + amount, found.mod_revision, secrets.token_hex(8)
+                value, revision, change = int(pair.value) + amount, pair.mod_revision, secrets.token_hex(8)
                 txn = Txn().when(ModRevision(self.name) == revision)
                 result, doubtful = await commit(
                     self._client, txn.then(Put(self.name, str(value)), Put(self._changer, change))
@@ -65,12 +65,12 @@ class AsyncCounter:
                     return value
 
     async def _read(self) -> KeyValue | None:
-        found = await self._client.get(self.name)
-        if found is not None and found.create_revision > self._created:
+        pair = await self._client.get(self.name)
+        if pair is not None and pair.create_revision > self._created:
             if self._created:
                 self.lost.set("another client has deleted the counter, which has begun at 0 again")
-            self._created = found.create_revision
-        return found
+            self._created = pair.create_revision
+        return pair
 
     async def _was_next_change(self, revision: int, change: str) -> bool:
         """True if the first change after this revision has this id."""
@@ -81,5 +81,5 @@ class AsyncCounter:
                     following = (await anext(watch)).revision
                 except EventsLost as error:
                     raise OutcomeUnknown(f"{effect}: {error}") from error
-            found = await self._client.get(self._changer, revision=following)
-        return found is not None and found.mod_revision == following and found.value == change.encode()
+            pair = await self._client.get(self._changer, revision=following)
+        return pair is not None and pair.mod_revision == following and pair.value == change.encode()

@@ -129,11 +129,11 @@ class AsyncSemaphore(AsyncLock):
                 return self.token
         while True:
             await super()._await_turn()
-            found = await self._read(Get(prefix=self.name + b"/slots/"))
-            taken = {pair.key for pair in found.kvs}
+            listing = await self._read(Get(prefix=self.name + b"/slots/"))
+            taken = {pair.key for pair in listing.kvs}
             free = next((slot for slot in self._slots if slot not in taken), None)
             if free is None:
-                slot_released = wait_for_event(self._calls, found.revision, prefix=self.name + b"/slots/")
+                slot_released = wait_for_event(self._calls, listing.revision, prefix=self.name + b"/slots/")
                 await wait_for_any(slot_released, self.lost.wait())
             elif await self._take(free):
                 if self.lost.is_set():
@@ -145,10 +145,10 @@ class AsyncSemaphore(AsyncLock):
 
     async def _spare_slot(self) -> bytes | None:
         """A free slot that the clients before this one in the queue don't need."""
-        found = (await self._read_once(Get(prefix=self.name + b"/", keys_only=True))).kvs
-        queue = [pair.key for pair in sorted(found, key=attrgetter("create_revision")) if self._blocks(pair.key)]
+        pairs = (await self._read_once(Get(prefix=self.name + b"/", keys_only=True))).kvs
+        queue = [pair.key for pair in sorted(pairs, key=attrgetter("create_revision")) if self._blocks(pair.key)]
         ahead = queue.index(self.key) if self.key in queue else len(queue)
-        taken = {pair.key for pair in found}
+        taken = {pair.key for pair in pairs}
         return next(iter([slot for slot in self._slots if slot not in taken][ahead:]), None)
 
     async def _take(self, slot: bytes) -> bool:
@@ -160,11 +160,11 @@ class AsyncSemaphore(AsyncLock):
         done = await self._commit(txn)
         token = done.revision
         if not done.succeeded:
-            found = done.responses[0]
-            assert isinstance(found, RangeResult), "the server answers each operation with its own kind"
-            if not found.kvs or found.kvs[0].lease != lease:
+            response = done.responses[0]
+            assert isinstance(response, RangeResult), "the server answers each operation with its own kind"
+            if not response.kvs or response.kvs[0].lease != lease:
                 return False
-            token = found.kvs[0].create_revision  # An earlier attempt was executed.
+            token = response.kvs[0].create_revision  # An earlier attempt was executed.
         self.key, self.token, self.slot = slot, token, self._slots.index(slot)
         return True
 

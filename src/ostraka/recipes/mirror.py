@@ -75,13 +75,13 @@ class AsyncMirror:
 
     async def _follow_in_child(self) -> None:
         """Update the copy after a fork, and follow its changes. In an outage, the watch catches up later."""
-        found = self.pairs, self.revision
+        snapshot = self.pairs, self.revision
         with contextlib.suppress(OstrakaError):
-            found = await self._read()
+            snapshot = await self._read()
         if self._is_inherited and not self._client._calls.endpoints.closed:  # Another thread may have been faster.
             self._is_inherited, self.lost = False, AsyncLoss()
             try:
-                self.revision = await self._replace(*found)
+                self.revision = await self._replace(*snapshot)
             finally:
                 self._following = self._client._calls.in_background(self._follow())
 
@@ -93,10 +93,10 @@ class AsyncMirror:
     async def _start(self) -> None:
         """Read the keys, and follow their changes."""
         async with time_limit(time_for_requests(self._timeout, self._client), self.prefix):
-            found = await self._read()
+            snapshot = await self._read()
         if self._following is not None and not self._following.done():  # It was started by its first use.
             return
-        self.pairs, self.revision = found
+        self.pairs, self.revision = snapshot
         self._is_unused = False
         if self._is_inherited:
             self._is_inherited, self.lost = False, AsyncLoss()

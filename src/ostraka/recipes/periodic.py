@@ -115,9 +115,9 @@ class AsyncPeriodicJob:
     async def _store_schedule(self) -> None:
         while True:
             times, unchanged, _ = await self._read()
-            if (wanted := times.with_schedule(self._schedule, _now())) == times:
+            if (updated := times.with_schedule(self._schedule, _now())) == times:
                 return
-            result, _ = await commit(self._client, unchanged.then(self._storing(wanted)))
+            result, _ = await commit(self._client, unchanged.then(self._storing(updated)))
             if result.succeeded:
                 return
 
@@ -143,16 +143,16 @@ class AsyncPeriodicJob:
 
     async def _read(self) -> tuple[DueTimes, Txn, int]:
         """The stored times, a transaction that requires them to be unchanged, and the revision of this read."""
-        found = await self._client.range(self._key)
+        listing = await self._client.range(self._key)
         times, changed = DueTimes(), 0
-        for pair in found.kvs:
+        for pair in listing.kvs:
             try:
                 times, changed = msgspec.json.decode(pair.value, type=DueTimes), pair.mod_revision
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 raise ConfigurationError(
                     f"{self._key!r} has no valid schedule ({error}): delete it to begin anew"
                 ) from None
-        return times, Txn().when(ModRevision(self._key) == changed), found.revision
+        return times, Txn().when(ModRevision(self._key) == changed), listing.revision
 
     def _storing(self, times: DueTimes) -> Put:
         return Put(self._key, msgspec.json.encode(times))

@@ -223,16 +223,16 @@ class AsyncQueue:
 
     async def failed(self, limit: int = 100) -> list[FailedItem]:
         """The first items that have used all their attempts. They stay until you `retry` or `discard` them."""
-        found: list[FailedItem] = []
+        items: list[FailedItem] = []
         async for pair in self._client.scan(prefix=self._keys.failed, page=FAILED_PAGE):
-            if len(found) >= limit:
+            if len(items) >= limit:
                 break
             if is_item(self._keys.failed, pair.key):
                 name = name_of(pair.key)
                 error = await self._client.get(self._keys.errors + name)
                 text = "" if error is None else error.value.decode(errors="replace")
-                found.append(FailedItem(name.decode(), pair.value, failures_of(name), text))
-        return found
+                items.append(FailedItem(name.decode(), pair.value, failures_of(name), text))
+        return items
 
     async def retry(self, item_id: str) -> None:
         """Move a failed item to the end of the queue, with all its attempts. If it is gone, nothing happens."""
@@ -366,13 +366,13 @@ class AsyncQueue:
                 await wait_for_any(wait_for_event(client._calls, revision, pair.key), taken.lost.wait())
                 if taken.lost.is_set():
                     return
-                found = await client.range(pair.key, keys_only=True)
+                listing = await client.range(pair.key, keys_only=True)
             except OstrakaError:
                 await clocks.sleep(FULL_PAUSE)
                 continue
-            if not found.kvs or found.kvs[0].mod_revision != pair.mod_revision:
+            if not listing.kvs or listing.kvs[0].mod_revision != pair.mod_revision:
                 taken.lost.set("it is done, or another worker has reserved it")
-            revision = found.revision
+            revision = listing.revision
 
 
 class AsyncItem(MustBeEntered):
@@ -417,14 +417,14 @@ class AsyncItem(MustBeEntered):
 
     async def _begin_span(self) -> None:
         if tracing.is_on():
-            queue, found = self._queue, None
+            queue, trace = self._queue, None
             try:
                 with contextlib.suppress(OstrakaError), tracing.without_new_traces():
-                    found = await queue._client.get(queue._keys.trace(self._held().pair.key))
+                    trace = await queue._client.get(queue._keys.trace(self._held().pair.key))
             except asyncio.CancelledError:
                 await self._give_back()
                 raise
-            self._trace, parent = (found.key, found.value.decode(errors="replace")) if found else (b"", "")
+            self._trace, parent = (trace.key, trace.value.decode(errors="replace")) if trace else (b"", "")
             self._span = queue._new_span("process", "CONSUMER", parent).__enter__()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -494,7 +494,9 @@ class AsyncItem(MustBeEntered):
         """
         await to_loop()
         taken = self._held()
-        if not all(isinstance(each, Operation) for each in operations) or (operations and transaction is not None):
+        if not all(isinstance(operation, Operation) for operation in operations) or (
+            operations and transaction is not None
+        ):
             raise TypeError("done() takes either operations, such as Put(…), or a transaction: done(transaction=t)")
         if transaction is not None:
             await self._done_in(own_transaction(self._queue._client, transaction), taken)

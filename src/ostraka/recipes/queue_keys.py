@@ -104,9 +104,9 @@ async def count_items(client: AsyncClient, prefix: bytes, revision: int) -> int:
     """The number of items with this prefix. For etcd and older releases, it reads all their keys."""
     start, end = prefix + b"0", prefix + b":"  # ":" follows the digits.
     query = Get(start, end, revision=revision, count_only=True).message()
-    found = await client._calls.unary(RANGE, query, writes=False, metadata=((COUNT_ITEMS, "1"),))
-    if found.more or not found.count:
-        return int(found.count)
+    response = await client._calls.unary(RANGE, query, writes=False, metadata=((COUNT_ITEMS, "1"),))
+    if response.more or not response.count:
+        return int(response.count)
     return sum([is_item(prefix, pair.key) async for pair in client.scan(start, end, revision=revision, keys_only=True)])
 
 
@@ -132,22 +132,22 @@ class ItemSearch:
                 del self._starts[prefix]
         if not firsts:
             return None
-        prefix = min(firsts, key=lambda each: name_of(firsts[each].key))
+        prefix = min(firsts, key=lambda prefix: name_of(firsts[prefix].key))
         self._starts[prefix] = firsts[prefix].key + b"\0"
         return firsts[prefix]
 
     async def _first(self, prefix: bytes) -> KeyValue | None:
         while True:
-            found = await self._read(Get(self._starts[prefix], prefix + b":", limit=1))  # ":" follows the digits.
-            self.revision = self.revision or found.revision
-            if not found.kvs:
+            listing = await self._read(Get(self._starts[prefix], prefix + b":", limit=1))  # ":" follows the digits.
+            self.revision = self.revision or listing.revision
+            if not listing.kvs:
                 return None
-            [pair] = found.kvs
+            [pair] = listing.kvs
             if is_item(prefix, pair.key) and pair.key not in self._skipped:
                 if prefix == self._delayed and seconds_until(due := time_of(pair.key)):
                     self.next_due = due
                     return None
-                self.has_more = found.more
+                self.has_more = listing.more
                 return pair
             name, slash, _ = pair.key.removeprefix(prefix).partition(b"/")
             self._starts[prefix] = prefix_end(prefix + name + slash) if slash else pair.key + b"\0"

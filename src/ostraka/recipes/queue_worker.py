@@ -79,7 +79,7 @@ class TakenItem:
         if not self.is_moved:
             revisions[self.pair.key] = self.pair.mod_revision
         for key, revision in revisions.items():
-            if [each.mod_revision for each in (await transaction.range(key, keys_only=True)).kvs] != [revision]:
+            if [pair.mod_revision for pair in (await transaction.range(key, keys_only=True)).kvs] != [revision]:
                 return False
         for key in revisions:
             await transaction.delete(key)
@@ -178,14 +178,16 @@ class QueueWorker(AsyncQueuedKey):
                 if taken := await self._take(pair):
                     return taken
                 if search.has_more:
-                    self._ranges = [await self._first_range(each) for each in (self._keys.delayed, self._keys.ready)]
+                    self._ranges = [
+                        await self._first_range(prefix) for prefix in (self._keys.delayed, self._keys.ready)
+                    ]
                     self._takes_to_announce = ANNOUNCED_TAKES
 
     async def _first_range(self, prefix: bytes) -> tuple[bytes, bytes]:
         """A range with enough items for the next takes. A transaction counts all keys of a range, despite a limit."""
         start, end, limit = prefix + b"0", prefix + b":", ANNOUNCED_TAKES * (self._contenders + SPARE_CANDIDATES)
-        found = await read_uncounted(self._calls, Get(start, end, limit=limit, keys_only=True))
-        return start, found.kvs[-1].key if found.more else end
+        listing = await read_uncounted(self._calls, Get(start, end, limit=limit, keys_only=True))
+        return start, listing.kvs[-1].key if listing.more else end
 
     async def _take_announced(self) -> TakenItem | None:
         """Take the first item that no other worker is about to take. None: there is none, or it is gone.
@@ -198,8 +200,8 @@ class QueueWorker(AsyncQueuedKey):
         keys, lease = self._keys, self._own_lease.id
         own, limit = keys.taking + b"%x" % lease, self._contenders + SPARE_CANDIDATES
         firsts = [Get(start, end, limit=limit, keys_only=True) for start, end in self._ranges]
-        found = await self._commit(Txn().then(*firsts, Get(prefix=keys.taking, keys_only=True), Put(own, b"", lease)))
-        delayed, ready, announced = ([pair.key for pair in _range(found, index).kvs] for index in range(3))
+        result = await self._commit(Txn().then(*firsts, Get(prefix=keys.taking, keys_only=True), Put(own, b"", lease)))
+        delayed, ready, announced = ([pair.key for pair in _range(result, index).kvs] for index in range(3))
         self._contenders = sum(key != own and is_key_of(keys.taking, key) for key in announced)
         items = sorted((key for key in delayed + ready if keys.is_due(key) and key not in self._skipped), key=name_of)
         if self._contenders < min(len(items), limit):

@@ -126,17 +126,17 @@ class AsyncRegistry(AsyncMirror):
         endings = [b"/%x" % pair.lease]
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
             endings.append(b"/" + _decode(pair.value).address.encode())
-        services = [pair.key.removesuffix(each) for each in endings if pair.key.endswith(each)]
-        return not services or any(len(each) <= len(self.service) for each in services)
+        services = [pair.key.removesuffix(ending) for ending in endings if pair.key.endswith(ending)]
+        return not services or any(len(service) <= len(self.service) for service in services)
 
     def instances(self) -> list[Instance]:
         """The instances, the oldest first. An instance that has restarted is returned once."""
-        found = {}
+        instances = {}
         for pair in sorted(self._contents().copy().values(), key=lambda pair: pair.create_revision):
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):  # The value has another format.
                 instance = _decode(pair.value)
-                found[instance.address] = instance
-        return list(found.values())
+                instances[instance.address] = instance
+        return list(instances.values())
 
 
 _decode: Final = msgspec.json.Decoder(Instance).decode

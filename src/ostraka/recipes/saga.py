@@ -233,14 +233,14 @@ class Saga(Generic[Data]):
         """The runs of this saga in the order of their ids, with their states and last errors. `state`: only these."""
         if state and state not in STATES:
             raise ValueError(f"the state of a run is one of {', '.join(STATES)}, not {state!r}")
-        found = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
-        return [each async for each in found if state in ("", each.state)]
+        statuses = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
+        return [status async for status in statuses if state in ("", status.state)]
 
     @for_both_clients
     async def status(self, client: AsyncClient | Client, run_id: str) -> RunDetails | None:
         """The state, steps, attempts, data and results of one run. None: there is no such run."""
-        found = await unwrapped(client).get(f"{self._records}{run_id}")
-        return None if found is None else details_of(found)
+        pair = await unwrapped(client).get(f"{self._records}{run_id}")
+        return None if pair is None else details_of(pair)
 
     @for_both_clients
     async def cancel(self, client: AsyncClient | Client, run_id: str) -> None:
@@ -270,8 +270,8 @@ class Saga(Generic[Data]):
         continued, errors = [], []
         with tracing.without_new_traces():
             # All are read first: steps take so long that the revision of the scan could be compacted.
-            found = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
-            for run_id in [each.id async for each in found if each.state not in (DONE, UNDONE, SLEEPING)]:
+            statuses = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
+            for run_id in [status.id async for status in statuses if status.state not in (DONE, UNDONE, SLEEPING)]:
                 try:
                     if await self._resume(client, run_id):
                         continued.append(run_id)
@@ -285,12 +285,12 @@ class Saga(Generic[Data]):
     async def forget(self, client: AsyncClient | Client, run_id: str) -> None:
         """Delete the record of a finished run. After that, its id begins a new run."""
         client, key = unwrapped(client), f"{self._records}{run_id}"
-        found = await client.get(key)
-        if found is None:
+        pair = await client.get(key)
+        if pair is None:
             return
-        if not is_finished(found.value):
+        if not is_finished(pair.value):
             raise ValueError(f"the saga {self.name} {run_id} is not finished: run or resume it first")
-        await client.txn().when(ModRevision(key) == found.mod_revision).then(Delete(key)).commit()
+        await client.txn().when(ModRevision(key) == pair.mod_revision).then(Delete(key)).commit()
 
     async def _resume(self, client: AsyncClient | Client, run_id: str, suspects: asyncio.Lock | None = None) -> bool:
         """Continue a run. Returns False if another process has it. `suspects`: see `Run.advance`."""
@@ -313,7 +313,7 @@ class Saga(Generic[Data]):
         return Run(stored, self._steps, self._data_type, thread, self._codec_class)
 
     def _require_usable(self, client: AsyncClient | Client) -> None:
-        for each in self._steps.values() if isinstance(client, AsyncClient) else ():
-            for act in filter(None, (each.do, each.compensation)):
+        for step in self._steps.values() if isinstance(client, AsyncClient) else ():
+            for act in filter(None, (step.do, step.compensation)):
                 if takes_transaction(act) and not is_async(act):
-                    raise TypeError(f"the step {each.name} can't await its transaction: add `async`, or use a Client")
+                    raise TypeError(f"the step {step.name} can't await its transaction: add `async`, or use a Client")

@@ -69,7 +69,7 @@ class Progress(msgspec.Struct):
 def encode(progress: Progress) -> bytes:
     """The JSON of a record."""
     if not progress.is_finished and (progress.steps or progress.failure == CANCELLED):
-        tagged = {name or _FENCED_DATA: each for name, each in progress.tagged.items()}
+        tagged = {name or _FENCED_DATA: value for name, value in progress.tagged.items()}
         progress = replace(progress, tagged=tagged | {DATA: _FENCE})
     return msgspec.json.encode(progress)
 
@@ -161,10 +161,10 @@ def status_of(record: KeyValue) -> RunStatus:
 def details_of(record: KeyValue) -> RunDetails:
     """The status and the values of the run with this record."""
     status = status_of(record)
-    found = Progress() if status.state == UNREADABLE else decode(record.value)
-    details = {name: getattr(found, name) for name in ("steps", "attempts", "failure", "data", "results")}
-    details["traceback"] = found.error_traceback if found.error else found.failure_traceback
+    progress = Progress() if status.state == UNREADABLE else decode(record.value)
+    details = {name: getattr(progress, name) for name in ("steps", "attempts", "failure", "data", "results")}
+    details["traceback"] = progress.error_traceback if progress.error else progress.failure_traceback
     for name in ("started_at", "ended_at"):
         with contextlib.suppress(ValueError, OverflowError, OSError):
-            details[name] = datetime.fromtimestamp(at / SECOND, UTC) if (at := getattr(found, name)) else None
+            details[name] = datetime.fromtimestamp(at / SECOND, UTC) if (at := getattr(progress, name)) else None
     return RunDetails(**asdict(status), **details)

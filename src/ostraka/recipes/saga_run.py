@@ -76,8 +76,8 @@ class Run:
         thread: ThreadShare | None,
         codec_class: type[Codec] = Codec,
     ) -> None:
-        types = {DATA: data_type} | {name: each.result_type for name, each in steps.items()}
-        home = next((getattr(each.do, "__module__", "") for each in steps.values()), "")
+        types = {DATA: data_type} | {name: step.result_type for name, step in steps.items()}
+        home = next((getattr(step.do, "__module__", "") for step in steps.values()), "")
         self.values: Final = RecordValues(stored.key, types, home, codec_class)
         self.stored: Final = stored
         self._steps: Final = steps
@@ -223,7 +223,7 @@ class Run:
 
     def _with_steps(self, progress: Progress) -> Progress:
         """The record with the steps of this program. Its earlier steps may count on its later ones."""
-        undos = [name for name, each in self._steps.items() if each.compensation]
+        undos = [name for name, step in self._steps.items() if step.compensation]
         return replace(
             progress,
             following=self._next_step(progress) if progress.state == RUNNING else "",
@@ -321,8 +321,10 @@ class Run:
             await transaction.require(stored.lock)
             step = self._new_step(name)
             result = await self._call_with_transaction(name, act, step, transaction)
-            for each in step._writes:
-                await (transaction.put(each.key, each.value) if isinstance(each, Put) else transaction.delete(each.key))
+            for write in step._writes:
+                await (
+                    transaction.put(write.key, write.value) if isinstance(write, Put) else transaction.delete(write.key)
+                )
             if (progress := await stored.put_in(transaction, self._after(name, step, result))) is None:
                 raise NotOwner(f"another process has changed {stored.key}")
             may_commit = True
@@ -371,8 +373,8 @@ class Run:
             return _without_result(progress, name)
         try:
             progress = self.values.with_value(self.values.with_value(progress, DATA, step.data), name, result)
-            for each in (DATA, name):
-                self.values.value(progress, each)  # The next step must be able to read them.
+            for changed in (DATA, name):
+                self.values.value(progress, changed)  # The next step must be able to read them.
         except Exception as error:  # Serializers and validators are the user's.
             raise Unencodable(error_text(error)) from error
         progress = replace(progress, state=UNDOING, wake_at=0) if progress.failure else progress
@@ -386,5 +388,7 @@ def _begun(progress: Progress) -> Progress:
 
 
 def _without_result(progress: Progress, name: str) -> Progress:
-    results, tagged = ({key: each[key] for key in each if key != name} for each in (progress.results, progress.tagged))
+    results, tagged = (
+        {key: mapping[key] for key in mapping if key != name} for mapping in (progress.results, progress.tagged)
+    )
     return replace(progress, results=results, tagged=tagged)

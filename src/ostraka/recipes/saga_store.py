@@ -86,10 +86,10 @@ class StoredRun:
 
     async def load(self) -> bool:
         """Read the record. Returns False if there is none."""
-        found = await self.client.get(self.key)
-        if found is not None:
-            self.revision, self.progress = found.mod_revision, decode(found.value)
-        return found is not None
+        pair = await self.client.get(self.key)
+        if pair is not None:
+            self.revision, self.progress = pair.mod_revision, decode(pair.value)
+        return pair is not None
 
     async def create(self, progress: Progress) -> None:
         """Write the first record without the lock, unless there is one."""
@@ -122,10 +122,10 @@ class StoredRun:
     async def _await_change(self) -> None:
         while not self.client._calls.endpoints.closed:
             try:
-                found = await self.client.range(self.key, keys_only=True)
-                if [each.mod_revision for each in found.kvs] != [self.revision]:
+                listing = await self.client.range(self.key, keys_only=True)
+                if [pair.mod_revision for pair in listing.kvs] != [self.revision]:
                     return
-                await wait_for_event(self.client._calls, found.revision, self.key, puts=True)
+                await wait_for_event(self.client._calls, listing.revision, self.key, puts=True)
             except OstrakaError:  # The outage may end before the sleep does.
                 await clocks.sleep(RESTART_PAUSE)
 
@@ -136,8 +136,8 @@ class StoredRun:
     async def put_in(self, transaction: AsyncTransaction, progress: Progress) -> Progress | None:
         """Write the record in a transaction, and return it. None: another process has written it."""
         end = self._padded_end if self.progress.state == RUNNING else None
-        found = (await transaction.range(self.key, end, keys_only=True)).kvs
-        if next((each.mod_revision for each in found if each.key == self.key.encode()), 0) != self.revision:
+        pairs = (await transaction.range(self.key, end, keys_only=True)).kvs
+        if next((pair.mod_revision for pair in pairs if pair.key == self.key.encode()), 0) != self.revision:
             return None
         await transaction.put(self.key, record := encode(self._changed(progress)))
         return decode(record)
@@ -180,7 +180,7 @@ class StoredRun:
                 # Runs that end at about the same time share a lease, since each lease needs the servers' memory.
                 shared = {ttl: [RECORDS.encode()]} if ttl else {}
                 done = await (write_with_ttls(self.client._calls, shared, commit_with) if ttl else commit_with({}))
-                found = None if done.succeeded else await self.client.get(self.key)
+                pair = None if done.succeeded else await self.client.get(self.key)
                 break
             except OstrakaError as error:
                 if not is_temporary(error) or self.client._calls.endpoints.closed:
@@ -191,12 +191,12 @@ class StoredRun:
         if done.succeeded:
             self.revision, self.progress = done.revision, decode(value)
             return True
-        if found is not None and found.mod_revision != self.revision:
-            stored = decode(found.value)
+        if pair is not None and pair.mod_revision != self.revision:
+            stored = decode(pair.value)
             is_saved = stored.change == progress.change  # An attempt with an unknown outcome was executed.
             is_edited = stored.change == self.progress.change if self.revision else unknown is None
             if is_edited or stored.change in self._own_changes:
-                self.revision, self.progress = found.mod_revision, stored
+                self.revision, self.progress = pair.mod_revision, stored
                 return is_saved
         written = "this step may have been written" if unknown else "nothing of this step was written"
         raise Interrupted(f"another process continues {self.key}: {written}")

@@ -136,15 +136,17 @@ def _stored(progress: Progress, name: str, json: bytes, tagged: bytes = b"", is_
     plain = msgspec.json.decode(json)
     return replace(
         progress,
-        tagged={key: each for key, each in (progress.tagged | {name: tagged}).items() if each},
-        typed=[each for each in progress.typed if each != name] + [name] * is_typed,
+        tagged={key: value for key, value in (progress.tagged | {name: tagged}).items() if value},
+        typed=[other for other in progress.typed if other != name] + [name] * is_typed,
         **({"data": plain} if name == DATA else {"results": progress.results | {name: plain}}),
     )
 
 
 def _recomputed(value: Any, decoded: Any) -> Any:
     """The class's result, if it differs from a value in more than types. The names of types would keep assignments."""
-    is_changed = not all(is_same_data(each.before, each.after) for each in differences(value, decoded, (Any,)))
+    is_changed = not all(
+        is_same_data(difference.before, difference.after) for difference in differences(value, decoded, (Any,))
+    )
     return decoded if is_changed and not _lacks_classes(decoded, value) else value
 
 
@@ -157,8 +159,8 @@ def _fits(value: Any, codec: Codec, json: bytes) -> bool:
 
 
 def _has_unknown_fields(codec: Codec, json: bytes) -> bool:
-    known = codec.encode(codec.decode(json))
-    return codec.with_unknown_fields(known, json) != known
+    known_json = codec.encode(codec.decode(json))
+    return codec.with_unknown_fields(known_json, json) != known_json
 
 
 def _names_class(annotation: Any) -> bool:
@@ -175,8 +177,8 @@ def _models(value: Any) -> set[str]:
 
 def _lacks_classes(value: Any, declared: Any) -> bool:
     """True if the value of the declared type has instances of a class, and this value has none of that class."""
-    own, needed = ({kind for level in Shape(each).types for kind in level} for each in (value, declared))
-    return any(_names_class(kind) and not any(issubclass(each, kind) for each in own) for kind in needed)
+    own, needed = ({kind for level in Shape(side).types for kind in level} for side in (value, declared))
+    return any(_names_class(kind) and not any(issubclass(cls, kind) for cls in own) for kind in needed)
 
 
 def _add_defaults(value: Any) -> None:

@@ -65,8 +65,8 @@ class Schedule(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def _minute_after(self, expression: str, moment: datetime) -> datetime:
         # Within one zone, Python compares times by their faces, which repeat when summer time ends.
-        times = (each.astimezone(UTC) for each in CronSim(expression, moment.astimezone(ZoneInfo(self.zone))))
-        return next(each for each in times if each > moment)
+        times = (candidate.astimezone(UTC) for candidate in CronSim(expression, moment.astimezone(ZoneInfo(self.zone))))
+        return next(candidate for candidate in times if candidate > moment)
 
     def last_between(self, first: datetime, end: datetime) -> datetime:
         """The last due time up to `end`, by bisection. `first`: a due time that is not after `end`."""
@@ -121,13 +121,13 @@ class DueTimes(msgspec.Struct, frozen=True):
 
     def last_until(self, now: datetime) -> datetime:
         """The last due time up to now. The first one must not be later."""
-        period = [each for each in self.periods if each.first <= now][-1]
+        period = [period for period in self.periods if period.first <= now][-1]
         return period.schedule.last_between(period.first, min(now, period.until or now))
 
     def after(self, due: datetime) -> DueTimes:
         """The due times after this one."""
-        return _without_empty([replace(each, after=max(each.after, due)) for each in self.periods])
+        return _without_empty([replace(period, after=max(period.after, due)) for period in self.periods])
 
 
 def _without_empty(periods: list[Period]) -> DueTimes:
-    return DueTimes(tuple(each for each in periods if each.until is None or each.first <= each.until))
+    return DueTimes(tuple(period for period in periods if period.until is None or period.first <= period.until))

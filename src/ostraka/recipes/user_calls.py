@@ -104,7 +104,7 @@ class UserCall:
             log.info("%s is stopped when its function has ended", self._name)
             pending.append(asyncio.wrap_future(self._in_thread))
             pending[-1].add_done_callback(asyncio.Future.exception)  # Otherwise asyncio would log it.
-        while self._calls.open and not all(each.done() for each in pending):
+        while self._calls.open and not all(future.done() for future in pending):
             with suppress(asyncio.CancelledError, OstrakaError):
                 pause = 1.0 if lease is None else lease.ttl / RENEWALS_PER_TTL
                 if lease is not None and lease.lost.is_set():
@@ -177,10 +177,10 @@ def _raise(error: BaseException) -> None:
 async def _loop_for_steps(thread: LoopThread) -> asyncio.AbstractEventLoop:
     """The first loop that no step blocks. A loop for each call would break steps that share a pool of connections."""
     for companion in thread.companions:
-        answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(clocks.sleep(0), companion.loop))
+        probe = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(clocks.sleep(0), companion.loop))
         for _ in range(_PROBE_WAITS):
-            await asyncio.wait([answer], timeout=BLOCKED_AFTER / _PROBE_WAITS)
-            if answer.done():
+            await asyncio.wait([probe], timeout=BLOCKED_AFTER / _PROBE_WAITS)
+            if probe.done():
                 return companion.loop
         log.warning("an async step blocks its event loop, so another step gets another loop: omit its `async`")
     thread.companions.append(LoopThread("ostraka-steps"))

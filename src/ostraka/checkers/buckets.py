@@ -32,7 +32,7 @@ def check_sets(history: Sequence[Operation], sessions: Collection[Process] = ())
 
     `sessions`: the processes whose requests carry a session.
     """
-    adds: dict[Element, Operation] = {_added(each): each for each in history if each.f == "add"}
+    adds: dict[Element, Operation] = {_added(operation): operation for operation in history if operation.f == "add"}
     removals: dict[Element, list[Operation]] = defaultdict(list)
     for removal in history:
         if removal.f == "remove" and removal.type is not Type.FAIL:
@@ -41,29 +41,29 @@ def check_sets(history: Sequence[Operation], sessions: Collection[Process] = ())
     for read in history:
         if read.f not in ("read", "final") or read.type is not Type.OK:
             continue
-        found = _found(read)
-        for element in sorted(found):
+        elements = _found(read)
+        for element in sorted(elements):
             if element not in adds:
                 yield Failure(f"{element} was read, but never added", (read,))
             elif adds[element].type is Type.FAIL:
                 yield Failure(f"{element} was read, though its addition was refused", (adds[element], read))
         if read.f == "final":
-            yield from _check_final(read, found, adds, removals)
+            yield from _check_final(read, elements, adds, removals)
     yield from _Sessions(adds, removals, sessions).check(history)
 
 
 def _check_final(
-    read: Operation, found: set[Element], adds: dict[Element, Operation], removals: dict[Element, list[Operation]]
+    read: Operation, elements: set[Element], adds: dict[Element, Operation], removals: dict[Element, list[Operation]]
 ) -> Iterator[Failure]:
     """Check that a last read has all acknowledged elements, except for removed ones."""
     for element, add in adds.items():
         removed = removals.get(element, [])
         if element[0] != read.argument:
             continue
-        if element not in found and not removed and add.type is Type.OK:
+        if element not in elements and not removed and add.type is Type.OK:
             yield Failure(f"{element} was acknowledged, and is lost", (add, read))
-        acknowledged = [each for each in removed if each.type is Type.OK]
-        if element in found and acknowledged:
+        acknowledged = [removal for removal in removed if removal.type is Type.OK]
+        if element in elements and acknowledged:
             yield Failure(f"{element} was removed, and has returned", (add, acknowledged[0], read))
 
 
@@ -86,9 +86,9 @@ class _Sessions:
         self._needs: Final[dict[Element, dict[Element, Operation]]] = {}  # Elements that the writer had seen.
 
     def check(self, history: Sequence[Operation]) -> Iterator[Failure]:
-        own = [each for each in history if each.process in self._sessions]
-        moments = [(each.called, 0, number) for number, each in enumerate(own)]
-        moments += [(ends(each), 1, number) for number, each in enumerate(own) if each.type is Type.OK]
+        own = [operation for operation in history if operation.process in self._sessions]
+        moments = [(operation.called, 0, number) for number, operation in enumerate(own)]
+        moments += [(ends(operation), 1, number) for number, operation in enumerate(own) if operation.type is Type.OK]
         for _, is_end, number in sorted(moments):
             operation = own[number]
             if is_end:
@@ -103,19 +103,19 @@ class _Sessions:
         elif operation.f == "remove":
             gone.update(dict.fromkeys(_removed(operation), operation))
         else:
-            found = _found(operation)
-            missing = {each for each in seen if each[0] == operation.argument} - found
+            elements = _found(operation)
+            missing = {element for element in seen if element[0] == operation.argument} - elements
             for element in sorted(missing):
-                if not any(each.called < ends(operation) for each in self._removals.get(element, [])):
+                if not any(removal.called < ends(operation) for removal in self._removals.get(element, [])):
                     how = _guarantee(seen[element], operation.process)
                     yield Failure(f"{element} is missing: {how} does not hold", (seen[element], operation))
-            for element in sorted(found & gone.keys()):
+            for element in sorted(elements & gone.keys()):
                 why = f"{element} is back, though this session has seen its removal"
                 yield Failure(f"{why}: monotonic reads do not hold", (gone[element], operation))
             gone.update(dict.fromkeys(missing, operation))
-            for element in found:
-                for each, source in self._needs.get(element, {}).items():
-                    seen.setdefault(each, source)
+            for element in elements:
+                for needed, source in self._needs.get(element, {}).items():
+                    seen.setdefault(needed, source)
                 seen[element] = operation
 
 
@@ -154,9 +154,12 @@ def check_counters(history: Sequence[Operation], bounded: bool = False) -> Itera
         if bounded and value < 0:
             yield Failure(f"a bounded counter is {value}", (read,))
         if read.f == "final":
-            adds = [(*_added(each), each.type) for each in history if each.f == "add"]
-            known = sum(amount for key, amount, outcome in adds if key == read.argument and outcome is Type.OK)
+            adds = [(*_added(operation), operation.type) for operation in history if operation.f == "add"]
+            acknowledged = sum(amount for key, amount, outcome in adds if key == read.argument and outcome is Type.OK)
             unknown = [amount for key, amount, outcome in adds if key == read.argument and outcome is Type.INFO]
-            low, high = known + sum(min(each, 0) for each in unknown), known + sum(max(each, 0) for each in unknown)
+            low, high = (
+                acknowledged + sum(min(amount, 0) for amount in unknown),
+                acknowledged + sum(max(amount, 0) for amount in unknown),
+            )
             if not low <= value <= high:
                 yield Failure(f"the counter is {value}, but only {low} to {high} is possible", (read,))

@@ -30,7 +30,7 @@ class Failure(msgspec.Struct, frozen=True):
     culprits: tuple[Operation, ...]
 
     def __str__(self) -> str:
-        return self.what + "".join(f"\n  {each}" for each in self.culprits)
+        return self.what + "".join(f"\n  {culprit}" for culprit in self.culprits)
 
 
 class Check:
@@ -41,11 +41,11 @@ class Check:
         self.__doc__ = find.__doc__
 
     def __call__(self, history: Sequence[Operation]) -> list[Failure]:
-        return [each for each in self.find(history) if each is not None]
+        return [violation for violation in self.find(history) if violation is not None]
 
 
 def _completed(history: Sequence[Operation], f: str) -> list[Operation]:
-    return [each for each in history if each.f == f and each.type is Type.OK]
+    return [operation for operation in history if operation.f == f and operation.type is Type.OK]
 
 
 def _elements(read: Operation) -> tuple[Value, ...]:
@@ -75,7 +75,7 @@ def bank(history: Sequence[Operation]) -> Iterator[Failure | None]:
         if read.result is not None and not isinstance(read.result, FrozenMap):
             raise OperationError("each read must return a map of accounts to balances, but this one does not", read)
         balances = [_amount(value) for _, value in read.result or ()]
-        amounts = [each for each in balances if each is not None]
+        amounts = [balance for balance in balances if balance is not None]
         if not balances or len(amounts) < len(balances):
             yield Failure("this read shows no balances", (read,))
             continue
@@ -95,32 +95,34 @@ def set_full(history: Sequence[Operation]) -> Iterator[Failure | None]:
     lost (no later read has it), stale (a later read has it again) or was never read. Other violations are elements that
     were never added, and those that a read has twice.
     """
-    adds = {each.argument: each for each in history if each.f == "add"}
-    reads = sorted(_completed(history, "read"), key=lambda each: each.called)
+    adds = {operation.argument: operation for operation in history if operation.f == "add"}
+    reads = sorted(_completed(history, "read"), key=lambda read: read.called)
     contents = [Counter(_elements(read)) for read in reads]
-    for read, found in zip(reads, contents, strict=True):
-        for element in sorted(found.keys() - adds.keys(), key=show):
+    for read, elements in zip(reads, contents, strict=True):
+        for element in sorted(elements.keys() - adds.keys(), key=show):
             yield Failure(f"{show(element)} was read, but never added", (read,))
-        for element, times in found.items():
+        for element, times in elements.items():
             if times > 1:
                 yield Failure(f"{show(element)} is in one read {times} times", (read,))
     for element, add in adds.items():
         yield None
         if add.type is Type.FAIL:
-            seen = next((read for read, found in zip(reads, contents, strict=True) if element in found), None)
+            seen = next((read for read, elements in zip(reads, contents, strict=True) if element in elements), None)
             if seen is not None:
                 yield Failure(f"{show(element)} was read, though its add failed", (add, seen))
             continue
-        known = ends(add)  # From this instant on, reads must have the element.
+        due = ends(add)  # From this instant on, reads must have the element.
         proof = add
-        for read, found in zip(reads, contents, strict=True):
-            if element in found and ends(read) < known:
-                known, proof = ends(read), read
-        after = [(read, element in found) for read, found in zip(reads, contents, strict=True) if read.called > known]
+        for read, elements in zip(reads, contents, strict=True):
+            if element in elements and ends(read) < due:
+                due, proof = ends(read), read
+        after = [
+            (read, element in elements) for read, elements in zip(reads, contents, strict=True) if read.called > due
+        ]
         missing = next((read for read, present in after if not present), None)
         if missing is not None:
             found_later = after[-1][1]
-            was_read = any(element in found for found in contents)
+            was_read = any(element in elements for elements in contents)
             kind = "stale: it was missing for a while" if found_later else "lost" if was_read else "never read"
             yield Failure(f"{show(element)} was {kind}", tuple(dict.fromkeys((add, proof, missing))))
 
@@ -132,7 +134,7 @@ def counter(history: Sequence[Operation]) -> Iterator[Failure | None]:
     The value must include all adds that were answered before the read was called. It may include those that were called
     before the read was answered.
     """
-    adds = [each for each in history if each.f == "add" and each.type is not Type.FAIL]
+    adds = [operation for operation in history if operation.f == "add" and operation.type is not Type.FAIL]
     for add in adds:
         if not isinstance(add.argument, int) or add.argument < 0:
             raise OperationError("each amount must be a whole number of 0 or more, but this one is not", add)
@@ -146,7 +148,7 @@ def counter(history: Sequence[Operation]) -> Iterator[Failure | None]:
         events.append((ends(read), 2, number, read))
     lower = upper = 0
     bounds: dict[int, int] = {}
-    for _, what, number, operation in sorted(events, key=lambda each: each[:3]):
+    for _, what, number, operation in sorted(events, key=lambda event: event[:3]):
         amount = operation.argument if isinstance(operation.argument, int) else 0
         if what == 1:
             upper += amount
@@ -165,7 +167,7 @@ def total_queue(history: Sequence[Operation]) -> Iterator[Failure | None]:
 
     Each element must be dequeued exactly once before the history ends, in any order.
     """
-    put = {each.argument: each for each in history if each.f == "enqueue"}
+    put = {operation.argument: operation for operation in history if operation.f == "enqueue"}
     taken: dict[Value, Operation] = {}
     for operation in _completed(history, "dequeue"):
         element = operation.result
@@ -176,7 +178,7 @@ def total_queue(history: Sequence[Operation]) -> Iterator[Failure | None]:
         elif element not in put or put[element].type is Type.FAIL:
             yield Failure(f"{show(element)} was dequeued, but never enqueued", (operation,))
         taken[element] = operation
-    open_dequeues = any(each.f == "dequeue" and each.answered is None for each in history)
+    open_dequeues = any(operation.f == "dequeue" and operation.answered is None for operation in history)
     for element, operation in put.items():
         if operation.type is Type.OK and element not in taken and not open_dequeues:
             yield Failure(f"{show(element)} was lost", (operation,))
@@ -199,7 +201,11 @@ def _seen(read: Operation) -> dict[Value, Value]:
 @Check
 def long_fork(history: Sequence[Operation]) -> Iterator[Failure | None]:
     """Find the long-fork anomaly: two transactions see two writes in opposite orders. Each key is written once."""
-    reads = [(each, _seen(each)) for each in history if each.type is Type.OK and each.f in ("txn", "read")]
+    reads = [
+        (operation, _seen(operation))
+        for operation in history
+        if operation.type is Type.OK and operation.f in ("txn", "read")
+    ]
     by_keys: dict[frozenset[Value], list[tuple[Operation, dict[Value, Value]]]] = {}
     for read, seen in reads:
         if len(seen) > 1:
@@ -222,12 +228,16 @@ def causal_reverse(history: Sequence[Operation]) -> Iterator[Failure | None]:
     `write` adds a value, and `read` returns all values. A write is earlier if it was answered before the other one was
     called.
     """
-    writes = {each.argument: each for each in history if each.f == "write" and each.type is not Type.FAIL}
+    writes = {
+        operation.argument: operation
+        for operation in history
+        if operation.f == "write" and operation.type is not Type.FAIL
+    }
     in_order = sorted(writes.values(), key=ends)
     for read in _completed(history, "read"):
         yield None
         seen = set(_elements(read))
-        missing = next((each for each in in_order if each.argument not in seen and each.answered is not None), None)
+        missing = next((write for write in in_order if write.argument not in seen and write.answered is not None), None)
         if missing is None:
             continue
         later = next(

@@ -200,7 +200,7 @@ def operations(events: Iterable[Event]) -> list[Operation]:
     done.sort(key=lambda operation: operation.called)
     if done and isinstance(done[0].process, Unnamed) and all(ends(a) < b.called for a, b in pairwise(done)):
         return [
-            msgspec.structs.replace(each, process=0) for each in done
+            msgspec.structs.replace(operation, process=0) for operation in done
         ]  # They do not overlap, so one process is enough.
     return done
 
@@ -268,8 +268,8 @@ def parse(data: bytes, f: str | None = None) -> list[Event]:
 
 def _is_json_or_edn(text: str) -> bool:
     """True if the text begins like JSON or EDN."""
-    found = _EDN.match(text)
-    return found is not None and found[1] is not None
+    match = _EDN.match(text)
+    return match is not None and match[1] is not None
 
 
 def from_json(text: str | bytes, f: str | None = None) -> list[Event]:
@@ -309,10 +309,10 @@ def _from_log(text: str) -> Iterator[tuple[Mapping[Any, Any], int]]:
     others = any(line[1] for line in _LOG_LINE.finditer(text))
     offset = 0
     for number, line in enumerate(text.split("\n"), 1):
-        found = _LOG_LINE.match(line)
-        if found is not None:
+        match = _LOG_LINE.match(line)
+        if match is not None:
             try:
-                forms = edn.read_all(f"{found[2]} :{found[3]} {found[4]}", lambda _, form: form)
+                forms = edn.read_all(f"{match[2]} :{match[3]} {match[4]}", lambda _, form: form)
             except edn.EdnError as error:
                 raise HistoryError(f"line {number}: {str(error).partition(': ')[2]}") from error
             yield dict(zip(("process", "type", "f", "value"), forms, strict=False)), offset
@@ -321,7 +321,7 @@ def _from_log(text: str) -> Iterator[tuple[Mapping[Any, Any], int]]:
         offset += len(line) + 1
 
 
-_TYPES: Final = {str(each): each for each in Type}
+_TYPES: Final = {str(kind): kind for kind in Type}
 _FIELDS: Final = ("index", "time", "type", "process", "f", "value", "error")
 _MAIN_FIELDS: Final = frozenset({"type", "process", "f", "value"})
 _NEEDS_VALUE: Final = {
@@ -333,11 +333,11 @@ _MAY_OMIT_NIL: Final = frozenset({"read", "get", "dequeue"})
 """Functions for whose results some recorders omit a value of nil."""
 
 
-def _events(text: str, found: Iterable[tuple[Mapping[Any, Any], int]], f: str | None) -> list[Event]:
+def _events(text: str, maps: Iterable[tuple[Mapping[Any, Any], int]], f: str | None) -> list[Event]:
     """Make events from maps. The first map may be a heading with other fields, which is ignored."""
     events = FileEvents(text)
     heading: Mapping[Any, Any] | None = None
-    for fields, position in found:
+    for fields, position in maps:
         if not fields.keys() >= _MAIN_FIELDS:
             fields = _normalize_names(fields, text, position)
             if not events and heading is None and not fields.keys() & _MAIN_FIELDS:
@@ -372,8 +372,10 @@ def _event(fields: Mapping[Any, Any], text: str, offset: int, f: str | None) -> 
         get("time"),
         get("index"),
     )
-    known = _TYPES.get(kind if isinstance(kind, str) else "") or _TYPES.get(str(kind).strip().lower().removeprefix(":"))
-    if known is None:
+    event_type = _TYPES.get(kind if isinstance(kind, str) else "") or _TYPES.get(
+        str(kind).strip().lower().removeprefix(":")
+    )
+    if event_type is None:
         why = f"`type` is {show(freeze(kind))}" if "type" in fields else "`type` is missing"
         raise _event_error(text, offset, why, fields)
     if process is None:
@@ -385,8 +387,8 @@ def _event(fields: Mapping[Any, Any], text: str, offset: int, f: str | None) -> 
             text, offset, "`f` is missing" if f is None else f"`f` is {show(freeze(f))}, not a name", fields
         )
     if value is None:
-        if "value" not in fields and f in _NEEDS_VALUE.get(known, ()) and not _omits_nil(known, f, fields):
-            why = f"`value` is missing: an event of type {known} and f {f!r} needs one (null is allowed)"
+        if "value" not in fields and f in _NEEDS_VALUE.get(event_type, ()) and not _omits_nil(event_type, f, fields):
+            why = f"`value` is missing: an event of type {event_type} and f {f!r} needs one (null is allowed)"
             raise _event_error(text, offset, why, fields)
     else:
         value = freeze(value)
@@ -394,7 +396,7 @@ def _event(fields: Mapping[Any, Any], text: str, offset: int, f: str | None) -> 
         value = Keyed((freeze(fields["key"]), value))
     error = None if get("error") is None else freeze(fields["error"])
     return Event(
-        known, process, f, value, time if type(time) is int else None, index if type(index) is int else None, error
+        event_type, process, f, value, time if type(time) is int else None, index if type(index) is int else None, error
     )
 
 
@@ -410,13 +412,13 @@ def _event_error(text: str, offset: int, why: str, fields: Mapping[Any, Any]) ->
 
 def _check_missing_fields(events: FileEvents) -> None:
     """Refuse events without a process or a key if other events have one. Raises HistoryError."""
-    clients = [(number, each) for number, each in enumerate(events) if each.process != "nemesis"]
-    unnamed = [number for number, each in clients if each.process == ""]
+    clients = [(number, event) for number, event in enumerate(events) if event.process != "nemesis"]
+    unnamed = [number for number, event in clients if event.process == ""]
     if unnamed and len(unnamed) < len(clients):
         raise HistoryError(f"{where(events, unnamed[0])}: `process` is missing, but other events have one")
-    keyed = {each.f for _, each in clients if isinstance(each.value, Keyed)}
-    for number, each in clients if keyed else ():
-        if each.type is Type.INVOKE and each.f in keyed and not isinstance(each.value, Keyed):
+    keyed = {event.f for _, event in clients if isinstance(event.value, Keyed)}
+    for number, event in clients if keyed else ():
+        if event.type is Type.INVOKE and event.f in keyed and not isinstance(event.value, Keyed):
             raise HistoryError(f"{where(events, number)}: `key` is missing, but other events have one")
 
 
@@ -439,11 +441,11 @@ def _json_line(event: Event) -> bytes:
 def _to_json_value(value: Any) -> Any:
     match value:
         case FrozenMap():
-            return {key if isinstance(key, str) else show(key): _to_json_value(each) for key, each in value}
+            return {key if isinstance(key, str) else show(key): _to_json_value(item) for key, item in value}
         case tuple() | list():
-            return [_to_json_value(each) for each in value]
+            return [_to_json_value(item) for item in value]
         case frozenset():
-            return [_to_json_value(each) for each in sorted(value, key=show)]
+            return [_to_json_value(item) for item in sorted(value, key=show)]
         case Boolean():
             return bool(value)
         case Decimal() | Fraction():
@@ -473,8 +475,8 @@ def to_edn(events: Iterable[Event]) -> str:
 def _to_edn_value(value: Any) -> Any:
     match value:
         case FrozenMap():
-            return {_to_edn_value(key): _to_edn_value(each) for key, each in value}
+            return {_to_edn_value(key): _to_edn_value(item) for key, item in value}
         case tuple():
-            return [_to_edn_value(each) for each in value]
+            return [_to_edn_value(item) for item in value]
         case _:
             return value

@@ -40,40 +40,49 @@ def page(
     explanation: Explanation | None = None,
 ) -> str:
     """Create the page. `holds`: the result of the check, or None if it is unknown. `report`: the printed lines."""
-    indexes = {(each.process, each.called): index for index, each in enumerate(history)}
-    everyone = sorted({each.process for each in history}, key=lambda each: (isinstance(each, str), each))
+    indexes = {(operation.process, operation.called): index for index, operation in enumerate(history)}
+    everyone = sorted(
+        {operation.process for operation in history}, key=lambda process: (isinstance(process, str), process)
+    )
     processes = {process: lane for lane, process in enumerate(everyone)}
 
     def find(operation: Operation) -> int:
         return indexes[operation.process, operation.called]
 
-    unexplained = [] if explanation is None else [find(each) for each in explanation.unexplained]
+    unexplained = [] if explanation is None else [find(operation) for operation in explanation.unexplained]
     data: dict[str, Any] = {
         "title": title,
         "holds": holds,
         "reason": _reason(report, [history[index] for index in unexplained]),
         "report": "\n".join(report),
         "processes": [str(process) for process in processes],
-        "calls": [[processes[each.process], each.called, each.answered, _kind(each), _text(each)] for each in history],
+        "calls": [
+            [processes[operation.process], operation.called, operation.answered, _kind(operation), _text(operation)]
+            for operation in history
+        ],
         "steps": []
         if explanation is None
         else [
-            [indexes[each.process, each.called], each.moment, _state(each.key, each.state)]  # type: ignore[index]
-            for each in explanation.steps
+            [indexes[step.process, step.called], step.moment, _state(step.key, step.state)]  # type: ignore[index]
+            for step in explanation.steps
         ],
         "unexplained": unexplained,
         "violations": [
             {
-                "title": each.title,
-                "story": each.story,
-                "calls": [find(culprit) for culprit in each.culprits],
+                "title": section.title,
+                "story": section.story,
+                "calls": [find(culprit) for culprit in section.culprits],
                 "edges": [
-                    [find(each.culprits[edge.before]), find(each.culprits[edge.after]), (edge.kind.name or "").lower()]
-                    for edge in each.edges
+                    [
+                        find(section.culprits[edge.before]),
+                        find(section.culprits[edge.after]),
+                        (edge.kind.name or "").lower(),
+                    ]
+                    for edge in section.edges
                 ],
             }
-            for each in sections
-            if each.culprits
+            for section in sections
+            if section.culprits
         ],
     }
     # Escape "<" as JSON does, so that the browser sees no HTML tag.
@@ -105,7 +114,7 @@ def _text(operation: Operation) -> str:
         return _short(f"{f} {brief(key)} {rest}".rstrip())
     steps = operation.result if operation.type is Type.OK else operation.argument
     if operation.f == "txn" and isinstance(steps, tuple):
-        return _short(", ".join(" ".join(map(brief, each)) for each in steps if isinstance(each, tuple)))
+        return _short(", ".join(" ".join(map(brief, step)) for step in steps if isinstance(step, tuple)))
     return _short(str(operation).removeprefix(f"{operation.process}: ").rpartition("  [")[0])
 
 

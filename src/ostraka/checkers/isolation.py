@@ -122,10 +122,10 @@ def make_verdict(
     """
     broken = {}
     for level in judged:
-        names = forbidden[level].union(*(forbidden.get(each, frozenset()) for each in implied(level)))
-        found = next((anomaly for anomaly in anomalies if anomaly.name in names), None)
-        if found is not None:
-            broken[level] = found
+        names = forbidden[level].union(*(forbidden.get(weaker, frozenset()) for weaker in implied(level)))
+        violation = next((anomaly for anomaly in anomalies if anomaly.name in names), None)
+        if violation is not None:
+            broken[level] = violation
     still_unknown = tuple(level for level in unknown if level not in broken)
     return Verdict(tuple(judged), tuple(anomalies), broken, still_unknown)
 

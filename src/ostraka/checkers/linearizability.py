@@ -49,7 +49,7 @@ class Verdict(msgspec.Struct, frozen=True):
         if self.holds:
             return "linearizable"
         head = "not linearizable" if self.holds is False else "no verdict on linearizability"
-        return f"{head}: {self.why}" + "".join(f"\n  {each}" for each in self.culprits)
+        return f"{head}: {self.why}" + "".join(f"\n  {culprit}" for culprit in self.culprits)
 
 
 def check(
@@ -138,7 +138,7 @@ def _violation(
     This takes about as many steps as the search.
     """
     at = search.until()
-    begun = [each for each in search.operations if each.called <= at]
+    begun = [operation for operation in search.operations if operation.called <= at]
     left = steps + 3 * len(search.operations)
 
     def refuted(part: Sequence[Operation]) -> bool:
@@ -156,18 +156,18 @@ def _violation(
     def without(some: Sequence[Operation]) -> list[Operation]:
         """Leave out as many of these operations as possible from the culprits."""
         among = set(map(id, some))
-        others = [each for each in culprits if id(each) not in among]
+        others = [culprit for culprit in culprits if id(culprit) not in among]
         return others + minimize(some, lambda fewer: refuted([*others, *fewer]), lambda: left > 0 and go_on())
 
     culprits = next((part for part in _late_parts(begun, model) if refuted(part)), begun)
-    culprits = without([each for each in culprits if model.observes(each)])
+    culprits = without([culprit for culprit in culprits if model.observes(culprit)])
     culprits = without(_unseen(culprits))
     story = []
     if isinstance(search, GeneralSearch):
-        for each in search.undone():
-            otherwise = isinstance(model.step(search.state(), each), Impossible)
+        for operation in search.undone():
+            otherwise = isinstance(model.step(search.state(), operation), Impossible)
             what = "after these it would have been answered otherwise" if otherwise else _NO_USE
-            story.append(f"{each}: {what}")
+            story.append(f"{operation}: {what}")
     return Verdict(False, why, tuple(sorted(culprits, key=_CALLED)), tuple(story))
 
 
@@ -177,18 +177,22 @@ _NO_USE: Final = "it could come next, but the others could not come after it"
 def _unseen(operations: Sequence[Operation]) -> list[Operation]:
     """The writes whose values no other operation has read. A violation is still a violation without these writes."""
     told = _told(operations)
-    return [] if told is None else [each for each in operations if each.f in _WRITES and each.argument not in told]
+    return (
+        []
+        if told is None
+        else [operation for operation in operations if operation.f in _WRITES and operation.argument not in told]
+    )
 
 
 def _told(operations: Sequence[Operation]) -> set[Value] | None:
     """The values that reads and compare-and-sets have seen. None if there are operations of other kinds."""
     told = set()
-    for each in operations:
-        if each.f in ("read", "get"):
-            told.add(each.result)
-        elif each.f == "cas" and each.type is Type.OK and isinstance(each.argument, tuple):
-            told.add(each.argument[0])
-        elif each.f not in _WRITES:
+    for operation in operations:
+        if operation.f in ("read", "get"):
+            told.add(operation.result)
+        elif operation.f == "cas" and operation.type is Type.OK and isinstance(operation.argument, tuple):
+            told.add(operation.argument[0])
+        elif operation.f not in _WRITES:
             return None
     return told
 
@@ -205,13 +209,21 @@ def _late_parts(history: Sequence[Operation], model: Model) -> Iterator[list[Ope
     """
     size = 16
     while size < len(history) and is_known(model):
-        for write in [each for each in history[-size:] if model.overwrites(each) and each.answered is not None][:2]:
-            left = [each for each in history if ends(each) >= write.called]
-            met = [each for each in left if each.called <= ends(write) and not model.overwrites(each)]
-            if all(each.answered is None or model.observes(each) for each in met):
-                left = [each for each in left if each not in met or each.answered is None]
+        for write in [
+            operation for operation in history[-size:] if model.overwrites(operation) and operation.answered is not None
+        ][:2]:
+            left = [operation for operation in history if ends(operation) >= write.called]
+            met = [
+                operation for operation in left if operation.called <= ends(write) and not model.overwrites(operation)
+            ]
+            if all(operation.answered is None or model.observes(operation) for operation in met):
+                left = [operation for operation in left if operation not in met or operation.answered is None]
                 told = _told(left) or set()
-                older = {each.argument: each for each in history if each.f in _WRITES and ends(each) < write.called}
-                yield [*[each for value, each in older.items() if value in told], *left]
+                older = {
+                    operation.argument: operation
+                    for operation in history
+                    if operation.f in _WRITES and ends(operation) < write.called
+                }
+                yield [*[older_write for value, older_write in older.items() if value in told], *left]
                 break
         size *= 2

@@ -60,15 +60,21 @@ def explain(history: Sequence[Operation], model: Model, go_on: Callable[[], bool
 
 def _before(history: Sequence[Operation], instant: int, model: Model) -> list[Operation]:
     """The history before this instant. Operations that were open then have no answer."""
-    begun = [each for each in history if each.called < instant and (ends(each) < instant or each.type is not Type.FAIL)]
+    begun = [
+        operation
+        for operation in history
+        if operation.called < instant and (ends(operation) < instant or operation.type is not Type.FAIL)
+    ]
     unknown: Final = {"answered": None, "result": None, "type": Type.INFO}
-    cut = [each if ends(each) < instant else msgspec.structs.replace(each, **unknown) for each in begun]
+    cut = [
+        operation if ends(operation) < instant else msgspec.structs.replace(operation, **unknown) for operation in begun
+    ]
     return model.relevant(cut)
 
 
 def _first_unexplained(part: Sequence[Operation], model: Model, go_on: Callable[[], bool]) -> Operation | None:
     """The operation with the first answer that no order explains; None if all have an order. Raises OutOfTime."""
-    answered = sorted([each for each in part if each.answered is not None], key=ends)
+    answered = sorted([operation for operation in part if operation.answered is not None], key=ends)
     search = _refute(part, model, go_on)
     if search is None:
         return None

@@ -212,10 +212,12 @@ class _Lists:
     def _check_prefixes(self) -> None:
         """Find reads that are not a prefix of the longest list that was read."""
         for number, key, value in self.reads:
-            known = self.versions.get(key, ())
-            if value != known[: len(value)]:
+            longest = self.versions.get(key, ())
+            if value != longest[: len(value)]:
                 other = name(self.history[self.longest_reader[key]])
-                story = f"{name(self.history[number])} read {show(key)} as {show(value)}, but {other} as {show(known)}"
+                story = (
+                    f"{name(self.history[number])} read {show(key)} as {show(value)}, but {other} as {show(longest)}"
+                )
                 self._add_anomaly("incompatible-order", [story], [number, self.longest_reader[key]])
 
     def _check_writers(self) -> None:
@@ -354,8 +356,8 @@ def _check_level(
     """Judge a single level. The search ends with the first anomaly, even if there are shorter cycles."""
     if level not in _FORBIDDEN:
         return make_verdict(_FORBIDDEN, _FORBIDDEN, (), _FORBIDDEN)
-    names = _FORBIDDEN[level].union(*(_FORBIDDEN.get(each, frozenset()) for each in implied(level)))
-    others = [each for each in Level if each is not level and each not in implied(level)]
+    names = _FORBIDDEN[level].union(*(_FORBIDDEN.get(weaker, frozenset()) for weaker in implied(level)))
+    others = [other for other in Level if other is not level and other not in implied(level)]
     anomalies = [anomaly for anomaly in lists.anomalies if anomaly.name in names][:1]
     if not anomalies:
         suffix = "-realtime" if "G0-realtime" in names else "-process" if "G0-process" in names else ""
@@ -369,7 +371,7 @@ def _check_level(
             searches.append((Kind.RW, rest))
         try:
             cycles = (_find_any_cycle(graph, first, kinds, budget, go_on) for first, kinds in searches)
-            cycle = next((each for each in cycles if each is not None), None)
+            cycle = next((cycle for cycle in cycles if cycle is not None), None)
         except OutOfTime:
             return make_verdict(_FORBIDDEN, _FORBIDDEN, (), [level, *others])
         if cycle is not None:
@@ -510,7 +512,10 @@ def _check_unread_appends(
 
     A serializable history needs no search, because all these levels allow its serial order.
     """
-    keys = [Writers(sorted(each, key=lambda n: ends(lists.history[n])), {}) for each in lists.unread_appenders.values()]
+    keys = [
+        Writers(sorted(appenders, key=lambda n: ends(lists.history[n])), {})
+        for appenders in lists.unread_appenders.values()
+    ]
     keys = [key for key in keys if len(key.order) > 1]
     for first, second in [pair for key in keys for pair in pairwise(key.order)]:
         graph.add(first, second, Kind.ASSUMED)

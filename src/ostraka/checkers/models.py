@@ -73,9 +73,9 @@ class _Single:
         """The history without failed operations, and without reads that have no answer."""
         failed = Type.FAIL  # Read once, because enumerations are slow to read.
         return [
-            each
-            for each in history
-            if each.type is not failed and (each.answered is not None or not self.observes(each))
+            operation
+            for operation in history
+            if operation.type is not failed and (operation.answered is not None or not self.observes(operation))
         ]
 
     def parts(self, history: Sequence[Operation]) -> dict[Value, list[Operation]]:
@@ -114,10 +114,10 @@ class Register(_Single):
     def relevant(self, history: Sequence[Operation]) -> list[Operation]:
         """Leave out also the open writes of values that were never read, because they may never have happened."""
         kept = super().relevant(history)
-        if any(each.f not in ("read", "write") for each in kept):
+        if any(operation.f not in ("read", "write") for operation in kept):
             return kept
-        read = {each.result for each in kept if each.f == "read"}
-        return [each for each in kept if each.answered is not None or each.argument in read]
+        read = {operation.result for operation in kept if operation.f == "read"}
+        return [operation for operation in kept if operation.answered is not None or operation.argument in read]
 
 
 @dataclass(frozen=True)
@@ -144,8 +144,8 @@ class CasRegister(Register):
     def relevant(self, history: Sequence[Operation]) -> list[Operation]:
         if not self.failed_cas_answers:
             return super().relevant(history)
-        failed = [each for each in history if each.f == "cas" and each.type is Type.FAIL]
-        return sorted([*super().relevant(history), *failed], key=lambda each: each.called)
+        failed = [operation for operation in history if operation.f == "cas" and operation.type is Type.FAIL]
+        return sorted([*super().relevant(history), *failed], key=lambda operation: operation.called)
 
     def observes(self, operation: Operation) -> bool:
         return operation.f == "read" or operation.type is Type.FAIL
@@ -222,11 +222,11 @@ def _of_key(operation: Operation) -> tuple[Value, Operation]:
 
 def by_key(history: Sequence[Operation]) -> dict[Value, list[Operation]]:
     """The history of each key, where arguments and results are [key value]."""
-    found: dict[Value, list[Operation]] = {}
-    for each in history:
-        key, operation = _of_key(each)
-        found.setdefault(key, []).append(operation)
-    return found
+    by_key: dict[Value, list[Operation]] = {}
+    for keyed in history:
+        key, operation = _of_key(keyed)
+        by_key.setdefault(key, []).append(operation)
+    return by_key
 
 
 @dataclass(frozen=True)
@@ -253,8 +253,8 @@ class Together:
 
     def relevant(self, history: Sequence[Operation]) -> list[Operation]:
         parts = Independent(self.model).parts(history).values()
-        kept = {(each.process, each.called) for part in parts for each in part}
-        return [each for each in history if (each.process, each.called) in kept]
+        kept = {(operation.process, operation.called) for part in parts for operation in part}
+        return [operation for operation in history if (operation.process, operation.called) in kept]
 
     def parts(self, history: Sequence[Operation]) -> dict[Value, list[Operation]]:
         return {None: list(history)}
@@ -373,7 +373,7 @@ class MultiRegister(_Single):
 
     def observes(self, operation: Operation) -> bool:
         argument = operation.argument
-        return isinstance(argument, tuple) and all(each[0] == "r" for each in argument if isinstance(each, tuple))
+        return isinstance(argument, tuple) and all(step[0] == "r" for step in argument if isinstance(step, tuple))
 
 
 MODELS: Final[dict[str, Model]] = {

@@ -99,29 +99,29 @@ def check_registers(
     strict = None if anomalies else registers.find_violation(Level.STRICT_SERIALIZABLE, max_rounds)
     unknown += [Level.STRICT_SERIALIZABLE] if strict is None else []
     for level in _SEARCHED_LEVELS if strict != [] else ():
-        if any(str(weaker) in {each.name for each in anomalies} for weaker in _weaker_searched_levels(level)):
+        if any(str(weaker) in {anomaly.name for anomaly in anomalies} for weaker in _weaker_searched_levels(level)):
             continue
-        if any(each.name in _FORBIDDEN[Level.READ_COMMITTED] for each in anomalies):
+        if any(anomaly.name in _FORBIDDEN[Level.READ_COMMITTED] for anomaly in anomalies):
             break
         searched = registers.find_violation(level, max_rounds)
         if searched is None:
             unknown.append(level)
         else:
             anomalies += searched
-    if strict and not any(each.name in map(str, _SEARCHED_LEVELS) for each in anomalies):
+    if strict and not any(anomaly.name in map(str, _SEARCHED_LEVELS) for anomaly in anomalies):
         anomalies += strict
     return make_verdict(_FORBIDDEN, _FORBIDDEN, anomalies, unknown)
 
 
 def _check_level(level: Level, registers: Registers, max_rounds: int, go_on: Callable[[], bool]) -> Verdict:
     """Judge a single level."""
-    others = [each for each in _FORBIDDEN if each is not level and each not in implied(level)]
+    others = [other for other in _FORBIDDEN if other is not level and other not in implied(level)]
     anomalies: list[Anomaly] | None = registers.anomalies[:1]
     if not anomalies and level in _AXIOMS:
         anomalies = registers.saturate(level, _AXIOMS[level])
     elif not anomalies and level in _FORBIDDEN:
         anomalies = registers.find_violation(level, max_rounds)
-        for weaker in [each for each in _AXIOMS if each in implied(level)]:
+        for weaker in [weaker_level for weaker_level in _AXIOMS if weaker_level in implied(level)]:
             if anomalies is None and go_on():  # A violated weaker level refutes this one, too.
                 anomalies = registers.saturate(weaker, _AXIOMS[weaker]) or None
     unknown = [level, *implied(level), *others] if anomalies is None else others
@@ -137,18 +137,18 @@ def explain(
     if no cycle was found, or if there are other operations.
     """
     transactions = []
-    for each in operations:
-        if each.f not in ("read", "write"):
+    for operation in operations:
+        if operation.f not in ("read", "write"):
             return None
-        value = each.argument if each.f == "write" else each.result
-        steps: Value = ((each.f[0], _REGISTER, None if value == initial else value),)
-        transactions.append(msgspec.structs.replace(each, f="txn", argument=steps, result=steps))
+        value = operation.argument if operation.f == "write" else operation.result
+        steps: Value = ((operation.f[0], _REGISTER, None if value == initial else value),)
+        transactions.append(msgspec.structs.replace(operation, f="txn", argument=steps, result=steps))
     try:
         registers = Registers(transactions, go_on)
     except ValueError:
         return None
-    found = registers.anomalies or registers.find_violation(level, MAX_ROUNDS) or []
-    return next((anomaly for anomaly in found if anomaly.edges), None)
+    anomalies = registers.anomalies or registers.find_violation(level, MAX_ROUNDS) or []
+    return next((anomaly for anomaly in anomalies if anomaly.edges), None)
 
 
 SHORTENING_EDGES: Final = 1_000_000
@@ -172,7 +172,7 @@ def _weaker_searched_levels(level: Level) -> list[Level]:
             Level.STRONG_SNAPSHOT_ISOLATION,
         ],
     }
-    return [*kinds[level], *[deeper for each in kinds[level] for deeper in _weaker_searched_levels(each)]]
+    return [*kinds[level], *[deeper for weaker in kinds[level] for deeper in _weaker_searched_levels(weaker)]]
 
 
 class Registers:
@@ -204,11 +204,11 @@ class Registers:
         for number, reads in enumerate(self.reads):
             for key, value in reads:
                 self._check_source(number, key, value)
-        read = {self.writer[each] for reads in self.reads for each in reads if each in self.writer}
+        read = {self.writer[version] for reads in self.reads for version in reads if version in self.writer}
         self.committed: Final = [
             number
-            for number, each in enumerate(history)
-            if each.type is Type.OK or (each.type is Type.INFO and number in read)
+            for number, operation in enumerate(history)
+            if operation.type is Type.OK or (operation.type is Type.INFO and number in read)
         ]
         self.writers: Final[dict[Value, list[int]]] = {}  # The committed transactions that wrote a key, by key.
         for number in self.committed:
@@ -376,7 +376,10 @@ class Registers:
             graph, cycle = find_forced_cycle(polygraph, self._go_on)
             reasons = [graph.why(edge)[1:] for edge in cycle if edge.kind in (Kind.WW, Kind.RW)]
             near_cycle = sorted(
-                {*[edge.before for edge in cycle], *[each for why in reasons for each in why if type(each) is int]}
+                {
+                    *[edge.before for edge in cycle],
+                    *[reason for why in reasons for reason in why if type(reason) is int],
+                }
             )
             needed = minimize(
                 near_cycle if is_violation(near_cycle) else nodes_in_possible_cycles(polygraph),
@@ -400,20 +403,20 @@ class Registers:
             for kind in (Kind.WR, Kind.PROCESS, Kind.REALTIME)
             for before, after in graph.edges(kind, transactions)
         ]
-        writers = {key: [each for each in wrote if each in inside] for key, wrote in self.writers.items()}
+        writers = {key: [writer for writer in wrote if writer in inside] for key, wrote in self.writers.items()}
         readers: dict[Value, dict[int, list[int]]] = {}
         for number in transactions:
             for key, value in self.reads[number]:
                 if value is None:
                     edges += [
-                        ConditionalEdge(number, each, Kind.RW, why=(key,))
-                        for each in writers.get(key, ())
-                        if each != number
+                        ConditionalEdge(number, writer, Kind.RW, why=(key,))
+                        for writer in writers.get(key, ())
+                        if writer != number
                     ]
                 elif self.writer[key, value] in inside:
                     readers.setdefault(key, {}).setdefault(self.writer[key, value], []).append(number)
         keys = [
-            Writers(sorted(wrote, key=lambda each: ends(self.history[each])), readers.get(key, {}), key)
+            Writers(sorted(wrote, key=lambda writer: ends(self.history[writer])), readers.get(key, {}), key)
             for key, wrote in writers.items()
         ]
         return Polygraph(len(self.history), edges, keys, _FORBIDDEN_CYCLES[level])
@@ -457,7 +460,7 @@ def _read_atomic(registers: Registers, graph: Graph) -> None:
         process = registers.history[number].process
         before[number] = set(sessions.get(process, ()))
         sessions.setdefault(process, []).append(number)
-        before[number] |= {registers.writer[each] for each in registers.reads[number] if each[1] is not None}
+        before[number] |= {registers.writer[read] for read in registers.reads[number] if read[1] is not None}
     for number in registers.committed:
         registers.check_deadline()
         for key, value in registers.reads[number]:
@@ -491,11 +494,11 @@ def _predecessors(graph: Graph, kinds: Kind, registers: Registers) -> dict[int, 
         registers.check_deadline()
         node = ready.pop()
         up_to_here = predecessors[node] | 1 << node
-        for each in after[node]:
-            predecessors[each] |= up_to_here
-            missing[each] -= 1
-            if not missing[each]:
-                ready.append(each)
+        for successor in after[node]:
+            predecessors[successor] |= up_to_here
+            missing[successor] -= 1
+            if not missing[successor]:
+                ready.append(successor)
     return predecessors
 
 

@@ -48,7 +48,7 @@ class Breach(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return f"{self.guarantee} does not hold ({self.pattern}): {self.story}" + "".join(
-            f"\n  {each}" for each in self.culprits
+            f"\n  {culprit}" for culprit in self.culprits
         )
 
 
@@ -102,7 +102,7 @@ def check_sessions(
             if breach is not None:
                 breaches.append(breach)
                 if guarantee is Guarantee.CAUSAL:  # The stronger guarantees imply it, so they do not hold, either.
-                    breaches += [msgspec.structs.replace(breach, guarantee=each) for each in unknown]
+                    breaches += [msgspec.structs.replace(breach, guarantee=guarantee) for guarantee in unknown]
                     unknown.clear()
                     break
     except OutOfTime:
@@ -121,7 +121,7 @@ class _Sessions:
 
     def __init__(self, history: Sequence[Operation], keyed: bool, go_on: Callable[[], bool]) -> None:
         self._go_on: Final = go_on
-        self.operations: Final = [each for each in history if each.type is not Type.FAIL]
+        self.operations: Final = [operation for operation in history if operation.type is not Type.FAIL]
         self.keys: Final[list[Value]] = []
         self.values: Final[list[Value]] = []
         self.by_process: Final[dict[Process, list[int]]] = {}  # The operations of each session, by process.
@@ -174,7 +174,7 @@ class _Sessions:
 
     def reads(self) -> list[int]:
         """All answered reads."""
-        return [n for n, each in enumerate(self.operations) if each.f == "read" and each.type is Type.OK]
+        return [n for n, operation in enumerate(self.operations) if operation.f == "read" and operation.type is Type.OK]
 
     def _causal_pasts(self) -> list[int]:
         """The causal past of each operation, as bits: all that precede it through sessions and reads.
@@ -194,11 +194,11 @@ class _Sessions:
             changed = False
             for number in range(size):
                 self.check_deadline()
-                found = causal_past[number]
-                for each in before[number]:
-                    found |= causal_past[each] | 1 << each
-                if found != causal_past[number]:
-                    causal_past[number] = found
+                past = causal_past[number]
+                for predecessor in before[number]:
+                    past |= causal_past[predecessor] | 1 << predecessor
+                if past != causal_past[number]:
+                    causal_past[number] = past
                     changed = True
         return causal_past
 
@@ -258,7 +258,7 @@ def _monotonic_writes(sessions: _Sessions) -> Breach | None:
     return _find_missing_cause(
         sessions,
         Guarantee.MONOTONIC_WRITES,
-        lambda session, position: [(each, each) for each in session[:position] if sessions.is_write(each)],
+        lambda session, position: [(write, write) for write in session[:position] if sessions.is_write(write)],
         "the same session wrote before that",
     )
 
@@ -269,7 +269,7 @@ def _writes_follow_reads(sessions: _Sessions) -> Breach | None:
         sessions,
         Guarantee.WRITES_FOLLOW_READS,
         lambda session, position: [
-            (each, sessions.source[each]) for each in session[:position] if each in sessions.source
+            (read, sessions.source[read]) for read in session[:position] if read in sessions.source
         ],
         "the writer's session had read before that",
     )
@@ -313,7 +313,7 @@ def _causal(sessions: _Sessions) -> Breach | None:
     """Find a bad pattern of causal consistency (CC)."""
     for number in range(len(sessions.operations)):
         if sessions.precedes(number, number):
-            cycle = [each for each in range(len(sessions.operations)) if _precede_each_other(sessions, each, number)]
+            cycle = [other for other in range(len(sessions.operations)) if _precede_each_other(sessions, other, number)]
             story = "these operations cause one another in a cycle"
             return sessions.breach(Guarantee.CAUSAL, "CyclicCO", story, *cycle)
     for read in sessions.reads():
@@ -437,7 +437,7 @@ class Sequential(msgspec.Struct, frozen=True):
         if self.holds:
             return "sequentially consistent"
         head = "not sequentially consistent" if self.holds is False else "no verdict on sequential consistency"
-        return f"{head}: {self.why}" + "".join(f"\n  {each}" for each in self.culprits)
+        return f"{head}: {self.why}" + "".join(f"\n  {culprit}" for culprit in self.culprits)
 
 
 def check_sequential(
@@ -457,7 +457,7 @@ def check_sequential(
     parts = list(model.parts(model.relevant(history)).values())
     if len(parts) > 1:
         raise ValueError("sequential consistency can't be judged object by object: use one model of several objects")
-    operations = sorted(parts[0] if parts else (), key=lambda each: each.called)
+    operations = sorted(parts[0] if parts else (), key=lambda operation: operation.called)
     limit = _SearchLimit(most_configurations, go_on)
     holds = _has_one_order(operations, model, limit)
     if holds is None:
@@ -468,16 +468,16 @@ def check_sequential(
         return Sequential(True)
     found(_NO_ORDER)
     limit.configurations_left = min(limit.configurations_left, most_configurations - limit.configurations_left)
-    reads = [each for each in operations if model.observes(each)]
-    others = [each for each in operations if not model.observes(each)]
+    reads = [operation for operation in operations if model.observes(operation)]
+    others = [operation for operation in operations if not model.observes(operation)]
     reads = minimize(reads, lambda fewer: _has_one_order([*others, *fewer], model, limit) is False, limit.allows)
-    shown = {each.result for each in reads}
-    unread = [each for each in others if each.f in ("write", "put") and each.argument not in shown]
-    needed = [each for each in others if each not in unread]
+    shown = {read.result for read in reads}
+    unread = [operation for operation in others if operation.f in ("write", "put") and operation.argument not in shown]
+    needed = [operation for operation in others if operation not in unread]
     unread = minimize(
         unread, lambda fewer: _has_one_order([*needed, *fewer, *reads], model, limit) is False, limit.allows
     )
-    culprits = sorted([*needed, *unread, *reads], key=lambda each: each.called)
+    culprits = sorted([*needed, *unread, *reads], key=lambda operation: operation.called)
     return Sequential(False, _NO_ORDER, tuple(culprits))
 
 
@@ -502,7 +502,7 @@ def _has_one_order(operations: Sequence[Operation], model: Model, limit: _Search
     A configuration is the number of operations that are done in each process, and the state after them.
     """
     sessions: dict[Process, list[Operation]] = {}
-    for operation in sorted(operations, key=lambda each: each.called):
+    for operation in sorted(operations, key=lambda operation: operation.called):
         sessions.setdefault(operation.process, []).append(operation)
     chains = list(sessions.values())
     start = tuple([0] * len(chains))
@@ -521,7 +521,7 @@ def _has_one_order(operations: Sequence[Operation], model: Model, limit: _Search
         ]
         if not waiting:
             return True
-        for operation, n in sorted(waiting, key=lambda each: -each[0].called):  # The earliest call is tried first.
+        for operation, n in sorted(waiting, key=lambda item: -item[0].called):  # The earliest call is tried first.
             next_positions = (*positions[:n], positions[n] + 1, *positions[n + 1 :])
             not_executed = [state] if operation.answered is None else []
             for after in (*not_executed, model.step(state, operation)):

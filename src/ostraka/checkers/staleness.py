@@ -36,15 +36,17 @@ def check_bounded(
     model = model or Register()
     originals: dict[Operation, Operation] = {}
     moved = []
-    for each in history:
-        if each.type is Type.OK and model.observes(each):
-            earlier = msgspec.structs.replace(each, called=moved_back(each.called))
-            originals[earlier] = each
-            each = earlier
-        moved.append(each)
-    moved.sort(key=lambda each: each.called)
+    for operation in history:
+        if operation.type is Type.OK and model.observes(operation):
+            earlier = msgspec.structs.replace(operation, called=moved_back(operation.called))
+            originals[earlier] = operation
+            operation = earlier
+        moved.append(operation)
+    moved.sort(key=lambda operation: operation.called)
     verdict = check(moved, model, go_on=go_on, found=found)
-    return msgspec.structs.replace(verdict, culprits=tuple(originals.get(each, each) for each in verdict.culprits))
+    return msgspec.structs.replace(
+        verdict, culprits=tuple(originals.get(culprit, culprit) for culprit in verdict.culprits)
+    )
 
 
 def by_recorded_time(events: Sequence[Event], staleness: int) -> Callable[[int], int]:

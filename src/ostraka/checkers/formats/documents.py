@@ -82,7 +82,7 @@ def from_json(text: str) -> Iterator[tuple[dict[str, Any], int]]:
                 raise DocumentError(f"line {line_at(text, offset)}: the text ends within the array: a ] is missing")
             return
         try:
-            found, end = read(text, offset)
+            document, end = read(text, offset)
         except (json.JSONDecodeError, RecursionError) as error:
             if unchanged:  # Replace trailing commas by blanks, so that all places stay the same.
                 text, unchanged = _TRAILING_COMMA.sub(lambda comma: comma[1] or " ", text), False
@@ -90,11 +90,11 @@ def from_json(text: str) -> Iterator[tuple[dict[str, Any], int]]:
             where = error.pos if isinstance(error, json.JSONDecodeError) else offset
             why = error.msg if isinstance(error, json.JSONDecodeError) else "this is nested too deep"
             raise DocumentError(f"line {line_at(text, where)}: {why}") from error
-        if not isinstance(found, dict):
+        if not isinstance(document, dict):
             raise DocumentError(
-                f"line {line_at(text, offset)}: an event must be an object, not {json.dumps(found)[:60]}"
+                f"line {line_at(text, offset)}: an event must be an object, not {json.dumps(document)[:60]}"
             )
-        yield found, offset
+        yield document, offset
         offset = end
 
 
@@ -103,12 +103,12 @@ def from_python(text: str) -> Iterator[tuple[dict[Any, Any], int]]:
     offset = 0
     for number, line in enumerate(text.split("\n"), 1):
         try:
-            found = ast.literal_eval(line.strip() or "()")
+            parsed = ast.literal_eval(line.strip() or "()")
         except (ValueError, SyntaxError, MemoryError, RecursionError) as error:
             why = "this line is not a Python dict with plain values: write events with json.dumps"
             raise DocumentError(f"line {number}: {why}") from error
-        for each in found if isinstance(found, list | tuple) else [found]:
-            if not isinstance(each, dict):
-                raise DocumentError(f"line {number}: an event must be a dict, not {str(each)[:60]}")
-            yield each, offset
+        for item in parsed if isinstance(parsed, list | tuple) else [parsed]:
+            if not isinstance(item, dict):
+                raise DocumentError(f"line {number}: an event must be a dict, not {str(item)[:60]}")
+            yield item, offset
         offset += len(line) + 1

@@ -101,43 +101,43 @@ def read_all(text: str, tagged: Callable[[str, Any], Any] = Tagged) -> list[Any]
     forms = top.forms  # The forms of the innermost open collection.
     awaits_form = False  # True after a tag or `#_`.
     atoms = dict(_CONSTANTS)  # A cache of atoms, because most histories repeat a few names.
-    known = atoms.get
-    for found in _TOKEN.finditer(text):
-        token = found[0]
-        form = known(token, _UNKNOWN)
+    get_atom = atoms.get
+    for match in _TOKEN.finditer(text):
+        token = match[0]
+        form = get_atom(token, _UNKNOWN)
         if form is not _UNKNOWN:
             pass
         elif token in _CLOSING or token[0] in "#^":
             if token[:2] == "#'" or (token[:2] == "#<" and token[-1] == ">"):
                 form = Symbol(token)
             elif token[:2] == "#<":
-                raise _error(text, found.end(), f"it is not clear where {token} ends: replace it by nil")
+                raise _error(text, match.end(), f"it is not clear where {token} ends: replace it by nil")
             elif token[0] == "^" and len(token) > 1:  # Metadata is not part of the value.
                 continue
             else:
                 if len(stack) > MAX_NESTING:
-                    raise _error(text, found.end(), f"forms are nested more than {MAX_NESTING} levels deep")
-                stack.append(_Frame("#_" if token in ("^", "#^") else token, found.start()))
+                    raise _error(text, match.end(), f"forms are nested more than {MAX_NESTING} levels deep")
+                stack.append(_Frame("#_" if token in ("^", "#^") else token, match.start()))
                 forms = stack[-1].forms
                 awaits_form = stack[-1].awaits_form
                 continue
         elif token in "])}":
             frame = stack.pop()
             if _CLOSING.get(frame.opener) != token:
-                raise _error(text, found.end(), f"{token!r} has no opening bracket")
-            form = _collection(frame, text, found.end())
+                raise _error(text, match.end(), f"{token!r} has no opening bracket")
+            form = _collection(frame, text, match.end())
             forms = stack[-1].forms
             awaits_form = stack[-1].awaits_form
         elif token[0] == ";":
             continue
         elif token[0] == '"' and len(token) > 1:
-            form = _string(token, text, found.end())
+            form = _string(token, text, match.end())
         elif token[0] == "\\":
-            form = _character(token, text, found.end())
+            form = _character(token, text, match.end())
         elif token == '"':
-            raise _error(text, found.end(), "the text ends within a string")
+            raise _error(text, match.end(), "the text ends within a string")
         else:
-            form = atoms[token] = _atom(token, text, found.end())
+            form = atoms[token] = _atom(token, text, match.end())
         if awaits_form:
             _add_form(stack, form, tagged)
             forms = stack[-1].forms
@@ -168,11 +168,11 @@ def _collection(frame: _Frame, text: str, offset: int) -> Any:
         case "{":
             if len(frame.forms) % 2:
                 raise _error(text, offset, "a map has a key without a value")
-            found = Map(zip(map(_hashable, frame.forms[::2]), frame.forms[1::2], strict=True))
-            if len(found) * 2 < len(frame.forms):
+            mapping = Map(zip(map(_hashable, frame.forms[::2]), frame.forms[1::2], strict=True))
+            if len(mapping) * 2 < len(frame.forms):
                 raise _error(text, offset, "a map has the same key twice")
-            found.place = frame.place
-            return found
+            mapping.place = frame.place
+            return mapping
         case _:
             return frozenset(_hashable(form) for form in frame.forms)
 
@@ -181,7 +181,7 @@ def _hashable(form: Any) -> Any:
     """An immutable copy of a form, for a key of a map or an element of a set."""
     match form:
         case list() | tuple() if not isinstance(form, Tagged):
-            return tuple([_hashable(each) for each in form])
+            return tuple([_hashable(item) for item in form])
         case dict():
             return tuple([(key, _hashable(value)) for key, value in form.items()])
         case _:
@@ -200,10 +200,10 @@ def _atom(token: str, text: str, offset: int) -> Any:
             return int(token, 16)
         if _RATIO.fullmatch(token):
             return Fraction(token)
-        if found := _DECIMAL.fullmatch(token):
-            number = Double(found[1])
-            exact = not found[2] or Decimal(repr(number)) == Decimal(found[1])
-            return number if exact else Decimal(found[1])
+        if match := _DECIMAL.fullmatch(token):
+            number = Double(match[1])
+            exact = not match[2] or Decimal(repr(number)) == Decimal(match[1])
+            return number if exact else Decimal(match[1])
     except (ValueError, ZeroDivisionError):
         pass
     raise _error(text, offset, f"{token!r} is not a number")
@@ -213,8 +213,8 @@ def _string(token: str, text: str, offset: int) -> str:
     if "\\" not in token:
         return token[1:-1]
 
-    def unescape(found: re.Match[str]) -> str:
-        escape = found.group(1)
+    def unescape(match: re.Match[str]) -> str:
+        escape = match.group(1)
         if escape[0] == "u":
             return chr(int(escape[1:], 16))
         if escape not in _ESCAPES:

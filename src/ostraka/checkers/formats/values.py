@@ -95,14 +95,14 @@ def freeze(value: Any) -> Value:
     if kind in _FROZEN:
         return value  # type: ignore[no-any-return]
     if kind is list or kind is tuple:
-        return tuple([each if type(each) in _FROZEN else freeze(each) for each in value])
+        return tuple([item if type(item) in _FROZEN else freeze(item) for item in value])
     match value:
         case bool():
             return TRUE if value else FALSE
         case dict():
-            return FrozenMap((freeze(key), freeze(each)) for key, each in value.items())
+            return FrozenMap((freeze(key), freeze(item)) for key, item in value.items())
         case set() | frozenset():
-            return frozenset(freeze(each) for each in value)
+            return frozenset(freeze(item) for item in value)
         case _:
             return value  # type: ignore[no-any-return]
 
@@ -117,7 +117,7 @@ def show(value: Value) -> str:
         case bytes():
             return repr(value)[1:]
         case FrozenMap():
-            return "{" + ", ".join(f"{show(key)}: {show(each)}" for key, each in value) + "}"
+            return "{" + ", ".join(f"{show(key)}: {show(item)}" for key, item in value) + "}"
         case tuple():
             return "[" + " ".join(map(show, value)) + "]"
         case frozenset():

@@ -71,9 +71,9 @@ class Graph:
         """
         if before != after:
             out = self._out[before]
-            known, bit = out.get(after, 0), int(kind)  # Integers, because operations on flags are slow.
-            if not known & bit:
-                out[after] = known | bit
+            edge_kinds, bit = out.get(after, 0), int(kind)  # Integers, because operations on flags are slow.
+            if not edge_kinds & bit:
+                out[after] = edge_kinds | bit
                 if why:
                     self._why[before, after, bit] = why
 
@@ -95,8 +95,8 @@ class Graph:
         """All edges of these kinds that start at one of the nodes `within`."""
         bits = int(kinds)
         for before in within:
-            for after, known in self._out[before].items():
-                if known & bits:
+            for after, edge_kinds in self._out[before].items():
+                if edge_kinds & bits:
                     yield before, after
 
     def count(self, kinds: Kind, within: Iterable[int]) -> int:
@@ -112,7 +112,7 @@ class Graph:
         low: dict[int, int] = {}
         stack: list[int] = []
         on_stack: set[int] = set()
-        found: list[list[int]] = []
+        components: list[list[int]] = []
         for root in nodes:
             if root in number:
                 continue
@@ -122,8 +122,8 @@ class Graph:
             work = [(root, iter(self._out[root].items()))]
             while work:
                 node, successors = work[-1]
-                for after, known in successors:
-                    if not known & bits or (inside is not None and after not in inside):
+                for after, edge_kinds in successors:
+                    if not edge_kinds & bits or (inside is not None and after not in inside):
                         continue
                     if after not in number:
                         number[after] = low[after] = len(number)
@@ -145,8 +145,8 @@ class Graph:
                             component.append(member)
                         on_stack.discard(node)
                         if component:
-                            found.append(sorted([*component, node]))
-        return found
+                            components.append(sorted([*component, node]))
+        return components
 
     def shortest_cycle(self, first: Kind, rest: Kind, within: Iterable[int], budget: SearchBudget) -> list[Edge] | None:
         """A shortest cycle that has one edge of a kind in `first`, and otherwise edges of the kinds in `rest`.
@@ -182,8 +182,8 @@ class Graph:
             next_frontier = []
             for node in frontier:
                 budget.edges_left -= len(self._out[node])
-                for after, known in self._out[node].items():
-                    if known & bits and after not in came_from and after in inside:
+                for after, edge_kinds in self._out[node].items():
+                    if edge_kinds & bits and after not in came_from and after in inside:
                         came_from[after] = node
                         if after in goals:
                             return self._path_edges(came_from, start, after, kinds)
@@ -203,8 +203,8 @@ class Graph:
 
     def _strongest_kind(self, before: int, after: int, kinds: Kind) -> Kind:
         """The edge's kind with the lowest value. So dependencies come before session order and real-time order."""
-        known = self._out[before][after] & kinds
-        return Kind(known & -known)
+        edge_kinds = self._out[before][after] & kinds
+        return Kind(edge_kinds & -edge_kinds)
 
     def nonadjacent_cycle(
         self, rest: Kind, within: Sequence[int], go_on: Callable[[], bool] = lambda: True
@@ -218,13 +218,13 @@ class Graph:
         size = len(index_of)
         doubled = Graph(2 * size)
         for node, i in index_of.items():
-            for after, known in self._out[node].items():
+            for after, edge_kinds in self._out[node].items():
                 j = index_of.get(after)
                 if j is None:
                     continue
-                if known & Kind.RW:
+                if edge_kinds & Kind.RW:
                     doubled.add(i, size + j, Kind.RW)
-                if known & rest:
+                if edge_kinds & rest:
                     kind = self._strongest_kind(node, after, rest)
                     doubled.add(i, j, kind)
                     doubled.add(size + i, j, kind)
@@ -233,7 +233,7 @@ class Graph:
             cycle = doubled.shortest_cycle(Kind.RW, rest | Kind.RW, component, budget)
             if cycle is not None:
                 nodes = list(within)
-                return [Edge(nodes[each.before % size], nodes[each.after % size], each.kind) for each in cycle]
+                return [Edge(nodes[edge.before % size], nodes[edge.after % size], edge.kind) for edge in cycle]
         return None
 
 

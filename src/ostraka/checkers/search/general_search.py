@@ -39,8 +39,8 @@ class GeneralSearch:
 
     def __init__(self, part: Sequence[Operation], model: Model) -> None:
         self._model: Final = model
-        closed = [each for each in part if each.answered is not None]
-        opened = [each for each in part if each.answered is None]
+        closed = [operation for operation in part if operation.answered is not None]
+        opened = [operation for operation in part if operation.answered is None]
         for some in (closed, opened):
             some.sort(key=_CALLED)
         self.operations: Final = [*closed, *opened]
@@ -55,7 +55,7 @@ class GeneralSearch:
         self._moves: Final[list[dict[int, int]]] = []
         self._kinds: Final[list[int]] = []
         self._classify()
-        self._ends: Final = [each.answered or 0 for each in closed]  # The time of each operation's answer.
+        self._ends: Final = [operation.answered or 0 for operation in closed]  # The time of each operation's answer.
         # These are the numbers of the answered operations, in the order of their answers.
         self._answers: Final = sorted(range(len(closed)), key=self._ends.__getitem__)
         # The next three lists have one item for each answer, in the same order. Let n and m be the items of the first
@@ -78,17 +78,29 @@ class GeneralSearch:
 
     def _classify(self) -> None:
         model = self._model
-        known = is_known(model)
+        is_known_model = is_known(model)
         with_process = model.tells_processes
         classes: dict[Value, tuple[dict[int, int], int]] = {}
         all_moves, kinds = self._moves, self._kinds
-        for each in self.operations:
-            alike = (each.f, each.argument, each.result, each.type, with_process and each.process)
-            found = classes.get(alike)
-            if found is None:
-                kind = _READ if known and model.observes(each) else _WRITE if known and model.overwrites(each) else 0
-                found = classes[alike] = ({}, kind)
-            moves, kind = found
+        for operation in self.operations:
+            alike = (
+                operation.f,
+                operation.argument,
+                operation.result,
+                operation.type,
+                with_process and operation.process,
+            )
+            entry = classes.get(alike)
+            if entry is None:
+                kind = (
+                    _READ
+                    if is_known_model and model.observes(operation)
+                    else _WRITE
+                    if is_known_model and model.overwrites(operation)
+                    else 0
+                )
+                entry = classes[alike] = ({}, kind)
+            moves, kind = entry
             all_moves.append(moves)
             kinds.append(kind)
 
@@ -96,13 +108,13 @@ class GeneralSearch:
         """Go through the history, and give each operation its bit. Returns the number of bits."""
         ends, kinds, bits = self._ends, self._kinds, self._bits
         closed = len(ends)
-        calls = [each.called for each in self.operations]
+        calls = [operation.called for operation in self.operations]
         calls.insert(closed, _NEVER)
         calls.append(_NEVER)
         unused: tuple[list[int], list[int], list[int]] = ([], [], [])
         widths = [0, 1, 2]
         now: dict[int, None] = {}
-        known: tuple[int, tuple[int, ...]] = 0, ()
+        entry: tuple[int, tuple[int, ...]] = 0, ()
         begun, waiting, next_copy = 0, closed + 1, 0
         indexes, all_calls, all_open_calls, under_way = (
             self._answer_index,
@@ -128,8 +140,8 @@ class GeneralSearch:
             all_open_calls.append(waiting - 1)
             if index >= next_copy:
                 next_copy = index + 4 + len(now) // 16
-                known = index, tuple(now)
-            under_way.append(known)
+                entry = index, tuple(now)
+            under_way.append(entry)
             unused[kinds[number]].append(bits[number])
             del now[number]
         width = max(widths) // 3 * 3 + 3
@@ -265,18 +277,18 @@ class GeneralSearch:
         Each has its number, its bit, and the bits of the equal operations that are answered earlier.
         """
         alike: dict[int, int] = {}
-        found = []
+        candidates = []
         for number in sorted(self._around(index), key=self._answer_index.__getitem__):
             if self._kinds[number] != _READ:
                 bit, moves = self._bits[number], id(self._moves[number])
-                found.append((number, bit, alike.get(moves, 0)))
+                candidates.append((number, bit, alike.get(moves, 0)))
                 alike[moves] = alike.get(moves, 0) | bit
-        return found
+        return candidates
 
     def _readable(self, index: int, state: int) -> tuple[int, int]:
         """The open operations that are possible in this state: first the reads alone, then all but writes."""
-        known = self._readable_cache.get(index << 32 | state)
-        if known is None:
+        cached = self._readable_cache.get(index << 32 | state)
+        if cached is None:
             reads = possible = 0
             for number in self._around(index):
                 if self._kinds[number] == _READ or (self._writes and self._kinds[number] != _WRITE):
@@ -285,8 +297,8 @@ class GeneralSearch:
                         possible |= self._bits[number]
                         if self._kinds[number] == _READ:
                             reads |= self._bits[number]
-            known = self._readable_cache[index << 32 | state] = reads, possible
-        return known
+            cached = self._readable_cache[index << 32 | state] = reads, possible
+        return cached
 
     def undone(self) -> list[Operation]:
         """The operations that were open before the latest answer that no order explains."""
@@ -319,7 +331,7 @@ class GeneralSearch:
 
     def order(self) -> list[tuple[Operation, Value]]:
         """The order that was found: each operation, and the state after it."""
-        found: list[tuple[int, int]] = []
+        order: list[tuple[int, int]] = []
         reads: dict[int, None] = {}  # The open ones.
         state = begun = latest_write = 0
         for index, _, _, _, choice in [*self._path, (len(self._answers) - 1, 0, 0, 0, 0)]:
@@ -328,20 +340,20 @@ class GeneralSearch:
             called, begun = range(begun, self._calls[index]), self._calls[index]
             reads.update(dict.fromkeys([number for number in called if self._kinds[number] == _READ]))
             if choice:
-                found += self._possible(reads, state)
+                order += self._possible(reads, state)
                 candidates = self._find_candidates(index)
                 if choice <= len(candidates):
                     number = candidates[choice - 1][0]
                     if self._kinds[number] == _WRITE:
-                        latest_write = len(found)
+                        latest_write = len(order)
                     state = self.step(number, state)
-                    found.append((number, state))
+                    order.append((number, state))
                 else:  # This write took effect just before the latest write, which hid it.
                     number = self._answers[index]
-                    found.insert(latest_write, (number, self.step(number, 0)))
+                    order.insert(latest_write, (number, self.step(number, 0)))
                     latest_write += 1
-            found += self._possible(reads, state)
-        return [(self.operations[number], self._states[after]) for number, after in found]
+            order += self._possible(reads, state)
+        return [(self.operations[number], self._states[after]) for number, after in order]
 
     def _possible(self, reads: dict[int, None], state: int) -> list[tuple[int, int]]:
         """Take the reads that are possible in this state out of the open ones."""

@@ -80,7 +80,11 @@ def _is_of_queue(operation: Operation) -> bool:
 
 
 def _are_transactions(history: Sequence[Operation]) -> bool:
-    told = [each.argument if each.answered is None else each.result for each in history if each.f == "txn"]
+    told = [
+        operation.argument if operation.answered is None else operation.result
+        for operation in history
+        if operation.f == "txn"
+    ]
     return len(told) == len(history) and set(map(type, told)) <= {tuple}
 
 
@@ -106,18 +110,18 @@ class _CounterSearch(ModelSearch):
         adds = []
         first_answers = {initial: AFTER_ALL}  # The first answer of a read of each value.
         last_calls = {initial: BEFORE_ALL}  # The last call of a read of each value.
-        for each in self.operations:
-            if each.f == "add":
-                adds.append(each)
+        for operation in self.operations:
+            if operation.f == "add":
+                adds.append(operation)
                 continue
-            value: Any = each.result
-            if ends(each) < first_answers.get(value, AFTER_ALL):
-                first_answers[value] = ends(each)
-            last_calls[value] = each.called
+            value: Any = operation.result
+            if ends(operation) < first_answers.get(value, AFTER_ALL):
+                first_answers[value] = ends(operation)
+            last_calls[value] = operation.called
         adds.sort(key=ends)
-        self._calls: Final = [each.called for each in adds]
-        self._answers: Final = [ends(each) for each in adds]
-        self._amounts: Final[list[Any]] = [each.argument for each in adds]
+        self._calls: Final = [add.called for add in adds]
+        self._answers: Final = [ends(add) for add in adds]
+        self._amounts: Final[list[Any]] = [add.argument for add in adds]
         self._values: Final = sorted(first_answers)
         # Both lists have an item for each value, in ascending order. `_last_calls` has the last call of a read of this
         # or a smaller value. `_first_answers` has the first answer of a read of this or a larger value.
@@ -128,9 +132,9 @@ class _CounterSearch(ModelSearch):
         self._new: Final[list[list[int]]] = []
         by_call = sorted(range(len(adds)), key=self._calls.__getitem__)
         begun = 0
-        for answer in self._first_answers[1:]:
+        for answered_at in self._first_answers[1:]:
             before = begun
-            while begun < len(adds) and self._calls[by_call[begun]] <= answer:
+            while begun < len(adds) and self._calls[by_call[begun]] <= answered_at:
                 begun += 1
             self._new.append(by_call[before:begun])
         self._unexplained = 0  # The place of the value at which the longest attempt failed.
@@ -216,21 +220,21 @@ class _QueueSearch(ModelSearch):
     def __init__(self, history: Sequence[Operation]) -> None:
         super().__init__(history)
         puts, takes, self._empty_calls, empty_answers = [], [], [], []
-        for each in self.operations:
-            if each.f == "enqueue":
-                puts.append(each)
-            elif each.result is None and each.answered is not None:
-                self._empty_calls.append(each.called)
-                empty_answers.append(each.answered)
+        for operation in self.operations:
+            if operation.f == "enqueue":
+                puts.append(operation)
+            elif operation.result is None and operation.answered is not None:
+                self._empty_calls.append(operation.called)
+                empty_answers.append(operation.answered)
             else:
-                takes.append(each)
+                takes.append(operation)
         # This list has an item for each dequeue that returned nil, in the order of their calls: the first answer of
         # this or a later one.
         self._empty_answers: Final = list(accumulate([AFTER_ALL, *reversed(empty_answers)], min))[::-1]
         self._empty_calls.append(AFTER_ALL + 1)
         numbers: dict[Value, int] = {}
-        self._puts: Final = _QueueOperations(puts, [numbers.setdefault(each.argument, len(numbers)) for each in puts])
-        elements = [_ANY if each.answered is None else numbers.get(each.result, _UNKNOWN) for each in takes]
+        self._puts: Final = _QueueOperations(puts, [numbers.setdefault(put.argument, len(numbers)) for put in puts])
+        elements = [_ANY if take.answered is None else numbers.get(take.result, _UNKNOWN) for take in takes]
         self._takes: Final = _QueueOperations(takes, elements)
         self._until = self._most = 0
 
@@ -285,21 +289,21 @@ class _QueueSearch(ModelSearch):
             if calls[number] <= put_limit:
                 there.setdefault(elements[number], index)
         elements, calls = self._takes.elements, self._takes.calls
-        found = []
+        pairs = []
         tried: dict[int, int] = {}  # For each element, the first call of a dequeue in `found`.
         for index, number in enumerate(taken):
             call = calls[number]
             if call > limit:
                 continue
             element = elements[number]
-            for each in there if element == _ANY else (element,):
-                if each in there and tried.get(each, AFTER_ALL) > max(call, first_put):
-                    found.append((there[each], index))
-                    tried[each] = min(call, tried.get(each, call))
+            for candidate in there if element == _ANY else (element,):
+                if candidate in there and tried.get(candidate, AFTER_ALL) > max(call, first_put):
+                    pairs.append((there[candidate], index))
+                    tried[candidate] = min(call, tried.get(candidate, call))
             if element == _ANY:
                 break
-        found.reverse()
-        return found
+        pairs.reverse()
+        return pairs
 
     def until(self) -> int:
         return self._until
@@ -356,17 +360,19 @@ class _TransactionSearch(ModelSearch):
 
     def __init__(self, history: Sequence[Operation], initial: Iterable[tuple[Value, Value]]) -> None:
         super().__init__(history)
-        steps: list[Any] = [each.argument if each.answered is None else each.result for each in self.operations]
-        self._calls: Final = [*[each.called for each in self.operations], AFTER_ALL + 1]
+        steps: list[Any] = [
+            operation.argument if operation.answered is None else operation.result for operation in self.operations
+        ]
+        self._calls: Final = [*[operation.called for operation in self.operations], AFTER_ALL + 1]
         self._missing = _IMPOSSIBLE  # The state at the start.
         # A bit can be used again for another value. These are the bits whose value changes, by the time of the call
         # from which on they stand for the new value.
         self._forgotten: Final[dict[int, int]] = {}
         registers = self._give_bits(steps, dict(initial))
         self._transactions: Final[list[_Transaction]] = []  # In the order of their calls.
-        for operation, each in zip(self.operations, steps, strict=True):
+        for operation, own_steps in zip(self.operations, steps, strict=True):
             read = cleared = new = 0
-            for f, key, value in each:
+            for f, key, value in own_steps:
                 register, bits = registers[key]
                 bit = bits.get(value, 0)
                 if f == "w":
@@ -378,13 +384,13 @@ class _TransactionSearch(ModelSearch):
                     read |= bit
                 elif not new & bit:
                     read |= _IMPOSSIBLE
-            answer = operation.answered
-            if answer is None:
-                answer, read = NEVER, 0  # Its reads are unknown.
+            answered_at = operation.answered
+            if answered_at is None:
+                answered_at, read = NEVER, 0  # Its reads are unknown.
             same = read & new
-            if same and same.bit_count() == len({key for f, key, _ in each if f == "w"}):
+            if same and same.bit_count() == len({key for f, key, _ in own_steps if f == "w"}):
                 cleared = new = 0  # It writes only values that it has read.
-            self._transactions.append((answer, read, cleared, new))
+            self._transactions.append((answered_at, read, cleared, new))
         self._until = 0
 
     def _give_bits(
@@ -399,14 +405,14 @@ class _TransactionSearch(ModelSearch):
         if len(values) > MAX_VALUES_WITH_OWN_BITS:
             bits = self._share_bits(steps, values, initial)
         else:
-            bits = {each: 2 << position for position, each in enumerate(values)}
-        found: dict[Value, dict[Value, int]] = {key: {} for _, key, _ in distinct}
+            bits = {value: 2 << position for position, value in enumerate(values)}
+        bits_by_key: dict[Value, dict[Value, int]] = {key: {} for _, key, _ in distinct}
         for (key, value), bit in bits.items():
-            found[key][value] = bit
+            bits_by_key[key][value] = bit
             self._missing |= bit
-        for key, each in found.items():
-            self._missing &= ~each.get(initial.get(key), 0)
-        return {key: (reduce(or_, each.values(), 0), each) for key, each in found.items()}
+        for key, key_bits in bits_by_key.items():
+            self._missing &= ~key_bits.get(initial.get(key), 0)
+        return {key: (reduce(or_, key_bits.values(), 0), key_bits) for key, key_bits in bits_by_key.items()}
 
     def _share_bits(
         self, steps: Sequence[Any], values: Iterable[tuple[Value, Value]], initial: dict[Value, Value]
@@ -418,8 +424,8 @@ class _TransactionSearch(ModelSearch):
         """
         first_calls: dict[tuple[Value, Value], int] = {}
         last_answers: dict[tuple[Value, Value], int] = {}
-        for operation, each in zip(self.operations, steps, strict=True):
-            for step in each:
+        for operation, own_steps in zip(self.operations, steps, strict=True):
+            for step in own_steps:
                 first_calls.setdefault(step[1:], operation.called)
                 last_answers[step[1:]] = max(ends(operation), last_answers.get(step[1:], BEFORE_ALL))
         bits: dict[tuple[Value, Value], int] = {}
@@ -454,8 +460,8 @@ class _TransactionSearch(ModelSearch):
                 yield steps
                 steps = 0
             for chosen in candidates:
-                answer, read, cleared, new = chosen
-                if read & missing or (answer >= NEVER and not self._is_useful(chosen, missing, undone)):
+                answered_at, read, cleared, new = chosen
+                if read & missing or (answered_at >= NEVER and not self._is_useful(chosen, missing, undone)):
                     continue
                 after = (missing | cleared) ^ new
                 left = undone.copy()  # The transactions that are still open after this one.
@@ -468,7 +474,7 @@ class _TransactionSearch(ModelSearch):
                     elif not cleared:
                         some_done = True  # It changes nothing, and has read values of the new state.
                 if some_done:
-                    left = [each for each in left if each[1] & after or each[2]]
+                    left = [transaction for transaction in left if transaction[1] & after or transaction[2]]
                 if wanted and not self._is_possible(wanted, begun, left):
                     continue
                 stack.append((missing, begun, undone, limit, candidates))
@@ -518,10 +524,10 @@ class _TransactionSearch(ModelSearch):
         """False if an open transaction has read a missing value that can't be written before its answer."""
         for _, _, _, new in undone:
             wanted &= ~new
-        for answer, read, _, _ in undone if wanted else ():
+        for answered_at, read, _, _ in undone if wanted else ():
             read, position = read & wanted, begun
             while read and position < begun + LOOK_AHEAD:
-                if self._calls[position] > answer:
+                if self._calls[position] > answered_at:
                     return False
                 read &= ~self._transactions[position][3]
                 position += 1

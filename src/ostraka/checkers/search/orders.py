@@ -81,8 +81,11 @@ class Polygraph(NamedTuple):
         known = [edge for edge in self.known if edge.before in inside and edge.after in inside]
         keys = [
             Writers(
-                [each for each in order if each in inside],
-                {each: [reader for reader in found if reader in inside] for each, found in readers.items()},
+                [writer for writer in order if writer in inside],
+                {
+                    writer: [reader for reader in own_readers if reader in inside]
+                    for writer, own_readers in readers.items()
+                },
                 key,
             )
             for order, readers, key in self.keys
@@ -210,15 +213,15 @@ class TransactionOrder:
 
     def infer(self, keys: Sequence[Writers]) -> list[ConditionalEdge]:
         """The edges that follow from the known order, without those that are already known."""
-        found = [edge for key in keys for edge in self._infer(key)]
-        return [edge for edge in found if edge[:3] not in self._known]
+        inferred = [edge for key in keys for edge in self._infer(key)]
+        return [edge for edge in inferred if edge[:3] not in self._known]
 
     def _infer(self, writers: Writers) -> Iterator[ConditionalEdge]:
         """The edges that follow from the known order for the writers and readers of one key."""
         order, readers, key = writers
-        commits = {self.rank[self._commit[each]]: each for each in order}
-        starts = {self.rank[self._start[each]]: each for each in order}
-        all_commits, all_starts = (sum([1 << position for position in each]) for each in (commits, starts))
+        commits = {self.rank[self._commit[writer]]: writer for writer in order}
+        starts = {self.rank[self._start[writer]]: writer for writer in order}
+        all_commits, all_starts = (sum([1 << position for position in ranks]) for ranks in (commits, starts))
         for writer in order:
             if not self._go_on():
                 raise OutOfTime
@@ -255,7 +258,7 @@ class TransactionOrder:
 
     def sort_writers(self, writers: Writers) -> Writers:
         """The writers, sorted so that their order fits the known order."""
-        return writers._replace(order=sorted(writers.order, key=lambda each: self.rank[self._commit[each]]))
+        return writers._replace(order=sorted(writers.order, key=lambda writer: self.rank[self._commit[writer]]))
 
     def unordered_pairs(self, writers: Writers) -> Iterator[tuple[int, int, Writers]]:
         """All pairs of these writers whose order is unknown."""
@@ -284,7 +287,7 @@ def nodes_in_possible_cycles(polygraph: Polygraph) -> list[int]:
     for order, *_ in polygraph.keys:
         for first, second in pairwise(order):
             both_ways.add(second, first, Kind.RW)
-    return sorted([each for component in both_ways.components(Kind.RW) for each in component])
+    return sorted([node for component in both_ways.components(Kind.RW) for node in component])
 
 
 def find_forced_cycle(polygraph: Polygraph, go_on: Callable[[], bool]) -> tuple[Graph, list[Edge]]:

@@ -84,11 +84,11 @@ def _register(history: Sequence[Operation], model: Register) -> Reason | None:
     a pair: the value with the last call, and the next value in the cycle.
     """
     writes: dict[Value, Operation] = {}
-    for each in history:
-        if each.f in ("write", "put"):
-            if writes.setdefault(each.argument, each) is not each:
+    for recorded in history:
+        if recorded.f in ("write", "put"):
+            if writes.setdefault(recorded.argument, recorded) is not recorded:
                 return None
-        elif each.f not in ("read", "get"):
+        elif recorded.f not in ("read", "get"):
             return None
     if model.initial in writes or model.nil_reads_anything:
         return None
@@ -135,16 +135,16 @@ def _queue(history: Sequence[Operation]) -> Reason | None:
     takes: dict[Value, Operation] = {}
     empty = []
     again = None
-    for each in history:
-        if each.f == "enqueue":
-            if each.argument is None or puts.setdefault(each.argument, each) is not each:
+    for operation in history:
+        if operation.f == "enqueue":
+            if operation.argument is None or puts.setdefault(operation.argument, operation) is not operation:
                 return None
-        elif each.f != "dequeue" or each.type is not Type.OK:
+        elif operation.f != "dequeue" or operation.type is not Type.OK:
             return None  # An open dequeue may have taken anything.
-        elif each.result is None:
-            empty.append(each)
-        elif takes.setdefault(each.result, each) is not each:
-            again = each
+        elif operation.result is None:
+            empty.append(operation)
+        elif takes.setdefault(operation.result, operation) is not operation:
+            again = operation
     if again is not None:
         return f"{show(again.result)} was dequeued twice", (takes[again.result], again)
     for value, take in takes.items():
@@ -158,7 +158,7 @@ def _queue(history: Sequence[Operation]) -> Reason | None:
         for value, put in puts.items()
         if value in takes or put.answered is not None
     ]
-    inside.sort(key=lambda each: each[0])
+    inside.sort(key=lambda span: span[0])
     return _overtaken(inside, puts, takes) or _never_empty(inside, empty, puts, takes) or HOLDS
 
 
@@ -170,14 +170,14 @@ def _overtaken(inside: Inside, puts: dict[Value, Operation], takes: dict[Value, 
     earlier = iter(inside)
     candidate = next(earlier, None)
     last: tuple[int, int, Value] = (0, BEFORE_ALL, None)  # The earlier value that was dequeued last.
-    for value, put in sorted(puts.items(), key=lambda each: each[1].called):
+    for value, put in sorted(puts.items(), key=lambda item: item[1].called):
         while candidate is not None and candidate[0] < put.called:
-            last = max(last, candidate, key=lambda each: each[1])
+            last = max(last, candidate, key=lambda item: item[1])
             candidate = next(earlier, None)
         if value in takes and ends(takes[value]) < last[1]:
             why = f"{show(last[2])} was enqueued before {show(value)}, and not dequeued before it"
             culprits = [puts[last[2]], put, takes[value], takes.get(last[2])]
-            return why, tuple([each for each in culprits if each is not None])
+            return why, tuple([culprit for culprit in culprits if culprit is not None])
     return None
 
 
@@ -187,13 +187,13 @@ def _never_empty(
     """Find a dequeue that returned nil although the queue was never empty while it was open."""
     spans: list[list[tuple[int, int, Value]]] = []  # Groups of values whose times in the queue overlap.
     reach = BEFORE_ALL
-    for each in inside:
-        if each[0] < each[1]:
-            if each[0] < reach:
-                spans[-1].append(each)
+    for span in inside:
+        if span[0] < span[1]:
+            if span[0] < reach:
+                spans[-1].append(span)
             else:
-                spans.append([each])
-            reach = max(reach, each[1])
+                spans.append([span])
+            reach = max(reach, span[1])
     begins = [span[0][0] for span in spans]
     for take in empty:
         index = bisect_left(begins, take.called) - 1
@@ -214,15 +214,19 @@ def _set(history: Sequence[Operation]) -> Reason | None:
     """
     adds: dict[Value, Operation] = {}
     reads = []
-    for each in history:
-        if each.f == "add":
-            if adds.setdefault(each.argument, each) is not each:
+    for operation in history:
+        if operation.f == "add":
+            if adds.setdefault(operation.argument, operation) is not operation:
                 return None
-        elif each.f != "read" or each.type is not Type.OK or not isinstance(each.result, tuple | frozenset):
+        elif (
+            operation.f != "read"
+            or operation.type is not Type.OK
+            or not isinstance(operation.result, tuple | frozenset)
+        ):
             return None
         else:
-            reads.append((frozenset(each.result), each))
-    reads.sort(key=lambda each: len(each[0]))
+            reads.append((frozenset(operation.result), operation))
+    reads.sort(key=lambda item: len(item[0]))
     order: list[list[Operation]] = []  # Groups in order. The operations of a group may come in any order.
     known: frozenset[Value] = frozenset()
     before: Operation | None = None
@@ -240,12 +244,12 @@ def _set(history: Sequence[Operation]) -> Reason | None:
     order.append(list(adds.values()))
     latest: Operation | None = None  # Of all operations in earlier groups, the one with the last call.
     for rank, some in enumerate(order):
-        for each in some:
-            if latest is not None and ends(each) < latest.called:
-                culprits = [each, latest, *[read for read in order[rank - 1][:1] if read.f == "read"]]
-                why = f"the reads show that {latest} came before {each}, which was answered before that call"
+        for operation in some:
+            if latest is not None and ends(operation) < latest.called:
+                culprits = [operation, latest, *[read for read in order[rank - 1][:1] if read.f == "read"]]
+                why = f"the reads show that {latest} came before {operation}, which was answered before that call"
                 return why, tuple(dict.fromkeys(culprits))
-        latest = max([*some, *([latest] if latest else [])], key=lambda each: each.called, default=None)
+        latest = max([*some, *([latest] if latest else [])], key=lambda operation: operation.called, default=None)
     return HOLDS
 
 
@@ -263,24 +267,24 @@ def _mutex(history: Sequence[Operation]) -> Reason | None:
     zones: list[_Zone] = []
     latest: dict[Value, int] = {}  # The answer of each process's latest operation.
     reason: Reason | None = None
-    for each in sorted(history, key=_CALLED):
-        process = each.process
-        if latest.get(process, BEFORE_ALL) >= each.called or each.f not in ("acquire", "release"):
+    for operation in sorted(history, key=_CALLED):
+        process = operation.process
+        if latest.get(process, BEFORE_ALL) >= operation.called or operation.f not in ("acquire", "release"):
             return None
-        latest[process] = ends(each)
+        latest[process] = ends(operation)
         zone = held.get(process)
-        if each.f == "release":
+        if operation.f == "release":
             if zone is not None:
-                zone.add(each)
+                zone.add(operation)
                 del held[process]
-            elif each.answered is not None:
-                reason = reason or (f"process {show(process)} released the mutex, and did not hold it", (each,))
-        elif each.answered is not None:
+            elif operation.answered is not None:
+                reason = reason or (f"process {show(process)} released the mutex, and did not hold it", (operation,))
+        elif operation.answered is not None:
             if zone is not None:
                 why = f"process {show(process)} acquired the mutex twice, without a release between"
-                reason = reason or (why, (*zone.operations, each))
+                reason = reason or (why, (*zone.operations, operation))
             zone = held[process] = _Zone(process)
-            zone.add(each)
+            zone.add(operation)
             zones.append(zone)
     if reason is not None:
         return reason

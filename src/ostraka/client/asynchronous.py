@@ -133,7 +133,7 @@ class AsyncClient(AsyncKV):
 
     @property
     def endpoints(self) -> list[str]:
-        """The present endpoints, as `host:port`, `https://host:port` or `unix://path`.
+        """The current endpoints, as `host:port`, `https://host:port` or `unix://path`.
 
         A path that is too long for a socket is replaced by a short one, which is valid until the client is closed.
         """

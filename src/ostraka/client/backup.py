@@ -31,7 +31,7 @@ DIGEST_BYTES: Final = 32  # The size of the SHA-256 at the end of the file.
 NOT_CONFIRMED: Final = "it is unconfirmed, since one member alone has sent it: see `ostraka backup save --cluster-keys`"
 
 OnData = Callable[[int, int], None]
-"""Gets the size of each received piece, and the remaining size, in bytes."""
+"""Gets the size of each received chunk, and the remaining size, in bytes."""
 
 log = logging.getLogger("ostraka.client")
 

@@ -242,7 +242,7 @@ def read_health(node: NodeStatus, page: str) -> Health | None:
     values = Counter({name: int(float(value)) for name, value in _PLAIN.findall(page)})
     is_monitored = (
         "ostraka_link_works" in page
-    )  # Then the node judges its disk by the present, and not by its whole run.
+    )  # Then the node rates its disk by recent data, and not by its whole run.
     syncs = quantile(page, "etcd_disk_wal_fsync_duration_seconds", 0.99)
     return Health(
         leads=values["etcd_server_is_leader"] > 0,
@@ -268,7 +268,7 @@ def answers(url: str, timeout: float) -> bool:
 
 
 def is_closed(url: str, timeout: float) -> bool:
-    """True if the host of this URL refuses connections. Without an answer, a firewall may hide an open port."""
+    """True if the host of this URL refuses connections. Without a response, a firewall may hide an open port."""
     try:
         connect(url, timeout).close()
     except (OSError, ValueError) as error:

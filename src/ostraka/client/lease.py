@@ -4,9 +4,9 @@ Follows:  Gray and Cheriton, "Leases", SOSP '89: for its holder, a lease must en
           client counts the time to live from when it sent the last successful renewal. The server counts from when it
           received it, which is later.
 Departs:  each renewal is a call of its own, not a message of a long stream, so that it is retried like other calls.
-          A renewal without an answer is not given up: further ones are sent beside it, and each answer counts.
-          If the client's own calls may be the cause, further ones go through the `bypass`. After one that has no
-          answer there either, the next takes the usual way. Sending each both ways would flood a slow server.
+          A renewal without a reply is not given up: additional ones are sent beside it, and each reply counts.
+          If the client's own calls may be the cause, the additional ones take the `bypass`. After one that has no
+          reply there either, the next takes the usual way. Sending each both ways would flood a slow server.
 Evidence: tests/client/leases/test_lease.py, test_renewals_under_load.py.
 
 Time during which the machine is suspended counts, too, if the system has a clock for that.
@@ -233,7 +233,7 @@ class AsyncLease:
         self.lost._awaits_grant = False
 
     async def _renew(self, until: float = float("inf"), calls: Calls | None = None) -> bool:
-        """Renew the lease. False if it does not exist any more. Raises OstrakaError without an answer in time."""
+        """Renew the lease. False if it does not exist any more. Raises OstrakaError without a response in time."""
         sent = clock()
         timeout = min(self.ttl, max(until - sent, 0.01))
         request = etcd.LeaseKeepAliveRequest(ID=self.id)
@@ -252,7 +252,7 @@ class AsyncLease:
             while not self.lost.is_set():
                 due = max(self._renewed + interval, not_before, *(sent + interval / 2 for sent in renewals.values()))
                 if clock() >= due:
-                    # Only an earlier renewal can keep the lease alive for an answer that comes after its present end.
+                    # Only an earlier renewal can keep the lease alive for a response that comes after its current end.
                     until = float("inf") if renewals else self.lost.expires - LAST_RESPONSE_MARGIN
                     may_bypass = bool(renewals) and self._renewed >= bypassed
                     bypass = None

@@ -53,7 +53,7 @@ def is_key_of(prefix: bytes, key: bytes, ending: re.Pattern[bytes] = LEASE_ID) -
 async def read_first(
     read: Callable[[Get], Awaitable[RangeResult]], query: Get, belongs: Callable[[bytes], bool]
 ) -> tuple[list[KeyValue], int]:
-    """The first `query.limit` pairs of a range whose keys pass `belongs`, and the present revision."""
+    """The first `query.limit` pairs of a range whose keys pass `belongs`, and the current revision."""
     limit = query.limit
     while True:
         listing = await read(query)
@@ -157,7 +157,7 @@ class AsyncQueuedKey:
         self._loss_watch = self._calls.in_background(self._watch_for_loss(revision))
 
     async def wait_until_owner(self, timeout: Seconds | None = None) -> int:
-        """Wait until this client is the owner, and return the present revision. A later loss is not detected."""
+        """Wait until this client is the owner, and return the current revision. A later loss is not detected."""
         if self._lease is not None:
             raise NotExecuted(
                 f"{self.name!r} is already acquired with this object: release it first, or create another one"
@@ -210,7 +210,7 @@ class AsyncQueuedKey:
             await self._proclaim(self._value)
 
     async def _await_turn(self) -> int:
-        """Wait until no older key blocks this one, and return the present revision."""
+        """Wait until no older key blocks this one, and return the current revision."""
         own_and_previous = Get(
             prefix=self._blockers,
             limit=2,
@@ -528,7 +528,7 @@ class AsyncElection:
         return pairs[0] if pairs else None
 
     def observe(self) -> AsyncObservation:
-        """An iterator over the leader's key: first the present one, then each change of leader or value.
+        """An iterator over the leader's key: first the current one, then each change of leader or value.
 
         An item is None if there is no leader. Of several changes within a short time, only the last may be returned.
         """

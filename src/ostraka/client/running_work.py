@@ -16,7 +16,7 @@ from ostraka.client.handles import to_the_end
 Result = TypeVar("Result")
 
 _callers: Final[ContextVar[tuple[object, ...]]] = ContextVar("callers", default=())
-"""A mark of each piece of work from which this code was called."""
+"""A mark of each unit of work from which this code was called."""
 
 
 class Stopped(Exception):
@@ -80,7 +80,7 @@ class RunningWork:
         return is_inside
 
     async def stop(self) -> None:
-        """Refuse new work, cancel the present work, and wait for its end. Call `stop_from_inside` first.
+        """Refuse new work, cancel the current work, and wait for its end. Call `stop_from_inside` first.
 
         A cancellation, as by a second signal, is raised only after that end: a thread would run on without its lock.
         """

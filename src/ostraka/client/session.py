@@ -137,12 +137,12 @@ class AsyncSession(AsyncKV):
 class SessionPool:
     """The sessions of one client: for its commits and inserts, and at a shared node for all its writes.
 
-    A write takes its turn in a queue, and then any session with room. A burst or a slow write would fill the window
+    A write takes its turn in a queue, and then any session with capacity. A burst or a slow write would fill the window
     of a single one.
     """
 
     def __init__(self, calls: Calls, is_single: bool = False) -> None:
-        """`is_single`: True for the pool of an `AsyncSession`, whose writes wait for room in its only session."""
+        """`is_single`: True for the pool of an `AsyncSession`, whose writes wait for a slot in its only session."""
         self._calls: Final = calls
         self._is_single: Final = is_single
         self._after_fork()
@@ -192,7 +192,7 @@ class SessionPool:
         await to_loop()
         forks.reset_if_forked()
         seconds = self._calls.seconds_for(timeout)
-        is_firm = timeout is not None and not self._is_single  # In a `session()`, it does not limit the wait for room.
+        is_firm = timeout is not None and not self._is_single  # In a `session()`, it does not limit waits for slots.
         arrived = loop_time()
         try:
             await queue.acquire(arrived, seconds, is_firm)
@@ -221,7 +221,7 @@ class SessionPool:
 
     def _choose(self, queue: WriteQueue) -> _PooledSession:
         """A session for a write that has its turn in this queue."""
-        # Each free place is reused at once, so a burst registers sessions only at its start.
+        # Each free slot is reused at once, so a burst registers sessions only at its start.
         for writer in self._sessions:
             if writer.accepts(queue) or self._is_single:
                 return writer
@@ -255,14 +255,14 @@ class _PooledSession:
         self._registration: tuple[float, asyncio.Event] | None = None  # The deadline of a pending one, and its end.
 
     def accepts(self, queue: WriteQueue) -> bool:
-        """True if a write from this queue would find room."""
-        # A session has limited room for replies. Large ones would displace a commit that waits for a reservation.
+        """True if a write from this queue would find a free slot."""
+        # A session has limited space for replies. Large ones would displace a commit that waits for a reservation.
         if self.pending and queue is not self.queue:
             return False
         return self.pending < REQUEST_WINDOW and (self.session is None or self.session.has_room)
 
     def ready_session(self) -> ClusterSession | None:
-        """The session, if it is registered and has room."""
+        """The session, if it is registered and has a free slot."""
         return self.session if self.session is not None and self.session.has_room else None
 
     async def prepare(self, deadline: float) -> ClusterSession:

@@ -112,7 +112,7 @@ class Attempts:
 
 
 class ReservationSlots:
-    """Limits the reservations of one client. Further transactions wait here, in order.
+    """Limits the reservations of one client. Additional transactions wait here, in order.
 
     Members drop reservations that are too many, or wait too long. The commits of these transactions would wait for the
     holder, and keep the client's other commits from their turns.
@@ -286,7 +286,7 @@ class AsyncTransaction(AsyncBasicKV):
         if not (spoiled := self._outside_writes.conflicting(self._snapshot, self._reads)):
             return
         earlier = self._attempts.own_conflicts
-        again = [key for start, key in spoiled.items() if any(start in attempt for attempt in earlier)]
+        again = [key for start, key in spoiled.items() if any(start in conflicts for conflicts in earlier)]
         if again or len(earlier) == MAX_OWN_CONFLICTS:
             key, *_ = again or spoiled.values()
             raise SelfConflict(
@@ -700,7 +700,7 @@ AsyncMethod = Callable[Concatenate[Any, AsyncTransaction, Arguments], Coroutine[
 def with_own_writes(
     query: etcd.RangeRequest, found: Any, own: Mapping[bytes, bytes | None], before: Mapping[bytes, Any]
 ) -> Any:
-    """The answer to a query, as a RangeResponse: the pairs `found` in the snapshot, changed by the own writes.
+    """The response to a query, as a RangeResponse: the pairs `found` in the snapshot, changed by the own writes.
 
     `before`: the written keys as they are in the snapshot.
     """

@@ -2,7 +2,7 @@
 
 Waiting writes hold few objects here, and a burst of any size needs only a few sessions.
 
-This file has the rule for their timeouts: while a write waits, each answer to a write before it restarts its timeout.
+This file has the rule for their timeouts: while a write waits, each response to a write before it restarts its timeout.
 So a burst need not fit into a single timeout, and it ends one timeout after the cluster has stopped answering.
 A *firm* timeout is never restarted.
 
@@ -45,7 +45,7 @@ class WriteQueue:
         self._longest_timeout = 0.0  # Among the writes since the queue was last idle.
 
     def deadline(self, arrived: float, timeout: float, is_firm: bool) -> float:
-        """The present deadline of a write that has not been sent."""
+        """The current deadline of a write that has not been sent."""
         return (arrived if is_firm else max(arrived, self._last_response)) + timeout
 
     async def acquire(self, arrived: float, timeout: float, is_firm: bool = False) -> None:

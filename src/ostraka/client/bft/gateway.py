@@ -121,7 +121,7 @@ class Gateway:
         return _KeepAlives(self, call)  # The call has ended, so this object gets no messages.
 
     def ask(self, call: ServerCall, message: bytes, on_reply: Callable[[bytes], None]) -> None:
-        """Pass a request to the cluster. `answer` gets the confirmed reply; after an error, the call ends."""
+        """Pass a request to the cluster. `on_reply` gets the confirmed reply; after an error, the call ends."""
         request = parsed(call, message)
         if request is not None:
             self._calls.in_background(self._ask(call, request, on_reply))

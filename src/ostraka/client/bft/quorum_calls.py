@@ -1,7 +1,7 @@
 """Calls to a PBFT cluster. A reply is accepted only if f + 1 members have signed the same one.
 
 A call becomes a command (`translations`), which joins a batch (`batches`), and is signed and numbered
-(`signed_session`). `replies` compares the answers, with the keys of `trusted_members`. Reads go through consensus, like
+(`signed_session`). `replies` compares the replies, with the keys of `trusted_members`. Reads go through consensus, like
 writes. Watches are in `quorum_watches`. Nobody can confirm the reply to a method about a single member.
 
 Evidence: tests/client/bft/test_quorum_calls.py, with faulty members; tests/simulation/workloads/test_verifying.py.

@@ -141,7 +141,7 @@ class QuorumWatch:
             self._request_progress()
 
     def _request_progress(self) -> None:
-        """Ask all members, after the pending request. Otherwise frequent requests would discard its answers."""
+        """Ask all members, after the pending request. Otherwise frequent requests would discard its replies."""
         self._has_next_progress_request = self.progress_answers is not None
         if not self._has_next_progress_request:
             self.progress_answers = set()
@@ -214,7 +214,7 @@ class QuorumWatch:
             self.deliver_confirmed()
 
     def _follow_members(self) -> None:
-        """Watch at the present endpoints, and forget the reports of former members."""
+        """Watch at the current endpoints, and forget the reports of former members."""
         keys = {b"", *self.calls.trusted.voters.keys}
         kept = {watch.endpoint: watch for watch in self._members if watch.unconfirmed.key in keys}
         before = self._members

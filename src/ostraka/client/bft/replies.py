@@ -94,7 +94,7 @@ class Replies:
     def _learn(self, signers: list[Endpoint], took: float, is_broadcast: bool) -> None:
         """Choose the first members, and their timeout. `is_broadcast`: all were asked at once.
 
-        Only a race can raise the timeout, since f members can't delay it.
+        Only a broadcast can raise the timeout, since f members can't delay it.
         """
         self._timeout = min(
             max(3 * took, FIRST_MEMBERS_TIMEOUT), MAX_FIRST_MEMBERS_TIMEOUT if is_broadcast else self._timeout
@@ -104,7 +104,7 @@ class Replies:
 
 
 class ReplyCollector:
-    """The answers of single members to one request."""
+    """The replies of single members to one request."""
 
     def __init__(self, calls: Calls, members: TrustedMembers, request: Request, deadline: float) -> None:
         self.replies: Final[dict[bytes, dict[bytes, Endpoint]]] = {}  # For each reply: its signers, by their keys.

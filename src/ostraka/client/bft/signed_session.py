@@ -67,7 +67,7 @@ class _Session(ClusterSession):
         self.is_confirmed = is_current  # False while only one member has named its id.
 
     async def wait_for_capacity_until(self, deadline: float) -> None:
-        """Wait for room in the window. Raises NotExecuted at the deadline."""
+        """Wait for a free slot in the window. Raises NotExecuted at the deadline."""
         async with _before_sending(deadline):
             await self.wait_for_room()
 

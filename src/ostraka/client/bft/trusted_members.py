@@ -2,7 +2,7 @@
 
 Any member can prove all changes (`transport.voters`). But it could leave out the latest ones, and so lead a client back
 to removed keys. A client therefore adopts members only when 2f + 1 of them have confirmed, with its random number, that
-they are the present ones. This includes the members of a founding file, which may all be gone.
+they are the current ones. This includes the members of a founding file, which may all be gone.
 
 Evidence: tests/client/bft/test_trusted_members.py, tests/process/pbft/test_pbft_members.py.
 """
@@ -60,7 +60,7 @@ class TrustedMembers:
         return key
 
     async def find_cluster(self, deadline: float) -> None:
-        """Wait until the cluster's id is known; with a founding file, also its present voters. Raises NotExecuted."""
+        """Wait until the cluster's id is known; with a founding file, also its current voters. Raises NotExecuted."""
         calls = self._calls
         while not self.voters.cluster:
             await calls.endpoints.next(calls.loop, deadline)
@@ -77,7 +77,7 @@ class TrustedMembers:
         return f"no {self.voters.faulty + 1} members have named the same cluster in time: check the endpoints"
 
     def refresh(self) -> asyncio.Task[None]:
-        """Ask all endpoints for the present members, in the background."""
+        """Ask all endpoints for the current members, in the background."""
         if self._surveying is None or self._surveying.done():
             self._surveying = self._calls.in_background(self._survey())
         return self._surveying

@@ -120,7 +120,7 @@ class RowReader(Generic[Row]):
         ]
         has_found = False
         for search, unrepairable, reply in zip(searches, known, await t._ranges(queries), strict=True):
-            # An older snapshot or a restored backup can have further entries that are not newer.
+            # An older snapshot or a restored backup can have additional entries that are not newer.
             is_known = not reply.kvs and reply.count <= unrepairable.entries and t._snapshot >= unrepairable.revision
             if reply.count and not is_known:
                 has_found = True

@@ -123,7 +123,7 @@ class RowType(Generic[Row]):
                 validate_assignments(row, {name: fields[name] for name in fields if name not in self.key_names})
 
     def _changed_fields(self, names: Collection[str], stored: bytes, data: bytes) -> list[str]:
-        """Those of these fields that differ between two rows' JSON, except for the key."""
+        """The fields among `names` that differ between two rows' JSON, except for the fields of the key."""
         old, new = msgspec.json.decode(stored), msgspec.json.decode(data)
         return [name for name in names if name not in self.key_names and old.get(name) != new.get(name)]
 
@@ -231,7 +231,7 @@ def as_tuple(names: Names) -> tuple[str, ...]:
 
 
 def _is_same(field: KeyField, one: Any, other: Any) -> bool:
-    """True if two JSON values have the same place in a key or index."""
+    """True if two JSON values have the same position in a key or index."""
     with suppress(ValueError):
         return bool(one == other) or encode_key([field], [one]) == encode_key([field], [other])
     return False

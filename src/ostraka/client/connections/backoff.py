@@ -1,4 +1,7 @@
-"""Retries of calls that an overloaded cluster has refused. Nothing was executed, so even a write can be sent again."""
+"""Retries with backoff after load shedding: an overloaded cluster has refused the call.
+
+Nothing was executed, so even a write can be sent again.
+"""
 
 from __future__ import annotations
 

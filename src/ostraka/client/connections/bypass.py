@@ -1,4 +1,4 @@
-"""The bypass: further connections for the renewals of leases, while a client's own calls fill the usual ones.
+"""The bypass: additional connections, so that lease renewals avoid head-of-line blocking by a client's own calls.
 
 A priority within one connection would not do. A renewal also waits for a free stream, in the buffers of both kernels
 and of any proxy, behind large replies, and while a server does not read from a client that sends too much.

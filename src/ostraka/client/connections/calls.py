@@ -224,7 +224,7 @@ class Calls:
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Coroutine[Any, Any, Outcome]:
         """Send a request until it succeeds, also after Overloaded. See `unary`."""
-        # No closure and no further coroutine: the objects of many pending calls cause garbage collections.
+        # No closure and no additional coroutine: the objects of many pending calls cause garbage collections.
         send = partial(self._successful_outcome, path, request, writes=writes, repeatable=repeatable, metadata=metadata)
         return retry_overloaded(send, self.seconds_for(timeout))
 
@@ -352,11 +352,11 @@ class Calls:
         return self.endpoints.next(loop, call.deadline, failed, heard_since, owners)
 
     def _may_move(self, path: str, may_repeat: bool, failed: Endpoint | None) -> bool:
-        """True if a race may move an attempt. Only the first one moves, or a slow upload would never end."""
+        """True if a probe round may move an attempt. Only the first one moves, or a slow upload would never end."""
         return may_repeat and failed is None and (path != KEEP_ALIVE or self.endpoints.sole is not None)
 
     async def _attempt(self, watched: Attempt, call: _Call, token: Metadata, direct: DirectAttempt | None) -> Outcome:
-        """Make or finish an attempt, and let the races learn from its duration."""
+        """Make or finish an attempt, and let outlier detection learn from its duration."""
         loop = asyncio.get_running_loop()
         succeeded = False
         try:
@@ -515,7 +515,7 @@ def _repeats_request(error: OstrakaError, unknown: OutcomeUnknown | None) -> boo
 
 
 def attempt_timeout(left: float, may_repeat: bool) -> float:
-    """The seconds for one attempt. Half of the time that is left is kept for another one, if there is no answer."""
+    """The seconds for one attempt. Half of the time that is left is kept for another one, if there is no response."""
     return left / 2 if may_repeat and left > 2 * MIN_ATTEMPT_TIMEOUT else left
 
 

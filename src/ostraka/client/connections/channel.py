@@ -1,7 +1,7 @@
 """A connection to one server, for asyncio. It carries many concurrent calls, each with a deadline.
 
 `transport.http2` implements the protocol. All output of one pass of the event loop is written together. If the server
-sends nothing while calls are pending, the client pings it. Without an answer, the client closes the connection, because
+sends nothing while calls are pending, the client pings it. Without a reply, the client closes the connection, because
 a server that has lost power can't close it. Calls that have timed out count, too: otherwise a caller with short
 timeouts would keep a dead connection forever.
 """
@@ -23,7 +23,7 @@ from ostraka.transport.resets import discard_unsent_at_close
 
 PING_AFTER: Final = 6.0
 """Seconds without data from the server until a ping. etcd closes connections with a ping every 5 s or more often."""
-PING_TIMEOUT: Final = 4.0  # Seconds to wait for the answer to a ping.
+PING_TIMEOUT: Final = 4.0  # Seconds to wait for the response to a ping.
 CLOSE_TIMEOUT: Final = 0.5  # Seconds to send the last bytes.
 UPLOAD_BYTES: Final = 64 << 10  # Bytes of unanswered requests that can delay other calls on a slow link.
 DOWNLOAD_BYTES: Final = 16 << 10  # Bytes that arrive while a call waits, and so may be ahead of its reply.
@@ -74,11 +74,11 @@ class Channel(asyncio.Protocol):
 
     @property
     def is_probed(self) -> bool:
-        """True while a probe has no answer."""
+        """True while a probe has no response."""
         return self._probe is not None and not self._probe.done()
 
     def may_delay(self, sent: float) -> bool:
-        """True if traffic in flight may delay a call that was sent at this time, and has no answer yet."""
+        """True if traffic in flight may delay a call that was sent at this time, and has no response yet."""
         return self.http2.is_full() or self.http2.bytes_ahead() >= UPLOAD_BYTES or self._download_began >= sent
 
     def _count_received(self, size: int) -> None:
@@ -134,9 +134,9 @@ class Channel(asyncio.Protocol):
         return call
 
     def probe(self) -> asyncio.Future[None]:
-        """Ask the server for any answer. The future is done when it has come, or the connection has ended.
+        """Ask the server for any response. The future is done when it has come, or the connection has ended.
 
-        A ping would not do: servers delay and limit their answers to pings, and a proxy answers them itself.
+        A ping would not do: servers delay and limit their responses to pings, and a proxy answers them itself.
         """
         if self._probe is None or self._probe.done():
             self._probe = probe = self._loop.create_future()
@@ -284,7 +284,7 @@ class Channel(asyncio.Protocol):
 
 
 def _on_pong() -> None:
-    """Do nothing: any byte from the server counts as an answer."""
+    """Do nothing: any byte from the server counts as a response."""
 
 
 def reason_of(error: OSError) -> str:

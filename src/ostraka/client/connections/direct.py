@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 MIN_CALLS = 32  # Calls to an endpoint within `IDLE_TIMEOUT` that are worth a second connection.
 IDLE_TIMEOUT = 5.0  # Seconds without a call after which it is closed.
 REOPEN_PAUSE = 5.0  # Seconds from a failure to open it to the next try.
-MAINTENANCE_INTERVAL = 0.25  # Seconds between two reports to the races, and answers to the server's pings.
-MAX_WAIT = STALL  # Seconds for which the caller's thread waits. From then on, the races must watch the attempt.
+MAINTENANCE_INTERVAL = 0.25  # Seconds between two reports to the outlier detector, and replies to the server's pings.
+MAX_WAIT = STALL  # Seconds for which the caller's thread waits. From then on, the outlier detector must watch it.
 CROWD: Final = 3  # Other pending calls from which on the loop is cheaper, since it sends them together.
 CROWD_PAUSE: Final = 0.1  # Seconds without direct attempts after that.
 MAX_REQUEST_BYTES: Final = 64 << 10  # Larger requests may wait for the socket, and gain little.

@@ -147,10 +147,10 @@ class Endpoint:
         self.tls_failed = False  # True if this reason is a wrong scheme or certificate.
         self.failed_at = float("-inf")  # The start of the last failed attempt to connect, by the loop's clock.
         self.retry_at = 0.0  # The earliest time of the next attempt to connect.
-        self.is_avoided = False  # True from a stalled or failed call, or a lost race, until it keeps up in a race.
-        self.probe_at = 0.0  # The earliest time of that race.
+        self.is_avoided = False  # True from a stalled or failed call, or a lost probe round, until it keeps up in one.
+        self.probe_at = 0.0  # The earliest time of that round.
         self.kept_up_at = float("-inf")
-        self._pause = 0.0  # Seconds from the last lost race to the next one. 0: it has kept up in its last race.
+        self._pause = 0.0  # Seconds from the last lost round to the next one. 0: it has kept up in its last round.
         self._failures = 0
         self._was_unreachable = False  # True if the last attempt to connect has failed.
         self._rotation = 0  # See `connect_tcp`.
@@ -181,7 +181,7 @@ class Endpoint:
             self.channel = None
         began = loop.time()
         try:
-            # After a restart, all clients come at once. Further handshakes would only delay each other.
+            # After a restart, all clients come at once. More handshakes would only delay each other.
             if is_sole and not self._was_unreachable:
                 self.channel = await self.race_connections()
             else:
@@ -203,7 +203,7 @@ class Endpoint:
     async def race_connections(self, check: Check | None = None, delay: float = ATTEMPT_DELAY) -> Channel:
         """A new connection that has passed the check. Raises OSError, UnicodeError.
 
-        While attempts get no answer, further ones start. Each begins with another of the host's addresses.
+        While attempts get no response, additional ones start. Each begins with another of the host's addresses.
         """
         has_failed = False
 
@@ -288,25 +288,25 @@ class Endpoint:
         self.retry_at = 0.0
 
     def report_failure(self, now: float, waited: float = 0.0) -> None:
-        """Record that a call got no answer in `waited` seconds, or that the server can't serve."""
+        """Record that a call got no response in `waited` seconds, or that the server can't serve."""
         self.avoid(now + waited)
         self._delay_connection(now)
 
     def avoid(self, until: float) -> None:
-        """Prefer other endpoints until this one has kept up in a race. That race is not before this time."""
+        """Prefer other endpoints until this one has kept up in a probe round. That round is not before this time."""
         self.is_avoided, self.probe_at = True, max(self.probe_at, until)
 
     def lose(self, now: float, first_pause: float, max_pause: float) -> None:
-        """Record a lost race. The pause before the next one doubles."""
+        """Record a lost probe round. The pause before the next one doubles."""
         self._pause = min(max(2 * self._pause, first_pause), max_pause)
         self.avoid(now + self._pause)
 
     def keep_up(self, now: float) -> None:
-        """Record that this endpoint was among the fastest of a race."""
+        """Record that this endpoint was among the fastest of a probe round."""
         self.is_avoided, self.probe_at, self.kept_up_at, self._pause = False, 0.0, now, 0.0
 
     def rank(self, failed: Endpoint | None) -> tuple[bool, ...]:
-        """The sort key if no endpoint is good: silent ones last, then `failed`, failing ones, and losers of a race."""
+        """The sort key if no endpoint is good: silent ones last, then `failed`, failing ones, and losers of a round."""
         channel = self.channel
         return channel is None or channel.is_probed, self is failed, self._failures > 0, self._pause > 0
 

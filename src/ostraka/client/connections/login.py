@@ -59,7 +59,7 @@ class Login:
         return f"Login({self.user!r})"  # Without the password and the token.
 
     def copy(self) -> Login:
-        """A login that begins with the present token, and from then on logs in by itself."""
+        """A login that begins with the current token, and from then on logs in automatically."""
         if not self.user:
             return self  # It never logs in.
         other = Login(self.user, self._password)

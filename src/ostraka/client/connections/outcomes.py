@@ -129,7 +129,7 @@ def refusal_of(endpoint: str, reason: str) -> OstrakaError:
 
 
 def _unanswered(endpoint: str, text: str, outcome: Outcome, writes: bool) -> OstrakaError:
-    """The error for a call without an answer. If the request was sent, it may have been executed."""
+    """The error for a call without a response. If the request was sent, it may have been executed."""
     if outcome.status == Status.DEADLINE_EXCEEDED:
         text = f"{text}: no answer in time{describe_process(endpoint)}"
     if outcome.refused:

@@ -1,9 +1,9 @@
-"""Races of probes, which keep a client's calls away from slow and failing endpoints.
+"""Outlier detection: rounds of probes keep a client's calls away from slow and failing endpoints.
 
-Users' calls differ too much to compare endpoints by them. So a slow or failed call only starts a *race*: the same probe
-goes to its endpoint and to two others. Endpoints that are much slower than the fastest one lose, and get no calls until
-they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes,
-except on a connection with watches that is silent for seconds. A sole endpoint races against `spares`.
+Users' calls differ too much to compare endpoints by them. So a slow or failed call only starts a *probe round*: the
+same probe goes to its endpoint and to two others. Endpoints that are much slower than the fastest one lose, and get no
+calls until they keep up in a later round. If all are equally slow, none loses. A client whose calls are fast sends no
+probes, except on a connection with watches that is silent for seconds. A sole endpoint races against `spares`.
 
 Evidence: tests/client/connections/test_outliers.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
 """
@@ -31,22 +31,20 @@ if TYPE_CHECKING:
 MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
 SLOW_FACTOR: Final = 1.5  # A call or probe is slow if it takes this multiple of the usual or best time,
 SLOW_MARGIN: Final = 0.01  # plus these seconds.
-STALL: Final = 0.25  # Further seconds after which it is stalled: its endpoint is avoided without waiting for a race.
+STALL: Final = 0.25  # Additional seconds after which it is stalled: its endpoint is avoided even before a round.
 STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
-DEGRADED_PENALTY: Final = 1.0  # Seconds that a race adds to the time of a node that is sick, or in quarantine.
+DEGRADED_PENALTY: Final = 1.0  # Seconds that a round adds to the time of a node that is degraded, or in quarantine.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
-MIN_ROUND_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
-SLOW_ROUND_INTERVAL: Final = 4.0  # Maximum seconds between two races if calls were only slow: see `_slow_round_at`.
-SERIES_GAP: Final = (
-    2 * SLOW_ROUND_INTERVAL
-)  # After more seconds than this without a race, a new series of races begins.
+MIN_ROUND_INTERVAL: Final = 1.0  # Seconds between the starts of two rounds.
+SLOW_ROUND_INTERVAL: Final = 4.0  # Maximum seconds between two rounds if calls were only slow: see `_slow_round_at`.
+SERIES_GAP: Final = 2 * SLOW_ROUND_INTERVAL  # After more seconds than this without a round, a new series begins.
 MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
-ROUND_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
+ROUND_TIMEOUT: Final = 5.0  # Seconds for a round without a winner.
 MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
 MAX_UNSERVED: Final = 1.0  # Seconds without a successful call after which a sole endpoint must show that it serves.
 FIRST_SEARCH_PAUSE: Final = 0.125  # Seconds between two searches for a server that does. Doubles each time.
 MAX_SEARCH_PAUSE: Final = 10.0
-BASELINE_ENDPOINTS: Final = 2  # The number of endpoints in use that take part in a race.
+BASELINE_ENDPOINTS: Final = 2  # The number of endpoints in use that take part in a round.
 
 _SILENT: Final = "other servers answer, and this one does not"
 
@@ -87,12 +85,12 @@ class OutlierDetector:
         self._start: Final = start
         self._usual: Final[dict[str, float]] = {}  # The usual seconds of each method at a fast endpoint.
         self._pending: Final[dict[Attempt, None]] = {}
-        self._slow: Endpoint | None = None  # The endpoint of the last slow call since the last race.
+        self._slow: Endpoint | None = None  # The endpoint of the last slow call since the last round.
         self._token: Metadata = ()
         self._timer: asyncio.TimerHandle | None = None
         self._round: asyncio.Task[None] | None = None
         self._round_began = float("-inf")
-        self._series_began = 0.0  # The start time of the first race in the latest series.
+        self._series_began = 0.0  # The start time of the first round in the latest series.
         self._guards: Final[dict[Endpoint, asyncio.Task[None]]] = {}
         self._spares: Final = Spares(self._move_calls)
         self._unserved_since = float("inf")  # The start of the first call after the last successful one.
@@ -138,7 +136,7 @@ class OutlierDetector:
         excess = took - slow_after(usual)
         if excess > 0 and endpoint.kept_up_at < attempt.began:  # Otherwise the call was slow, and not its endpoint.
             self._slow = endpoint
-            if excess > STALL:  # A process that pauses now and then would win a race just now.
+            if excess > STALL:  # A process that pauses now and then would win a round just now.
                 endpoint.avoid(now + min(STALL_PENALTY * excess, MAX_PAUSE))
 
     def record_success(self, endpoint: Endpoint, path: str, began: float, ended: float) -> None:
@@ -147,7 +145,7 @@ class OutlierDetector:
         self._check_soon()
 
     async def guard_direct(self, attempt: Attempt, direct: Channel) -> None:
-        """Move a stalled direct attempt if only its own connection fails. Races probe the shared one."""
+        """Move a stalled direct attempt if only its own connection fails. Rounds probe the shared one."""
         while attempt.may_move:
             own = asyncio.create_task(self._serves(direct))
             try:
@@ -175,7 +173,7 @@ class OutlierDetector:
     async def _guard(self, endpoint: Endpoint) -> None:
         """Probe a connection with silent watches, since a dead server is just as silent.
 
-        A stalled probe starts a race.
+        A stalled probe starts a round.
         """
         loop = asyncio.get_running_loop()
         await clocks.sleep(MAX_STREAM_SILENCE)
@@ -188,7 +186,7 @@ class OutlierDetector:
             await clocks.sleep(pause if pause > 0 else MAX_STREAM_SILENCE)
 
     def _check(self) -> None:
-        """Avoid the endpoints of stalled calls, and start a race if one is due."""
+        """Avoid the endpoints of stalled calls, and start a round if one is due."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         self._timer = loop.call_later(CHECK_INTERVAL, self._check) if self._pending else None
@@ -202,8 +200,8 @@ class OutlierDetector:
             return
         sole = self._endpoints.sole
         if sole is None and any(attempt.endpoint.is_avoided for attempt in self._pending):
-            # Otherwise only new calls connect. After a rolling restart, a client that only watches would have no rival
-            # for its stalled endpoint.
+            # Otherwise only new calls connect. After a rolling restart, a client that only watches would have no
+            # alternative to its stalled endpoint.
             self._endpoints.reconnect(loop, now)
         if sole is not None and sole.is_avoided:
             self._round_began = now
@@ -230,7 +228,7 @@ class OutlierDetector:
         endpoint.keep_up(loop.time())
 
     def _runners(self, now: float) -> list[Endpoint]:
-        """The endpoints for the next race; none if no race is due."""
+        """The endpoints for the next round; none if no round is due."""
         connected = [endpoint for endpoint in self._endpoints.each if endpoint.connected]
         used = [endpoint for endpoint in connected if not endpoint.is_avoided]
         if not used:
@@ -245,18 +243,18 @@ class OutlierDetector:
         return due and [*due, *random.sample(used, min(BASELINE_ENDPOINTS, len(used)))]
 
     def _slow_round_at(self) -> float:
-        """The earliest time at which a slow call starts a race. `MIN_ROUND_INTERVAL` also applies.
+        """The earliest time at which a slow call starts a round. `MIN_ROUND_INTERVAL` also applies.
 
-        The pause after a race equals the time from the first race of its series to that race, up to
-        `SLOW_ROUND_INTERVAL`. The pauses grow because slow calls are common under load, so races must become rare.
+        The pause after a round equals the time from the first round of its series to that round, up to
+        `SLOW_ROUND_INTERVAL`. The pauses grow because slow calls are common under load, so rounds must become rare.
 
-        The first pauses must be short, because a node needs about two seconds to notice that it is sick. Until then,
-        it can keep up in a race by luck. It then stays in use, and its calls are slow for the whole next pause.
+        The first pauses must be short, because a node needs about two seconds to notice that it is degraded. Until
+        then, it can keep up in a round by luck. It then stays in use, and its calls are slow for the whole next pause.
         """
         return self._round_began + min(self._round_began - self._series_began, SLOW_ROUND_INTERVAL)
 
     async def _run(self, runners: list[Endpoint]) -> None:
-        """Probe these endpoints, and judge them."""
+        """Probe these endpoints, and compare them."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         round_trips: dict[Endpoint, float] = {}
@@ -299,13 +297,13 @@ class OutlierDetector:
         round_trips[endpoint] = loop.time() - began
         outcome = await self._list_members(channel, linearizable=True)
         if _is_response(outcome):
-            # A node that runs only part of the time is fast now and then, so a sick one must lose against a healthy
-            # one. But it must beat a silent one. Otherwise that race would have no winner, and calls would stay at a
+            # A node that runs only part of the time is fast now and then, so a degraded one must lose against a
+            # healthy one. But it must beat a silent one. Otherwise no endpoint would win, and calls would stay at a
             # dead server, only because the other one has had a pause some minutes ago.
             totals[endpoint] = loop.time() - began + (DEGRADED_PENALTY if DEGRADED in outcome.trailers else 0)
 
     async def _serves(self, channel: Channel) -> bool:
-        """True if the server answers a linearizable read, and is not sick."""
+        """True if the server answers a linearizable read, and is not degraded."""
         outcome = await self._list_members(channel, linearizable=True)
         return _is_response(outcome) and DEGRADED not in outcome.trailers
 
@@ -315,7 +313,7 @@ class OutlierDetector:
         return await channel.unary(MEMBER_LIST, request, None, token)
 
     def _move_calls(self, endpoint: Endpoint) -> None:
-        """Give up the streams and repeatable calls of a race's loser, unless their replies may be arriving."""
+        """Give up the streams and repeatable calls of a round's loser, unless their replies may be arriving."""
         if endpoint.channel is not None and _is_silent(endpoint.channel):
             for attempt in list(self._pending):
                 if attempt.endpoint is endpoint and attempt.may_move and attempt.call is not None:

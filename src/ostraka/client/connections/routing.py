@@ -1,6 +1,6 @@
 """Routing: a call on a sharded keyspace goes to an endpoint that has its key, which saves the cluster work.
 
-Each endpoint tells only its own keys, so the client never learns or needs another address. The answers are hints: any
+Each endpoint tells only its own keys, so the client never learns or needs another address. The responses are hints: any
 node serves any key.
 
 Evidence: tests/client/connections/test_routing.py. Reasons: docs/decisions/0056-requests-go-to-their-owner.md.
@@ -63,7 +63,7 @@ class Routing:
         return any(self._next_question.get(endpoint, 0) <= now and endpoint.connected for endpoint in endpoints)
 
     def refresh(self, endpoints: list[Endpoint], now: Instant, metadata: Metadata) -> None:
-        """Ask the next endpoint for its keys, if that is due. No call waits for the answer."""
+        """Ask the next endpoint for its keys, if that is due. No call waits for the response."""
         if self._since_question < CALLS_PER_QUESTION:
             return
         self._since_question = 0
@@ -74,7 +74,7 @@ class Routing:
             endpoint.channel.begin_call(LOCAL_KEYS, b"", partial(self._answered, endpoint), deadline, metadata)
 
     def forget(self, endpoint: Endpoint) -> None:
-        """Stop preferring an endpoint that has failed a call, until its next answer."""
+        """Stop preferring an endpoint that has failed a call, until its next response."""
         self._bounds.pop(endpoint, None)
 
     def _answered(self, endpoint: Endpoint, outcome: Outcome) -> None:

@@ -1,6 +1,6 @@
 """Spare connections of a client with one address, which may lead to several servers, as a Kubernetes Service does.
 
-Such a client has no other endpoints for a race. So if its connection fails a check, it opens further ones to the same
+Such a client has no other endpoints for a probe round. So if its connection fails a check, it opens more to the same
 address. The first one that passes the check replaces it. Until then, they carry no user's call.
 
 Evidence: tests/client/connections/test_one_address.py. Reasons: docs/decisions/0077-one-address-is-enough.md.
@@ -74,7 +74,7 @@ class Spares:
 
 
 async def answers(channel: Channel) -> bool:
-    """A `Check` that the server sends anything. The answer to the probe itself may wait behind a large reply."""
+    """A `Check` that the server sends anything. The reply to the probe itself may wait behind a large reply."""
     heard, probe = channel.last_received, channel.probe()
     while not probe.done() and channel.last_received == heard:
         await asyncio.wait([probe], timeout=HEAD_START)

@@ -348,7 +348,7 @@ class Codec:
         """This JSON with the missing fields whose defaults vary, such as `default_factory=uuid4`. Raises ValueError.
 
         The caller must store the result if it differs, or else the next read gives other values.
-        `also`: the stored names of further fields to add.
+        `also`: the stored names of additional fields to add.
         """
         decoded = self.read(data)
         if not (decoded.may_vary or also):

@@ -84,7 +84,7 @@ def error_text(error: BaseException, prefix: str = "") -> str:
 def traceback_text(error: BaseException) -> str:
     """The end of an error's traceback, with its causes, in at most `MAX_TRACEBACK_BYTES`."""
     text = "".join(
-        part if len(part) <= MAX_FAILURE_BYTES // 2 else f"{part[: MAX_FAILURE_BYTES // 2]}…\n"  # Room for the frames.
+        part if len(part) <= MAX_FAILURE_BYTES // 2 else f"{part[: MAX_FAILURE_BYTES // 2]}…\n"  # Space for the frames.
         for part in traceback.format_exception(error)
     )
     return text.encode(errors="backslashreplace")[-MAX_TRACEBACK_BYTES:].decode(errors="ignore")

@@ -40,7 +40,7 @@ class AsyncCounter:
         self._timeout: Final = timeout
 
     async def get(self) -> int:
-        """The present value; 0 if the counter does not exist."""
+        """The current value; 0 if the counter does not exist."""
         pair = await self._read()
         return int(pair.value) if pair else 0
 

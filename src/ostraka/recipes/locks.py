@@ -152,7 +152,7 @@ class AsyncSemaphore(AsyncLock):
         return next(iter([slot for slot in self._slots if slot not in taken][ahead:]), None)
 
     async def _take(self, slot: bytes) -> bool:
-        """Exchange the place in the queue for a slot. Returns False if one of them is gone."""
+        """Exchange the position in the queue for a slot. Returns False if one of them is gone."""
         assert self._lease is not None, "the lease was granted before"
         lease = self._lease.id
         free, first = CreateRevision(slot) == 0, CreateRevision(self.key) == self.token
@@ -202,8 +202,8 @@ class AsyncElection(locks.AsyncElection):
         """Run a function whenever this program leads. At the loss, cancel it, and campaign again, with no time limit.
 
         An exception of the function is logged, and gives up the leadership. This call ends when the function returns
-        while it leads, or when the client is closed. It raises only lasting errors, such as PermissionDenied, and the
-        function's exceptions of the classes in `stop_on`.
+        while it leads, or when the client is closed. It raises only persistent errors, such as PermissionDenied, and
+        the function's exceptions of the classes in `stop_on`.
         """
 
         async def work(leadership: AsyncLeadership) -> None:

@@ -2,7 +2,7 @@
 
 A worker moves an item from the queue to a key of its own. When the work is done, it deletes that key, in one
 transaction with the results. Each worker has a key with a lease. If that key disappears, the oldest living worker moves
-the items back to their places. After an error, an item moves to the delayed items, or to the failed ones.
+the items back to their positions. After an error, an item moves to the delayed items, or to the failed ones.
 
 Two kinds of items can't be moved, and stay in the queue while a worker has them. If the item is too large for the
 transaction, the worker claims it with a key that has its lease. If the database is full, it can write nothing, so only
@@ -10,8 +10,8 @@ the oldest living worker takes items. A new worker can't write its key, and take
 
 Follows:  `recipe.Queue` of etcd's Go client, with the same keys, so that Go programs can add and take items. In Go, an
           item is lost if its worker dies.
-Departs:  items are ordered by the clock of the program that has added them, so that a returned item keeps its place. If
-          the queue is empty, only one worker waits for its next item, and the others for the worker before them.
+Departs:  items are ordered by the clock of the program that has added them, so that a returned item keeps its position.
+          If the queue is empty, only one worker waits for its next item, and the others for the worker before them.
 Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_recipes.py.
 """
 
@@ -256,7 +256,7 @@ class AsyncQueue:
 
         The item is done when the function returns. After an exception, it is logged and tried again later. An ordinary
         function runs in a thread, and keeps its item until it has ended. `concurrency`: maximum items at a time.
-        This raises only lasting errors, such as PermissionDenied.
+        This raises only persistent errors, such as PermissionDenied.
         """
         await self._work_on(function, concurrency, None, lambda item: item)
 

@@ -52,7 +52,7 @@ class QueueKeys:
         return self.claims + name_of(item)
 
     def trace(self, item: bytes) -> bytes:
-        """The key with the span that has added an item. The item's value is the user's, so it has no room for that."""
+        """The key with the span that has added an item. The item's value is the user's, so it has no space for that."""
         return self._traces + _random_part(item)
 
     def is_due(self, key: bytes) -> bool:

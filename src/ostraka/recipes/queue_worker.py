@@ -246,7 +246,7 @@ class QueueWorker(AsyncQueuedKey):
         return None
 
     async def _undo(self, taking: asyncio.Task[TakenItem | None]) -> None:
-        """Return an item whose caller was cancelled to its place."""
+        """Return an item whose caller was cancelled to its position."""
         with contextlib.suppress(OstrakaError):
             taken = await taking
             if taken is not None:
@@ -268,7 +268,7 @@ class QueueWorker(AsyncQueuedKey):
                 await clocks.sleep(FULL_PAUSE if isinstance(error, NoSpace) else RETRY_PAUSE)
 
     async def _return_abandoned(self, pair: KeyValue, worker: bytes) -> None:
-        """Return the item of a dead worker to its place. This counts as a failure: the item may have killed it."""
+        """Return the item of a dead worker to its position. This counts as a failure: the item may have killed it."""
         prefix = self._keys.taken + worker + b"/"
         name, error = pair.key.removeprefix(prefix), ""
         if is_item(prefix, pair.key):  # Workers of older releases take any key.
@@ -286,7 +286,7 @@ class QueueWorker(AsyncQueuedKey):
             try:
                 if taken.is_moved:
                     await self._move(taken.removal(), taken.pair.value, new_key, error)
-                else:  # It keeps its place.
+                else:  # It keeps its position.
                     await self._commit(Txn().when(CreateRevision(taken.key) == taken.token).then(Delete(taken.key)))
                 return
             except OstrakaError:
@@ -295,7 +295,7 @@ class QueueWorker(AsyncQueuedKey):
             await clocks.sleep(FULL_PAUSE)
 
     async def _move(self, removal: Txn, value: bytes, new_key: bytes, error: str) -> None:
-        """Move an item to this place, or to the failed items if this error has ended its last attempt."""
+        """Move an item to this position, or to the failed items if this error has ended its last attempt."""
         if not error or self._max_attempts is None or failures_of(new_key) < self._max_attempts:
             await self._commit(removal.then(Put(new_key, value)))
             return

@@ -216,7 +216,7 @@ class Saga(Generic[Data]):
         """Execute the runs that were started, that wake up, or whose process has died, until the client is closed.
 
         Any number of processes may call it. `concurrency`: maximum runs at a time in this one. Errors of runs and
-        outages are logged. It raises only lasting errors, such as PermissionDenied.
+        outages are logged. It raises only persistent errors, such as PermissionDenied.
 
         When it is cancelled or its client closes, it begins nothing new. Running steps keep their locks until they end.
         """
@@ -244,7 +244,7 @@ class Saga(Generic[Data]):
 
     @for_both_clients
     async def cancel(self, client: AsyncClient | Client, run_id: str) -> None:
-        """Let a run be undone, after the end of its present attempt. This call does not wait for that.
+        """Let a run be undone, after the end of its current attempt. This call does not wait for that.
 
         Raises Refused if the run is done, and KeyNotFound if there is none.
         """
@@ -262,7 +262,7 @@ class Saga(Generic[Data]):
 
     @for_both_clients
     async def resume(self, client: AsyncClient | Client) -> list[str]:
-        """Do the present `work` once, one run after the other, and return the ids of these runs.
+        """Do the current `work` once, one run after the other, and return the ids of these runs.
 
         Raises an ExceptionGroup with the errors of runs that could not be finished.
         """

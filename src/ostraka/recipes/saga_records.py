@@ -38,16 +38,16 @@ class Progress(msgspec.Struct):
     change: str = ""  # A random id of the last change by an owner of the lock. Other changes keep it.
     following: str = ""  # The next step. Empty: none, or an older client has written the record.
     tagged: dict[str, bytes] = {}  # The data and results that JSON would change, with their types: see `model.tagged`.
-    error: str = ""  # The error of the present step's last attempt, or the reason why the run waits.
+    error: str = ""  # The error of the current step's last attempt, or the reason why the run waits.
     wake_at: int = 0  # The run sleeps until this time, in nanoseconds since 1970.
     steps: list[str] = []  # The steps of all programs that have worked on the run. Older releases record none.
     undos: list[str] = []  # The steps that have an `undo`.
     typed: list[str] = []  # The data and results that fitted their annotations when they were saved.
-    attempts: int = 0  # The attempts of the present step that have begun.
+    attempts: int = 0  # The attempts of the current step that have begun.
     crashes: int = 0  # The number of the last attempts whose end was not saved. A running attempt counts.
     began_at: int = 0  # The time of the first of these attempts. 0: the step has had no effect.
     is_waiting: bool = False  # The last program that has tried could not continue the run.
-    needs_retry: bool = False  # The present step has succeeded, but could not be encoded.
+    needs_retry: bool = False  # The current step has succeeded, but could not be encoded.
     error_traceback: str = ""  # The traceback of `error`.
     failure_traceback: str = ""  # The traceback of `failure`.
     started_at: int = 0  # The time of the first record. 0: an older release has written this one.
@@ -130,7 +130,7 @@ class RunDetails(RunStatus, frozen=True):
     steps: list[str] = []
     """All steps of the run."""
     attempts: int = 0
-    """The attempts of the present step that have begun."""
+    """The attempts of the current step that have begun."""
     failure: str = ""
     """The reason why the run is undone."""
     data: Any = None

@@ -232,7 +232,7 @@ class Run:
         )
 
     async def _save(self, progress: Progress) -> bool:
-        """Save a record without a new result. Errors are left out if there is no room. See `StoredRun.save`."""
+        """Save a record without a new result. Errors are left out if there is no space. See `StoredRun.save`."""
         try:
             return await self.stored.save(self._with_steps(progress))
         except TooLarge:

@@ -81,7 +81,7 @@ class StoredRun:
         self.progress = Progress()  # As it is in the database.
         self.revision = 0  # The revision of the record; 0: there is none yet.
         self._own_changes: Final[set[str]] = set()  # The `change` of each record that this process has sent.
-        # Only the server knows its limit. A request that reads from `key` up to here leaves room for later saves.
+        # Only the server knows its limit. A request that reads from `key` up to here leaves headroom for later saves.
         self._padded_end: Final = key.encode() + bytes(FAILURE_HEADROOM + 2 * len(lock.name) + 200)
 
     async def load(self) -> bool:
@@ -143,7 +143,7 @@ class StoredRun:
         return decode(record)
 
     async def save(self, progress: Progress, writes: Sequence[Put | Delete] = (), has_grown: bool = False) -> bool:
-        """Write the record and a step's writes in one transaction. `has_grown`: it must leave room for a failure.
+        """Write the record and a step's writes in one transaction. `has_grown`: it must leave headroom for a failure.
 
         Returns False, and loads the record instead, if the run was started, cancelled or retried meanwhile.
         Raises Interrupted if the lock is lost: then another process continues the saga.

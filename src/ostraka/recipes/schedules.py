@@ -103,7 +103,7 @@ class Period(msgspec.Struct, frozen=True, omit_defaults=True):
 class DueTimes(msgspec.Struct, frozen=True):
     """All due times that have no run yet. A replaced schedule stays until its missed times have run."""
 
-    periods: tuple[Period, ...] = ()  # The last one has the present schedule.
+    periods: tuple[Period, ...] = ()  # The last one has the current schedule.
 
     @property
     def first(self) -> datetime:

@@ -112,7 +112,7 @@ class HistoryError(ValueError):
 
 
 class OperationError(PicklableError, ValueError):
-    """An operation that a checker can't judge, with the reason."""
+    """An operation that a checker can't handle, with the reason."""
 
     def __init__(self, why: str, operation: Operation) -> None:
         super().__init__(f"{why}: {operation}")
@@ -152,7 +152,7 @@ class FileEvents(list[Event]):
 
 
 def where(events: Iterable[Event], number: int) -> str:
-    """The place of an event, for error messages: its line in the file, or its index."""
+    """The location of an event, for error messages: its line in the file, or its index."""
     if isinstance(events, FileEvents):
         return f"line {documents.line_at(events.text, events.places[number])}"
     return f"event {number}"
@@ -250,7 +250,7 @@ def parse(data: bytes, f: str | None = None) -> list[Event]:
         text = documents.text_of(data)
     except documents.DocumentError as error:
         raise HistoryError(f"{error}: a history is one event a line, like {EXAMPLE}") from error
-    # Ignore a heading in plain text. Blanks replace it, so that all places stay the same.
+    # Ignore a heading in plain text. Blanks replace it, so that all offsets stay the same.
     if not _is_json_or_edn(text) and not _LOG_LINE.search(text) and (title := _TITLE.match(text)):
         text = re.sub(r"[^\n]", " ", title[0]) + text[title.end() :]
     if _JSON.match(text) or _PYTHON.match(text):
@@ -294,7 +294,7 @@ def from_edn(text: str, f: str | None = None) -> list[Event]:
 
 
 def _maps(forms: Iterable[Any]) -> Iterator[tuple[Mapping[Any, Any], int]]:
-    """All maps of these forms, in vectors and lists of any depth, each with its place."""
+    """All maps of these forms, in vectors and lists of any depth, each with its offset."""
     for number, form in enumerate(forms):
         if isinstance(form, edn.Map):
             yield form, form.place

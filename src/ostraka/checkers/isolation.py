@@ -76,7 +76,7 @@ class Verdict(msgspec.Struct, frozen=True):
     judged: tuple[Level, ...]  # The levels that can be checked with this kind of history.
     anomalies: tuple[Anomaly, ...]
     broken: dict[Level, Anomaly]  # The violated levels, each with an anomaly that it forbids.
-    unknown: tuple[Level, ...] = ()  # Levels that could not be judged within the limits.
+    unknown: tuple[Level, ...] = ()  # Levels that could not be checked within the limits.
 
     def holds(self, level: Level) -> bool | None:
         """True if the level holds, False if it is violated. None if it is unknown, or can't be checked."""

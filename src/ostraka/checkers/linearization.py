@@ -111,7 +111,7 @@ def _order(part: Sequence[Operation], model: Model, key: Value, go_on: Callable[
     search = GeneralSearch(part, model)
     _run(search.run(), go_on)
     if not search.found:
-        raise OutOfTime  # A user's own model may judge a call without an answer otherwise.
+        raise OutOfTime  # A user's own model may treat a call without an answer otherwise.
     moment = 0
     for operation, state in search.order():
         moment = max(moment, operation.called)

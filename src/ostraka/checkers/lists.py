@@ -74,7 +74,7 @@ def check_list_append(
     """Find the isolation levels of transactions (`txn`) of [["append" key element] ["r" key list] …].
 
     The time grows linearly with the history, and faster if there are cycles of dependencies. `max_edges` limits it;
-    `go_on` must return False after the deadline. With a `level`, only this one is judged. Other levels are
+    `go_on` must return False after the deadline. With a `level`, only this one is checked. Other levels are
     unknown, unless they follow from the result. `found` is called as soon as a search has refuted a level, before the
     search for the transactions that show the violation. A `known` anomaly is added to the verdict without a search.
     Raises ValueError if an element is appended twice, or if the history has other operations.
@@ -353,7 +353,7 @@ def _check_level(
     go_on: Callable[[], bool],
     found: Callable[[], object],
 ) -> Verdict:
-    """Judge a single level. The search ends with the first anomaly, even if there are shorter cycles."""
+    """Check a single level. The search ends with the first anomaly, even if there are shorter cycles."""
     if level not in _FORBIDDEN:
         return make_verdict(_FORBIDDEN, _FORBIDDEN, (), _FORBIDDEN)
     names = _FORBIDDEN[level].union(*(_FORBIDDEN.get(weaker, frozenset()) for weaker in implied(level)))

@@ -2,8 +2,8 @@
 
 A model has an initial state and a step function. The tools that record histories differ in the meaning of a nil read,
 of a failed compare-and-set and of the initial value. The verdict depends on these meanings, so the models have options:
-`CasRegister(initial=0, nil_reads_anything=True)` judges a register as Knossos does,
-`CasRegister(failed_cas_answers=True)` judges etcd as Porcupine does.
+`CasRegister(initial=0, nil_reads_anything=True)` checks a register as Knossos does,
+`CasRegister(failed_cas_answers=True)` checks etcd as Porcupine does.
 
 Follows:  Herlihy and Wing, "Linearizability: A Correctness Condition for Concurrent Objects" (1990), §2.
 Words:    an operation with an unknown outcome has no result, so its step must allow every possible one.
@@ -44,7 +44,7 @@ class Model(Protocol):
         """The history without the operations that did not happen, or that can't change the verdict."""
 
     def parts(self, history: Sequence[Operation]) -> dict[Value, list[Operation]]:
-        """The history of each independent object, by its key. Each object is judged alone (locality, §3.1)."""
+        """The history of each independent object, by its key. Each object is checked alone (locality, §3.1)."""
 
     def observes(self, operation: Operation) -> bool:
         """True if the operation never changes the state."""
@@ -231,7 +231,7 @@ def by_key(history: Sequence[Operation]) -> dict[Value, list[Operation]]:
 
 @dataclass(frozen=True)
 class Together:
-    """Many objects of one model, judged together.
+    """Many objects of one model, checked together.
 
     Some conditions need this, such as sequential consistency. Each object alone may satisfy them while all objects
     together do not.

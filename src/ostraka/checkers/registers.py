@@ -80,7 +80,7 @@ def check_registers(
 
     Read committed, read atomic and causal take polynomial time. The other levels may need a SAT solver
     (`ostraka[sat]`). They are unknown if it is not installed, or if `max_rounds` of its solutions had forbidden cycles.
-    `go_on` must return False after the deadline. With a `level`, only this one is judged. Other levels are
+    `go_on` must return False after the deadline. With a `level`, only this one is checked. Other levels are
     unknown, unless they follow from the result. `found` is called as soon as a search has refuted a level, before the
     search for the transactions that show the violation. A level that the `known` anomaly refutes is not searched again.
     Raises ValueError if a value is written to a key twice, or if the history has other operations.
@@ -114,7 +114,7 @@ def check_registers(
 
 
 def _check_level(level: Level, registers: Registers, max_rounds: int, go_on: Callable[[], bool]) -> Verdict:
-    """Judge a single level."""
+    """Check a single level."""
     others = [other for other in _FORBIDDEN if other is not level and other not in implied(level)]
     anomalies: list[Anomaly] | None = registers.anomalies[:1]
     if not anomalies and level in _AXIOMS:

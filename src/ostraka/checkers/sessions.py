@@ -56,7 +56,7 @@ class Verdict(msgspec.Struct, frozen=True):
     """The guarantees that a history violates, each with one breach."""
 
     breaches: tuple[Breach, ...]
-    unknown: tuple[Guarantee, ...] = ()  # Guarantees that could not be judged within the limits.
+    unknown: tuple[Guarantee, ...] = ()  # Guarantees that could not be checked within the limits.
 
     def holds(self, guarantee: Guarantee) -> bool | None:
         """True if the guarantee holds, False if it is violated, None if that is unknown."""
@@ -82,7 +82,7 @@ def check_sessions(
 ) -> Verdict:
     """Find the guarantees that a history violates. The time is at most cubic in its length.
 
-    A guarantee is unknown if `go_on` returned False before it was judged, if the history is longer than
+    A guarantee is unknown if `go_on` returned False before it was checked, if the history is longer than
     `MAX_OPERATIONS`, or if `only` asks for another one. Raises ValueError if a value is written twice, or if there are
     other operations than reads and writes.
     """
@@ -144,7 +144,7 @@ class _Sessions:
         self.causal_past: Final = self._causal_pasts()
 
     def _collect(self, number: int, operation: Operation, keyed: bool) -> None:
-        """Record an operation. Raises ValueError if it can't be judged."""
+        """Record an operation. Raises ValueError if it can't be checked."""
         if operation.f not in ("read", "write"):
             raise ValueError(f"session guarantees are about reads and writes only, not about {operation}")
         result = operation.argument if operation.f == "write" else operation.result
@@ -449,7 +449,7 @@ def check_sequential(
 ) -> Sequential:
     """Search for one order of all operations that explains their results and keeps the order of each process.
 
-    Unlike linearizability, this can't be judged key by key: see `models.Together`. The time is at most proportional to
+    Unlike linearizability, this can't be checked key by key: see `models.Together`. The time is at most proportional to
     the product of the numbers of operations of all processes. `go_on` must return False after the deadline. `found` is
     called as soon as there is a violation. The search for a smallest set of operations that shows it takes at most as
     long again.

@@ -1,6 +1,6 @@
 """Readers for files with recorded histories: JSON and printed Python dicts, in several encodings and compressions.
 
-Each map is returned with its `place`: the number of characters before it in the text.
+Each map is returned with its offset: the number of characters before it in the text.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def text_of(data: bytes) -> str:
 
 
 def line_at(text: str, offset: int) -> int:
-    """The number of the line at this place, from 1 on."""
+    """The number of the line at this offset, from 1 on."""
     return text.count("\n", 0, offset) + 1
 
 
@@ -66,7 +66,7 @@ def from_json(text: str) -> Iterator[tuple[dict[str, Any], int]]:
     Raises DocumentError.
     """
     read = json.JSONDecoder(parse_float=_number, strict=False).raw_decode
-    opened: int | None = None  # The place after the [ of the current array.
+    opened: int | None = None  # The offset after the [ of the current array.
     unchanged, offset = True, 0
     while True:
         separator = _SEPARATOR.match(text, offset)
@@ -84,7 +84,7 @@ def from_json(text: str) -> Iterator[tuple[dict[str, Any], int]]:
         try:
             document, end = read(text, offset)
         except (json.JSONDecodeError, RecursionError) as error:
-            if unchanged:  # Replace trailing commas by blanks, so that all places stay the same.
+            if unchanged:  # Replace trailing commas by blanks, so that all offsets stay the same.
                 text, unchanged = _TRAILING_COMMA.sub(lambda comma: comma[1] or " ", text), False
                 continue
             where = error.pos if isinstance(error, json.JSONDecodeError) else offset

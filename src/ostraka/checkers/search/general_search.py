@@ -60,15 +60,15 @@ class GeneralSearch:
         self._answers: Final = sorted(range(len(closed)), key=self._ends.__getitem__)
         # The next three lists have one item for each answer, in the same order. Let n and m be the items of the first
         # two lists. The operations that were called before this answer are `operations[:n]`, which have an answer, and
-        # `operations[len(closed):m]`, which have none. The item of `_under_way` has the place of this answer or of a
+        # `operations[len(closed):m]`, which have none. The item of `_under_way` has the index of this answer or of a
         # recent one, and the operations that were open there.
         self._calls: Final[list[int]] = []
         self._open_calls: Final[list[int]] = []
         self._under_way: Final[list[tuple[int, tuple[int, ...]]]] = []
         self._bits: Final[list[int]] = []
-        self._answer_index: Final = [len(closed)] * len(self.operations)  # The place of each operation's answer.
+        self._answer_index: Final = [len(closed)] * len(self.operations)  # The index of each operation's answer.
         self._width: Final = self._arrange()
-        # The choices of the present attempt: the place, the state, the open operations and the hidden ones before each,
+        # The choices of the current attempt: the index, the state, the open operations and the hidden ones before each,
         # and the number of the next candidate.
         self._path: Final[list[tuple[int, int, int, int, int]]] = []
         self._reads: Final = sum([1 << index for index in range(_READ, self._width, 3)])
@@ -168,7 +168,7 @@ class GeneralSearch:
         closed = len(demands)
         stack = self._path
         index = -1
-        state = pending = hidden = 0  # The present state, the open operations, and the hidden ones among them.
+        state = pending = hidden = 0  # The current state, the open operations, and the hidden ones among them.
         begun, waiting = 0, closed
         steps = 0
         while True:

@@ -54,7 +54,7 @@ class ModelSearch(ABC):
 
 
 def model_search(history: Sequence[Operation], model: Model) -> ModelSearch | None:
-    """The search that is made for this model. None if the model has none, or if its search can't judge this history."""
+    """The search that is made for this model. None if the model has none, or if its search can't check this history."""
     inner = model.model if isinstance(model, Independent) else model
     if type(inner) is Counter and all(map(_is_of_growing_counter, history)):
         return _CounterSearch(history, inner.initial)
@@ -97,9 +97,9 @@ class _CounterSearch(ModelSearch):
 
     If two additions of the same amount can come next, only the one that is answered first is tried. This is sound. Let
     x be answered before y, and take any order that explains the history and has y first. Then x and y can be exchanged:
-    the state stays the same, x can come next, and y can take the later place, because it is answered later.
+    the state stays the same, x can come next, and y can take the later position, because it is answered later.
 
-    Additions have numbers in the order of their answers. A configuration has two parts: the place of the present value
+    Additions have numbers in the order of their answers. A configuration has two parts: the index of the current value
     among the values that were read, and the remaining additions that were called before the answer of a read of a later
     value.
     """
@@ -137,7 +137,7 @@ class _CounterSearch(ModelSearch):
             while begun < len(adds) and self._calls[by_call[begun]] <= answered_at:
                 begun += 1
             self._new.append(by_call[before:begun])
-        self._unexplained = 0  # The place of the value at which the longest attempt failed.
+        self._unexplained = 0  # The index of the value at which the longest attempt failed.
 
     def run(self) -> Iterator[int]:
         values, amounts, answers, seen = self._values, self._amounts, self._answers, self.seen
@@ -290,7 +290,7 @@ class _QueueSearch(ModelSearch):
                 there.setdefault(elements[number], index)
         elements, calls = self._takes.elements, self._takes.calls
         pairs = []
-        tried: dict[int, int] = {}  # For each element, the first call of a dequeue in `found`.
+        tried: dict[int, int] = {}  # For each element, the first call of a dequeue in `pairs`.
         for index, number in enumerate(taken):
             call = calls[number]
             if call > limit:

@@ -33,7 +33,7 @@ _CALLED: Final = attrgetter("called")
 
 
 def check_written_once(history: Sequence[Operation], model: Model) -> Reason | None:
-    """Judge the history of one object in O(n log n) time. Returns None if the history needs a search."""
+    """Check the history of one object in O(n log n) time. Returns None if the history needs a search."""
     inner = model.model if isinstance(model, Independent) else model
     if type(inner) in (Register, CasRegister, Cell):
         assert isinstance(inner, Register)
@@ -76,7 +76,7 @@ _UNANSWERED: Final = Operation(0, "write", None, None, 0, None)
 
 
 def _register(history: Sequence[Operation], model: Register) -> Reason | None:
-    """Judge a register by the zones of its values.
+    """Check a register by the zones of its values.
 
     The zone of a value lasts from the first answer of an operation on this value to the last call of such an operation.
     Value x must come before y if an operation on x is answered before an operation on y is called. The history is a
@@ -208,7 +208,7 @@ def _never_empty(
 
 
 def _set(history: Sequence[Operation]) -> Reason | None:
-    """Judge a set by the order of its additions, which the reads show.
+    """Check a set by the order of its additions, which the reads show.
 
     The reads are ordered by their number of elements. An addition comes just before the first read with its element.
     """
@@ -257,7 +257,7 @@ def _set(history: Sequence[Operation]) -> Reason | None:
 
 
 def _mutex(history: Sequence[Operation]) -> Reason | None:
-    """Judge a mutex by zones, like a register: each acquire is a zone, together with the next release of its process.
+    """Check a mutex by zones, like a register: each acquire is a zone, together with the next release of its process.
 
     This requires that no process has two open operations at the same time. Otherwise the history needs a search. An
     acquire without an answer is left out. Its process does nothing more, so it would never release the mutex, and the

@@ -196,4 +196,4 @@ class Ring(msgspec.Struct, frozen=True, array_like=True):
     @property
     def holders(self) -> set[NodeId]:
         """The members that store data now."""
-        return {each.member for each in (*self.members, *self.before)}.difference(self.lost)
+        return {member.member for member in (*self.members, *self.before)}.difference(self.lost)

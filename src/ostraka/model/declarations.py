@@ -39,7 +39,7 @@ def types_of(annotation: Any) -> Types:
         return types_of(annotation.__origin__)
     origin = get_origin(annotation)
     if origin in (Union, UnionType, Final):
-        return tuple(kind for each in get_args(annotation) for kind in types_of(each))
+        return tuple(kind for argument in get_args(annotation) for kind in types_of(argument))
     if origin is Literal:
         return tuple(dict.fromkeys(map(type, get_args(annotation))))
     if annotation is None:
@@ -49,29 +49,29 @@ def types_of(annotation: Any) -> Types:
 
 def classes_of(types: Types) -> list[Any]:
     """These types without their parameters: `list` for `list[int]`."""
-    return [getattr(each, "__origin__", each) for each in types]
+    return [getattr(annotation, "__origin__", annotation) for annotation in types]
 
 
 def item_types(types: Types, of_keys: bool = False) -> Types:
     """The types of the items in containers of these types. A dict's items are its values, unless `of_keys`."""
     items: list[Any] = []
-    for each, kind in zip(types, classes_of(types), strict=True):
-        if arguments := [argument for argument in get_args(each) if argument is not ...]:
+    for annotation, kind in zip(types, classes_of(types), strict=True):
+        if arguments := [argument for argument in get_args(annotation) if argument is not ...]:
             items += [arguments[0 if of_keys else -1]] if issubclass(kind, Mapping) else arguments
         elif kind is Any or issubclass(kind, dict | list | tuple | set | frozenset):
             items += _hints(kind).values() or [Any]  # A TypedDict and a named tuple have hints.
-    return tuple(kind for each in items for kind in types_of(each)) or (Any,)
+    return tuple(kind for item in items for kind in types_of(item)) or (Any,)
 
 
 def records_in(types: Types) -> list[Any]:
     """The classes of all records that a value of these types can contain."""
-    found = list(types)
-    for each in found:
-        fields = fields_of(classes_of((each,))[0]) or {}
+    reachable = list(types)
+    for annotation in reachable:
+        fields = fields_of(classes_of((annotation,))[0]) or {}
         inner = [kind for field in fields.values() for kind in field.types]
-        for kind in (*inner, *item_types((each,))):
-            found += [] if kind in found else [kind]
-    return [kind for kind in classes_of(tuple(found)) if fields_of(kind) is not None]
+        for kind in (*inner, *item_types((annotation,))):
+            reachable += [] if kind in reachable else [kind]
+    return [kind for kind in classes_of(tuple(reachable)) if fields_of(kind) is not None]
 
 
 @lru_cache(maxsize=1024)
@@ -92,7 +92,7 @@ def _declared_fields(kind: Any) -> Iterator[tuple[str, DeclaredField]]:
         return
     details: dict[str, Any] = getattr(kind, "__dataclass_fields__", {})
     if issubclass(kind, msgspec.Struct) and _hints(kind):
-        details = {each.name: each for each in msgspec.structs.fields(kind)}
+        details = {field.name: field for field in msgspec.structs.fields(kind)}
     for name in field_names(kind) or ():
         detail, annotation = details.get(name), _hints(kind).get(name, Any)
         default = getattr(detail, "default", None)

@@ -104,13 +104,13 @@ def is_plainly_same(before: Any, after: Any) -> bool:
 def encode_corrections(found: Sequence[Difference]) -> bytes:
     """The original parts, for `corrected`. Raises ValueError if one needs a class that another program may lack."""
     corrections = []
-    for each in found:
-        part = each.before
+    for difference in found:
+        part = difference.before
         if isinstance(part, datetime | time) and isinstance(offset := _zone(part), timedelta):
             part = part.replace(tzinfo=timezone(offset))  # Pydantic has its own class for offsets.
         if not is_standard(part):
-            raise ValueError(str(each))
-        corrections.append([each.path, part])
+            raise ValueError(str(difference))
+        corrections.append([difference.path, part])
     return encode_tagged(corrections, "")
 
 
@@ -185,16 +185,16 @@ def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str |
 
 
 def _in_order_of(
-    model: Iterable[Any], items: Iterable[Any], key: Callable[[Any], Any] = lambda each: each
+    model: Iterable[Any], items: Iterable[Any], key: Callable[[Any], Any] = lambda item: item
 ) -> list[Any]:
     """Items in the order of the equal ones in `model`."""
-    positions = {key(each): position for position, each in enumerate(model)}
-    return sorted(items, key=lambda each: positions.get(key(each), 0))
+    positions = {key(item): position for position, item in enumerate(model)}
+    return sorted(items, key=lambda item: positions.get(key(item), 0))
 
 
 def _has_same_contents(before: Any, after: Any, types: Types) -> bool:
     if isinstance(before, SEQUENCES + SETS) and isinstance(after, SETS):
-        if all(isinstance(each, Hashable) for each in before) and after == set(before):
+        if all(isinstance(item, Hashable) for item in before) and after == set(before):
             return not any(differences(_in_order_of(after, set(before)), list(after), types))
         return not any(differences(sorted(before, key=_as_json), sorted(after, key=_as_json), types))
     if isinstance(after, (dict, *SEQUENCES)):

@@ -21,10 +21,10 @@ def s3_encryption(environment: Mapping[str, str]) -> dict[str, str]:
     text = environment.get(S3_ENCRYPTION, "")
     if not text:
         return {}
-    found = re.fullmatch(r"AES256|(aws:kms|aws:kms:dsse)(?:,([!-~]+))?", text)
-    if found is None:
+    match = re.fullmatch(r"AES256|(aws:kms|aws:kms:dsse)(?:,([!-~]+))?", text)
+    if match is None:
         raise ConfigurationError(f"${S3_ENCRYPTION}: give AES256, aws:kms, or aws:kms,KEY with the id of a KMS key")
-    return {"ServerSideEncryption": found[1] or text} | ({"SSEKMSKeyId": found[2]} if found[2] else {})
+    return {"ServerSideEncryption": match[1] or text} | ({"SSEKMSKeyId": match[2]} if match[2] else {})
 
 
 def is_url(given: str) -> bool:
@@ -36,8 +36,8 @@ def parse_s3_url(given: str, option: str) -> tuple[str, str] | None:
     if given and "://" not in given and not is_url(given):
         return None
     # Other programs take credentials in the URL. Here they would be printed, and become part of the objects' names.
-    if found := re.fullmatch(r"[sS]3://([\w.-]+)(/[^?]*|)", given):
-        return found[1], found[2].strip("/")
+    if match := re.fullmatch(r"[sS]3://([\w.-]+)(/[^?]*|)", given):
+        return match[1], match[2].strip("/")
     raise ConfigurationError(
         f"{option}: give a directory, or s3://BUCKET/PREFIX without `?` and credentials: the store's settings belong "
         "in $AWS_ENDPOINT_URL, $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"
@@ -46,9 +46,9 @@ def parse_s3_url(given: str, option: str) -> tuple[str, str] | None:
 
 def require_local(given: str, option: str = "the path") -> str:
     """Return a path. Raises ConfigurationError for a URL, which the system would take for a folder such as `s3:`."""
-    if found := _URL.match(given):  # The error omits the rest, which may have a password.
+    if match := _URL.match(given):  # The error omits the rest, which may have a password.
         raise ConfigurationError(
-            f"{option} begins with {found[1]!r} like a URL, but must be local: only whole backups can use S3. For a "
+            f"{option} begins with {match[1]!r} like a URL, but must be local: only whole backups can use S3. For a "
             "local folder with such a name, give its absolute path"
         )
     return given

@@ -62,24 +62,24 @@ class Placement(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_u
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
-        return tuple([each.node for each in self.replicas])
+        return tuple([replica.node for replica in self.replicas])
 
     @property
     def source(self) -> tuple[NodeId, ...]:
         """The nodes before the change."""
-        return tuple([each.node for each in self.replicas if each.state is not ReplicaState.JOINING])
+        return tuple([replica.node for replica in self.replicas if replica.state is not ReplicaState.JOINING])
 
     @property
     def target(self) -> tuple[NodeId, ...]:
         """The nodes after the change."""
-        return tuple([each.node for each in self.replicas if each.state is not ReplicaState.LEAVING])
+        return tuple([replica.node for replica in self.replicas if replica.state is not ReplicaState.LEAVING])
 
     @property
     def is_changing(self) -> bool:
-        return any(each.state is not ReplicaState.VOTER for each in self.replicas)
+        return any(replica.state is not ReplicaState.VOTER for replica in self.replicas)
 
     def nodes_in(self, state: ReplicaState) -> tuple[NodeId, ...]:
-        return tuple([each.node for each in self.replicas if each.state is state])
+        return tuple([replica.node for replica in self.replicas if replica.state is state])
 
 
 class KeyspaceSettings(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -104,7 +104,9 @@ class KeyspaceSettings(msgspec.Struct, frozen=True, array_like=True, gc=False, f
         return len(self.leader_zones) - self.leader_zones.index(zone) if zone in self.leader_zones else 0
 
 
-OPTIONAL_SETTINGS: Final = {each.name: each for each in msgspec.structs.fields(KeyspaceSettings) if not each.required}
+OPTIONAL_SETTINGS: Final = {
+    field.name: field for field in msgspec.structs.fields(KeyspaceSettings) if not field.required
+}
 
 
 class Placements(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ class Shape:
             deeper: list[Any] = []
             for kind in kinds - SCALARS:
                 deeper += self._parts(
-                    kind, level if len(kinds) == 1 else [each for each in level if type(each) is kind]
+                    kind, level if len(kinds) == 1 else [value for value in level if type(value) is kind]
                 )
             level = deeper
 
@@ -77,7 +77,7 @@ class Shape:
             return []
         if kind.__dictoffset__ and (extras := [*{*chain.from_iterable(map(vars, values))}.difference(names)]):
             self.is_tree = False
-            return [getattr(each, name, None) for name in (*names, *extras) for each in values]
+            return [getattr(value, name, None) for name in (*names, *extras) for value in values]
         return [*chain.from_iterable(map(attrgetter(name), values) for name in names)]
 
 
@@ -86,8 +86,8 @@ def _field_names(kind: Any) -> tuple[str, ...] | None:
     if issubclass(kind, msgspec.Struct):
         return tuple(kind.__struct_fields__)
     if dataclasses.is_dataclass(kind):
-        return tuple(each.name for each in dataclasses.fields(kind))
-    return tuple(each.name for each in kind.__attrs_attrs__) if hasattr(kind, "__attrs_attrs__") else None
+        return tuple(field.name for field in dataclasses.fields(kind))
+    return tuple(attribute.name for attribute in kind.__attrs_attrs__) if hasattr(kind, "__attrs_attrs__") else None
 
 
 def _is_mutable(kind: Any) -> bool:

@@ -23,7 +23,7 @@ def domain(cluster: int, group: GroupId) -> bytes:
 
 def reply_to_sign(request: Request, reply: bytes) -> bytes:
     """The bytes that a member signs when it replies to a client's signed request."""
-    request_digest, reply_digest = (blake2b(each, digest_size=32).digest() for each in (to_sign(request), reply))
+    request_digest, reply_digest = (blake2b(content, digest_size=32).digest() for content in (to_sign(request), reply))
     return b"reply" + request_digest + reply_digest
 
 
@@ -42,7 +42,7 @@ class CallToken(msgspec.Struct, frozen=True, array_like=True):
 
     def to_sign(self, path: str, metadata: Mapping[str, str], message: bytes) -> bytes:
         """The signed bytes. `message`: the request; empty for a stream of requests."""
-        options = sorted([each for each in metadata.items() if each[0].startswith("ostraka-")])
+        options = sorted([item for item in metadata.items() if item[0].startswith("ostraka-")])
         return b"call to ostraka" + msgspec.msgpack.encode((self.audience, self.time, path, options, message))
 
     def __str__(self) -> str:

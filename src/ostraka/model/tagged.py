@@ -93,7 +93,7 @@ def decode_tagged(encoded: bytes, home: str, modules: Callable[[], Iterable[str]
 def split_tagged(encoded: bytes) -> dict[str, bytes] | None:
     """The encoded values of an encoded dict, by their names. None if it has shared parts."""
     tagged = msgspec.msgpack.decode(encoded)
-    return None if _has_references(tagged) else {name: _encode(each) for name, each in _paired(tagged[1:]).items()}
+    return None if _has_references(tagged) else {name: _encode(part) for name, part in _paired(tagged[1:]).items()}
 
 
 def _has_references(tagged: Any) -> bool:
@@ -171,17 +171,17 @@ class _Tagging:
 
     def _find_moved(self, name: str) -> type | None:
         """The only class with this name in any of the modules."""
-        found = [self._find(f"{module}:{name.partition(':')[2]}") for module in self._modules()]
-        kinds = {each for each in found if isinstance(each, type) and _is_own(each)}
+        candidates = [self._find(f"{module}:{name.partition(':')[2]}") for module in self._modules()]
+        kinds = {candidate for candidate in candidates if isinstance(candidate, type) and _is_own(candidate)}
         return kinds.pop() if len(kinds) == 1 else None
 
     def _find(self, name: str) -> Any:
         """The class with this name in a loaded module; None if there is none."""
         module, _, path = name.partition(":")
-        found: Any = sys.modules.get(module or self._home)
-        for each in path.split("."):
-            found = getattr(found, each, None)
-        return found
+        target: Any = sys.modules.get(module or self._home)
+        for attribute in path.split("."):
+            target = getattr(target, attribute, None)
+        return target
 
 
 def _is_text(text: str) -> bool:
@@ -201,7 +201,7 @@ def _own_parts(value: Any) -> Iterable[Any]:
     if isinstance(value, tuple):
         return value
     fields = {name: getattr(value, name) for name in field_names(type(value)) or ()}
-    return _flat(fields | {name: each for name, each in getattr(value, "__dict__", {}).items() if name[:2] != "__"})
+    return _flat(fields | {name: part for name, part in getattr(value, "__dict__", {}).items() if name[:2] != "__"})
 
 
 def _own_value(kind: Any, parts: list[Any]) -> Any:

@@ -221,7 +221,9 @@ class PendingRequests:
         for number, waiting in list(self.held.items()):
             if tokens.isdisjoint(waiting.tokens):
                 continue
-            self.effects.append(Rejected(tuple([each for each in waiting.tokens if each in tokens]), why, self.leader))
+            self.effects.append(
+                Rejected(tuple([token for token in waiting.tokens if token in tokens]), why, self.leader)
+            )
             self.own_bytes -= len(waiting.batch.requests)
             requests = zip(waiting.tokens, unpack(waiting.batch.requests), strict=True)
             kept = {token: request for token, request in requests if token not in tokens}
@@ -238,15 +240,15 @@ class PendingRequests:
 
     def match_committed(self, entries: Iterable[Entry]) -> tuple[Named, ...]:
         """Find the batches of this replica's callers in decided entries."""
-        found = []
+        named = []
         for entry in entries:
             for position, batch in enumerate(entry.batches):
                 if batch.origin == self.node and batch.life == self.life:
                     waiting = self.submitted.pop(batch.number, None)
                     if waiting is not None:
                         self.own_bytes -= len(batch.requests)
-                        found.append(Named(entry.index, position, waiting.tokens))
-        return tuple(found)
+                        named.append(Named(entry.index, position, waiting.tokens))
+        return tuple(named)
 
     def lose_submitted(self) -> None:
         """Report that the outcome of all requests given to the leader is unknown."""
@@ -356,8 +358,8 @@ class PendingRequests:
     def extend_deadlines(self, by: Duration) -> None:
         """Allow `by` more time for all answers, because this replica could not receive any during that time."""
         waiting: list[PendingBatch | PendingChange | PendingRead] = [*self.held.values(), *self.submitted.values()]
-        for each in [*waiting, *self.changes.values(), *self.reads]:
-            each.expires += by
+        for request in [*waiting, *self.changes.values(), *self.reads]:
+            request.expires += by
         if self.orphans is not None:
             self.orphans.expires += by
 

@@ -105,6 +105,6 @@ def value_to_propose(promises: Iterable[Promise], quorum: Quorum, requested: Val
 def chosen(accepted: Iterable[Accepted], quorum: Quorum) -> set[Value]:
     """The values that a quorum has accepted under one ballot: never more than one. (§2.3)"""
     by_ballot: dict[tuple[Ballot, Value], set[Acceptor]] = {}
-    for each in accepted:
-        by_ballot.setdefault((each.ballot, each.value), set()).add(each.acceptor)
+    for acceptance in accepted:
+        by_ballot.setdefault((acceptance.ballot, acceptance.value), set()).add(acceptance.acceptor)
     return {value for (_, value), acceptors in by_ballot.items() if quorum(acceptors)}  # type: ignore[arg-type]

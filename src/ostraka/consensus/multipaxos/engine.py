@@ -122,10 +122,10 @@ class MultiPaxosEngine(Replica):
 
     def answer(self, sender: NodeId, request: Forward | ForwardChange, why: Why | None) -> None:
         if why is not None:
-            answer: Message = messages.ForwardRefused(request.epoch, request.life, request.number, why)
+            response: Message = messages.ForwardRefused(request.epoch, request.life, request.number, why)
         else:
-            answer = messages.MembersChanged(self.promised, request.life, request.number)
-        self.send_now((sender,), answer)
+            response = messages.MembersChanged(self.promised, request.life, request.number)
+        self.send_now((sender,), response)
 
 
 # Handlers of events.

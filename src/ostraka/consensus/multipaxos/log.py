@@ -48,7 +48,7 @@ class Log:
 
     def after(self, slot: Slot) -> tuple[PValue, ...]:
         """Return all pvalues in slots after this one, in ascending order."""
-        return tuple([self._pvalues[each] for each in range(slot + 1, self.last + 1) if each in self._pvalues])
+        return tuple([self._pvalues[later] for later in range(slot + 1, self.last + 1) if later in self._pvalues])
 
     def values(self, first: Slot, last: Slot) -> Iterator[Entry]:
         """Return the values from slot `first` to slot `last`, which must all be in the log."""

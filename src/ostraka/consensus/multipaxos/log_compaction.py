@@ -99,7 +99,7 @@ def on_fetched(replica: Replica, event: SnapshotFetched) -> None:
 
 def merged(mine: list[tuple[Slot, Members]], theirs: Schedule) -> list[tuple[Slot, Members]]:
     """Combine two schedules. Both are correct, but each may lack configurations."""
-    return sorted({**dict(mine), **dict(theirs)}.items(), key=lambda each: each[0])
+    return sorted({**dict(mine), **dict(theirs)}.items(), key=lambda item: item[0])
 
 
 def proceed(replica: Replica) -> None:

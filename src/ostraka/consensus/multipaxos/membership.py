@@ -46,12 +46,12 @@ must be equal on all members."""
 
 def members_at(replica: Replica, slot: Slot) -> Members:
     """Return the configuration that decides this slot."""
-    found = replica.schedule[0][1]
+    current = replica.schedule[0][1]
     for first, members in replica.schedule:
         if first > slot:
             break
-        found = members
-    return found
+        current = members
+    return current
 
 
 def in_force_from(replica: Replica) -> Slot:
@@ -74,12 +74,12 @@ def is_prepared(replica: Replica, slot: Slot, promised: AbstractSet[NodeId]) -> 
 
 
 def _phases(replica: Replica, members: Members) -> tuple[Quorum, Quorum]:
-    known = replica.quorums.get(members)
-    if known is None:
+    quorums = replica.quorums.get(members)
+    if quorums is None:
         # With few voters, the configured size can be more than a majority.
         size = min(replica.settings.phase2_quorum, len(members.voters) // 2 + 1)
-        known = replica.quorums[members] = phases(members.voters, size)
-    return known
+        quorums = replica.quorums[members] = phases(members.voters, size)
+    return quorums
 
 
 def deciding(replica: Replica) -> list[Members]:
@@ -141,11 +141,11 @@ def take_effect(replica: Replica) -> None:
     latest = replica.schedule[-1][1]
     others = {node for members in deciding(replica) for node in members.everyone()}
     others -= {*latest.voters, *latest.learners}
-    known = Members(latest.voters, latest.learners, tuple(sorted(others)))
-    if known != replica.members:
-        replica.effects.append(MembersActive(known, replica.chosen))
-    replica.members = known
-    replica.peers = frozenset(known.everyone()) - {replica.id}
+    new_members = Members(latest.voters, latest.learners, tuple(sorted(others)))
+    if new_members != replica.members:
+        replica.effects.append(MembersActive(new_members, replica.chosen))
+    replica.members = new_members
+    replica.peers = frozenset(new_members.everyone()) - {replica.id}
     if isinstance(replica.role, Leader):
         had = replica.role.progress
         if had.keys() != replica.peers:

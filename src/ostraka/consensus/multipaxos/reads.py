@@ -50,9 +50,9 @@ def confirm(replica: Replica, role: Leader) -> None:
     under a higher ballot without a promise by a member of this quorum. Under a lease no round is needed.
     """
     if role.waiting_reads and leader_lease.holds(replica, role, replica.now):
-        for asks in (role.confirming_reads, role.waiting_reads):
-            reply(replica, role, asks, replica.chosen)
-            asks.clear()
+        for requests in (role.confirming_reads, role.waiting_reads):
+            reply(replica, role, requests, replica.chosen)
+            requests.clear()
         if leader_lease.needs_renewal(replica, role):
             proposals.propose(replica, role, proposals.no_op(replica, role))
     if role.confirming_reads and _have_voters_changed(replica, role):
@@ -81,9 +81,9 @@ def _have_voters_changed(replica: Replica, role: Leader) -> bool:
     return membership.voters_at(replica, role.read_index + 1) != membership.voters_at(replica, replica.chosen + 1)
 
 
-def reply(replica: Replica, role: Leader, asks: Mapping[NodeId, tuple[int, int]], index: Slot) -> None:
+def reply(replica: Replica, role: Leader, requests: Mapping[NodeId, tuple[int, int]], index: Slot) -> None:
     """Answer these reads with this read index."""
-    for node, (incarnation, number) in asks.items():
+    for node, (incarnation, number) in requests.items():
         if node == replica.id:
             replica.pending.reads_answered(number, index)
         else:

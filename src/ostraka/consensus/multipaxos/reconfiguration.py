@@ -42,8 +42,8 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
     promoted = sorted((set(change.target.voters) & set(replica.schedule[-1][1].learners)) - {replica.id})
     learners = [role.progress[node] for node in promoted]
     if any(
-        lags(each.chosen, replica.chosen, replica.now - each.last_contact, replica.settings.election_timeout)
-        for each in learners
+        lags(learner.chosen, replica.chosen, replica.now - learner.last_contact, replica.settings.election_timeout)
+        for learner in learners
     ):
         return Why.BEHIND
     accept_change(replica, role, change)
@@ -97,7 +97,7 @@ def advance(replica: Replica, role: Leader, change: MembershipChange, now: Membe
         change.has_proposed = True
         append_configuration(replica, role, Members(now.voters, tuple(sorted({*now.learners, *outsiders}))))
     elif change.caught_up(
-        [each.chosen for each in others], replica.chosen, replica.now, replica.settings.election_timeout
+        [progress.chosen for progress in others], replica.chosen, replica.now, replica.settings.election_timeout
     ):
         change.has_proposed = True
         outgoing = sorted(set(now.voters) - set(change.target.everyone()))

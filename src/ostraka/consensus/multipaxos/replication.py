@@ -57,13 +57,13 @@ MAX_SLOTS_PER_RESPONSE: Final = 1000
 
 def runs(slots: Iterable[Slot]) -> list[tuple[Slot, Slot]]:
     """Group ascending slots into ranges without gaps. Return the first and last slot of each."""
-    found: list[tuple[Slot, Slot]] = []
+    ranges: list[tuple[Slot, Slot]] = []
     for slot in slots:
-        if found and found[-1][1] == slot - 1:
-            found[-1] = (found[-1][0], slot)
+        if ranges and ranges[-1][1] == slot - 1:
+            ranges[-1] = (ranges[-1][0], slot)
         else:
-            found.append((slot, slot))
-    return found
+            ranges.append((slot, slot))
+    return ranges
 
 
 # These functions let a leader propose values. A new leader first completes the work of earlier ones.
@@ -159,7 +159,7 @@ def receivers(replica: Replica, role: Leader) -> tuple[NodeId, ...]:
 
     It could not apply them, and would hold all in memory until it has caught up.
     """
-    current = tuple([peer for peer, each in role.progress.items() if each.chosen >= replica.log.base])
+    current = tuple([peer for peer, progress in role.progress.items() if progress.chosen >= replica.log.base])
     if len(current) == len(role.progress):
         return current
     recently = replica.now - 2 * replica.settings.heartbeat
@@ -180,7 +180,7 @@ def send_to_followers(replica: Replica, role: Leader) -> None:
         role.heartbeat_due = True
     told: set[NodeId] = set()
     if role.unsent and peers:
-        fresh = [each.value for slot, each in role.open.items() if slot >= role.unsent]
+        fresh = [proposal.value for slot, proposal in role.open.items() if slot >= role.unsent]
         for values in parts(fresh, replica.settings.max_append):
             send_accept(replica, role, peers, values)
         told.update(peers)
@@ -308,8 +308,8 @@ def on_accept(replica: Replica, sender: NodeId, message: Accept) -> None:
     fresh = False
     for value in message.values:
         if value.index > replica.chosen:
-            known = replica.log.get(value.index)
-            if known is None or known.ballot < message.ballot:
+            accepted = replica.log.get(value.index)
+            if accepted is None or accepted.ballot < message.ballot:
                 replica.accept(PValue(message.ballot, value))
                 fresh = True
     role = replica.role
@@ -383,7 +383,7 @@ def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
 
 def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:
     """Answer a Learn with values from the disk. The last value accepted in an applied slot is the chosen one."""
-    values = [record.pvalue.value for record in takewhile(lambda each: isinstance(each, Voted), event.records)]
+    values = [record.pvalue.value for record in takewhile(lambda record: isinstance(record, Voted), event.records)]
     replica.retained.loaded(event, bool(values))
     if isinstance(replica.role, Stopped):
         return
@@ -407,9 +407,11 @@ def on_learned(replica: Replica, sender: NodeId, message: Learned) -> None:
     for value in message.values:
         slot = value.index
         if slot == replica.chosen + 1 and replica.states.installing is None:
-            known = replica.log.get(slot)
-            if known is None or known.value != value:
-                replica.accept(PValue(message.ballot if known is None else max(message.ballot, known.ballot), value))
+            accepted = replica.log.get(slot)
+            if accepted is None or accepted.value != value:
+                replica.accept(
+                    PValue(message.ballot if accepted is None else max(message.ballot, accepted.ballot), value)
+                )
             if isinstance(role, Leader):
                 close(role, slot)
             advance(replica, slot)

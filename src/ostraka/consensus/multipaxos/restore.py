@@ -94,7 +94,7 @@ def replay(records: Sequence[Record]) -> tuple[HardState, dict[Slot, PValue]]:
             case Voted(pvalue=pvalue):
                 pvalues[pvalue.value.index] = pvalue
             case Installed(slot=slot):
-                pvalues = {each: pvalue for each, pvalue in pvalues.items() if each > slot}
+                pvalues = {later: pvalue for later, pvalue in pvalues.items() if later > slot}
                 hard = msgspec.structs.replace(hard, chosen=max(hard.chosen, slot))
             case _:
                 raise Corruption(

@@ -99,14 +99,14 @@ def on_pre_prepare(replica: Replica, sender: NodeId, message: PrePrepare) -> Non
         return
     slot = replica.log.slot(index)
     digest = digest_of(entry)
-    known = slot.accepted
-    if known is not None and known.view == message.view:
-        if known.digest != digest:
+    accepted = slot.accepted
+    if accepted is not None and accepted.view == message.view:
+        if accepted.digest != digest:
             convict(
                 replica,
                 replica.leader,
                 Kind.PRE_PREPARE,
-                known,
+                accepted,
                 Accepted(message.view, index, digest, message.signature),
             )
         elif digest not in slot.entries:  # The new-view contained only the digest.
@@ -343,8 +343,8 @@ def on_saved(replica: Replica) -> None:
     while replica.own_commits and replica.own_commits[0][0] <= replica.now_saved:
         _, vote = replica.own_commits.popleft()
         slot = replica.log.get(vote.index)
-        known = None if slot is None else slot.commits.get(replica.id)
-        if slot is not None and (known is None or known.view < vote.view):
+        earlier = None if slot is None else slot.commits.get(replica.id)
+        if slot is not None and (earlier is None or earlier.view < vote.view):
             slot.commits[replica.id] = vote
             check_votes(replica, vote.index, slot)
 

@@ -122,12 +122,16 @@ def accusation(proof: bytes, key: bytes) -> tuple[Claim, ...]:
 
     Raises `msgspec.DecodeError` if the bytes can't be decoded.
     """
-    found = _decode_equivocation(proof)
-    if found.one[0] == found.other[0] or found.kind not in (Kind.PRE_PREPARE, Kind.PREPARE, Kind.COMMIT):
+    equivocation = _decode_equivocation(proof)
+    if equivocation.one[0] == equivocation.other[0] or equivocation.kind not in (
+        Kind.PRE_PREPARE,
+        Kind.PREPARE,
+        Kind.COMMIT,
+    ):
         return ()
     return tuple(
-        (key, statement(found.kind, found.view, found.index, digest), signature)
-        for digest, signature in (found.one, found.other)
+        (key, statement(equivocation.kind, equivocation.view, equivocation.index, digest), signature)
+        for digest, signature in (equivocation.one, equivocation.other)
     )
 
 
@@ -205,12 +209,12 @@ def claims_of_entry(proof: Prepared | Committed, by: Configuration) -> list[Clai
 
 def _of_batch(batch: Batch, seal: bytes, by: Configuration) -> list[Claim]:
     """The signatures of a batch: one by the node that made it, and those of clients that sign their requests."""
-    found = [(_key(by, batch.origin), seal_of(batch), seal)]
+    batch_claims = [(_key(by, batch.origin), seal_of(batch), seal)]
     try:
         requests = unpack(batch.requests)
     except (msgspec.DecodeError, UnicodeDecodeError):
         raise Unfounded("a batch that can't be decoded") from None
-    return found + [claim_of(request) for request in requests if request.signature]
+    return batch_claims + [claim_of(request) for request in requests if request.signature]
 
 
 def _forward(message: Forward, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
@@ -220,16 +224,16 @@ def _forward(message: Forward, sender: NodeId, by: Configuration, window: int) -
 def _pre_prepare(message: PrePrepare, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
     entry = message.entry
     signed = statement(Kind.PRE_PREPARE, message.view, entry.index, digest_of(entry))
-    found = [(_key(by, by.primary(message.view)), signed, message.signature)]
+    to_verify = [(_key(by, by.primary(message.view)), signed, message.signature)]
     if entry.members is not None:
         if entry.batches or not by.weak({node for node, _ in message.seals}):
             raise Unfounded("new members that fewer than f + 1 members have requested")
-        return found + _signed_by(message.seals, by, Kind.CHANGE_REQUEST, 0, by.since, digest_of(entry.members))
+        return to_verify + _signed_by(message.seals, by, Kind.CHANGE_REQUEST, 0, by.since, digest_of(entry.members))
     if [batch.origin for batch in entry.batches] != [node for node, _ in message.seals]:
         raise Unfounded("batches without their origins' seals")
     for batch, (_, seal) in zip(entry.batches, message.seals, strict=True):
-        found += _of_batch(batch, seal, by)
-    return found
+        to_verify += _of_batch(batch, seal, by)
+    return to_verify
 
 
 def _vote(kind: Kind) -> Callable[[Prepare | Commit, NodeId, Configuration, int], list[Claim]]:
@@ -247,7 +251,7 @@ def _checkpoint(message: Checkpoint, sender: NodeId, by: Configuration, window: 
 
 def _view_change(message: ViewChange, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
     """The signatures of a view-change. It must prove its checkpoint, and each later prepared entry. (OSDI '99 §4.4)"""
-    found = [(_voters_key(by, sender), change_of(message), message.signature), *_stable(message.stable, by)]
+    to_verify = [(_voters_key(by, sender), change_of(message), message.signature), *_stable(message.stable, by)]
     last = message.stable.index
     for proof in message.prepared:
         if not last < proof.index <= message.stable.index + window:
@@ -255,8 +259,8 @@ def _view_change(message: ViewChange, sender: NodeId, by: Configuration, window:
         if not by.has(proof.view) or proof.view >= message.view:
             raise Unfounded("a view-change with something prepared in no earlier view")
         last = proof.index
-        found += _prepared(proof, by)
-    return found
+        to_verify += _prepared(proof, by)
+    return to_verify
 
 
 def _new_view(message: NewView, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
@@ -272,22 +276,22 @@ def _new_view(message: NewView, sender: NodeId, by: Configuration, window: int) 
     if len(message.proposals) > window:
         raise Unfounded("a new-view with more than a window of proposals")
     primary = _key(by, by.primary(message.view))
-    found = [(primary, opening_of(message), message.signature)]
+    to_verify = [(primary, opening_of(message), message.signature)]
     for node, change in message.changes:
-        found += _view_change(change, node, by, window)
+        to_verify += _view_change(change, node, by, window)
     first = max(change.stable.index for _, change in message.changes) + 1
     for index, (digest, signature) in enumerate(message.proposals, first):
-        found.append((primary, statement(Kind.PRE_PREPARE, message.view, index, digest), signature))
-    return found
+        to_verify.append((primary, statement(Kind.PRE_PREPARE, message.view, index, digest), signature))
+    return to_verify
 
 
 def _decided(message: Decided, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
-    found: list[Claim] = []
+    to_verify: list[Claim] = []
     for entry, proof in message.entries:
         if proof.index != entry.index or proof.digest != digest_of(entry):
             raise Unfounded("decided by a certificate of another entry")
-        found += _committed(proof, by)
-    return found
+        to_verify += _committed(proof, by)
+    return to_verify
 
 
 def _offer(message: SnapshotOffer, sender: NodeId, by: Configuration, window: int) -> list[Claim]:
@@ -295,13 +299,13 @@ def _offer(message: SnapshotOffer, sender: NodeId, by: Configuration, window: in
 
     The members of each configuration have certified the first state of the next configuration.
     """
-    found: list[Claim] = []
+    to_verify: list[Claim] = []
     for state in message.states:
         if state.meta.index <= by.since:
             raise Unfounded("a state from before the present configuration")
         if state.proof.index != state.meta.index or state.proof.digest != digest_of(state.meta):
             raise Unfounded("a state with a certificate of another one")
-        found += _stable(state.proof, by)
+        to_verify += _stable(state.proof, by)
         by = by.after(state.meta)
     if message.latest is not None:
         meta, proof = message.latest.meta, message.latest.proof
@@ -309,8 +313,8 @@ def _offer(message: SnapshotOffer, sender: NodeId, by: Configuration, window: in
             raise Unfounded("a state with a certificate of another one")
         if not by.weak({node for node, _ in proof.checkpoints}):
             raise Unfounded("a state with signatures of fewer than f + 1 members")
-        found += _signed_by(proof.checkpoints, by, Kind.CHECKPOINT, by.first_view, proof.index, proof.digest)
-    return found
+        to_verify += _signed_by(proof.checkpoints, by, Kind.CHECKPOINT, by.first_view, proof.index, proof.digest)
+    return to_verify
 
 
 def _change_request(message: ChangeRequest, sender: NodeId, by: Configuration, window: int) -> list[Claim]:

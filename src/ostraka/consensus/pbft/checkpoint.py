@@ -113,7 +113,7 @@ def add_vote(replica: Replica, sender: NodeId, vote: Checkpoint) -> None:
             del replica.states.votes[mine[0]]
     votes = replica.states.votes.setdefault(vote.index, {})
     votes.setdefault(sender, vote)
-    same = tuple(sorted([(node, each.signature) for node, each in votes.items() if each.digest == vote.digest]))
+    same = tuple(sorted([(node, other.signature) for node, other in votes.items() if other.digest == vote.digest]))
     if replica.configuration.quorum({node for node, _ in same}):
         on_stable(replica, Stable(vote.index, vote.digest, same))
 
@@ -142,7 +142,7 @@ def check_own_state(replica: Replica) -> None:
         )
     if meta.members != replica.configuration.members and meta.index > replica.configuration.since:
         reconfiguration.enter_configuration(replica, (Certified(meta, replica.stable),))
-    replica.states.own = {index: each for index, each in replica.states.own.items() if index >= replica.low}
+    replica.states.own = {index: state for index, state in replica.states.own.items() if index >= replica.low}
 
 
 def is_passive(replica: Replica) -> bool:
@@ -235,7 +235,7 @@ def weakly_certified(replica: Replica) -> Certified | None:
     if meta is None:
         return None
     digest, votes = digest_of(meta), replica.states.votes.get(meta.index, {})
-    same = tuple(sorted([(node, each.signature) for node, each in votes.items() if each.digest == digest]))
+    same = tuple(sorted([(node, vote.signature) for node, vote in votes.items() if vote.digest == digest]))
     if not replica.configuration.weak({node for node, _ in same}):
         return None
     return Certified(meta, Stable(meta.index, digest, same))
@@ -305,12 +305,12 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     replica.executed_batches = ExecutedBatches(meta.ledger)
     for number in [
         number
-        for number, each in replica.own_requests.open.items()
-        if replica.executed_batches.is_settled(each.forward.batch)
+        for number, open_batch in replica.own_requests.open.items()
+        if replica.executed_batches.is_settled(open_batch.forward.batch)
     ]:
-        each = replica.own_requests.open.pop(number)
-        replica.own_requests.size -= len(each.forward.batch.requests)
-        requests.give_up(replica, each)
+        settled = replica.own_requests.open.pop(number)
+        replica.own_requests.size -= len(settled.forward.batch.requests)
+        requests.give_up(replica, settled)
     replica.states.own = {}
     # A view-change still needs the prepared entries after the stable checkpoint.
     replica.log.forget(min(meta.index, replica.low))

@@ -146,17 +146,17 @@ def examine(replica: Replica, sender: NodeId, message: Message) -> None:
         replica.discard(sender, "too many messages of this member wait for verification")
         return
     try:
-        found = claims(message, sender, replica.configuration, replica.window)
+        to_verify = claims(message, sender, replica.configuration, replica.window)
     except Unfounded as reason:
         replica.discard(sender, str(reason))
         return
-    if not found:
+    if not to_verify:
         ON_MESSAGE[type(message)](replica, sender, message)
         return
     unverified.tokens += 1
     unverified.messages[unverified.tokens] = (sender, message, replica.configuration.number)
     unverified.count[sender] = unverified.count.get(sender, 0) + 1
-    replica.effects.append(Verify(unverified.tokens, tuple(found)))
+    replica.effects.append(Verify(unverified.tokens, tuple(to_verify)))
 
 
 def on_verified(replica: Replica, event: events.Verified) -> None:

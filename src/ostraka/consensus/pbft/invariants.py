@@ -68,8 +68,8 @@ class OneEntryPrepared:
         if replica.state_save:
             return  # The view is not durable yet. The replica has sent nothing in it, and a crash can undo it.
         for index, slot in replica.log.after(replica.low):
-            said = slot.commits.get(replica.id)  # The commit is recorded once it is durable.
-            if slot.prepared is not None and said is not None and said.view == slot.prepared.view:
+            commit = slot.commits.get(replica.id)  # The commit is recorded once it is durable.
+            if slot.prepared is not None and commit is not None and commit.view == slot.prepared.view:
                 now = (replica.id, slot.prepared.digest)
                 node, first = self.prepared.setdefault((slot.prepared.view, index), now)
                 assert first == now[1], (

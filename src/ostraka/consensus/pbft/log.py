@@ -69,12 +69,12 @@ class Log:
 
     def slot(self, index: Index) -> Slot:
         """The slot of this index; creates it if necessary."""
-        found = self.slots.get(index)
-        if found is None:
+        slot = self.slots.get(index)
+        if slot is None:
             assert index > self.base, f"index {index} is forgotten, up to {self.base}"
-            found = self.slots[index] = Slot()
+            slot = self.slots[index] = Slot()
             self.last = max(self.last, index)
-        return found
+        return slot
 
     def put(self, slot: Slot, digest: Digest, entry: Entry) -> None:
         """Add an entry to a slot."""
@@ -83,21 +83,21 @@ class Log:
 
     def after(self, index: Index) -> Iterator[tuple[Index, Slot]]:
         """All slots with higher indexes, in order."""
-        for each in range(max(index, self.base) + 1, self.last + 1):
-            slot = self.slots.get(each)
+        for later in range(max(index, self.base) + 1, self.last + 1):
+            slot = self.slots.get(later)
             if slot is not None:
-                yield each, slot
+                yield later, slot
 
     def decided(self, first: Index, size: int) -> list[tuple[Entry, Committed]]:
         """Decided entries from this index on, without gaps, up to about `size` bytes, with their certificates."""
-        found: list[tuple[Entry, Committed]] = []
-        while size > 0 and (slot := self.slots.get(first + len(found))) is not None:
+        decided: list[tuple[Entry, Committed]] = []
+        while size > 0 and (slot := self.slots.get(first + len(decided))) is not None:
             entry = slot.decided
             if entry is None or slot.committed is None:
                 break
-            found.append((entry, slot.committed))
+            decided.append((entry, slot.committed))
             size -= 500 + entry.size()
-        return found
+        return decided
 
     def forget(self, upto: Index) -> None:
         """Delete all slots up to this index."""

@@ -95,12 +95,12 @@ def report_lost(replica: Replica, requested: OwnChange) -> None:
 
 def agreed_change(replica: Replica) -> tuple[Members, Signatures] | None:
     """The change that f + 1 members request, with their signatures. None if no such change is possible now."""
-    for members in {each.members: None for _, each in sorted(replica.change_requests.items())}:
+    for members in {request.members: None for _, request in sorted(replica.change_requests.items())}:
         seals = tuple(
             [
-                (node, each.signature)
-                for node, each in sorted(replica.change_requests.items())
-                if each.members == members
+                (node, request.signature)
+                for node, request in sorted(replica.change_requests.items())
+                if request.members == members
             ]
         )
         joining = {*members.voters} & {*replica.configuration.members.learners}
@@ -144,10 +144,10 @@ def has_caught_up(replica: Replica, nodes: Iterable[NodeId]) -> bool:
 
 def propose(replica: Replica, role: Primary) -> bool:
     """Propose the members that f + 1 members have requested, if any. This is the last proposal of the view."""
-    found = agreed_change(replica) if replica.change_requests else None
-    if found is None:
+    change = agreed_change(replica) if replica.change_requests else None
+    if change is None:
         return False
-    members, seals = found
+    members, seals = change
     entry = Entry(role.next, replica.view, agreement.stamp(replica, role), Kind.MEMBERS, (), members)
     agreement.propose(replica, role, entry, seals)
     role.last = True

@@ -109,19 +109,19 @@ def submit(replica: Replica) -> None:
         begin_later_incarnation(replica, callers)
     while needs_batch(replica) and is_due(replica):
         seal(replica, callers)
-    for each in callers.open.values():
-        if replica.now >= each.again_at:
+    for open_batch in callers.open.values():
+        if replica.now >= open_batch.again_at:
             # The interval grows with the view timeout.
-            each.again_at = replica.now + replica.view_timeout * intervals(each.forward.batch)
-            send_to_all(replica, each.forward)
+            open_batch.again_at = replica.now + replica.view_timeout * intervals(open_batch.forward.batch)
+            send_to_all(replica, open_batch.forward)
     expire(replica, callers)
 
 
 def begin_later_incarnation(replica: Replica, callers: OwnRequests) -> None:
     """Continue after the last executed life, which an older copy of the disk lacks. Else no batch would be executed."""
-    for each in callers.open.values():
-        callers.size -= len(each.forward.batch.requests)
-        give_up(replica, each)
+    for open_batch in callers.open.values():
+        callers.size -= len(open_batch.forward.batch.requests)
+        give_up(replica, open_batch)
     callers.open.clear()
     step = 1 + replica.incarnation % (1 << INCARNATION_STEP_BITS)  # These bits are random.
     replica.incarnation, callers.numbers = replica.executed_batches.incarnation_of(replica.id) + step, 0
@@ -178,9 +178,9 @@ def expire(replica: Replica, callers: OwnRequests) -> None:
         callers.incoming or callers.reading
     ) and replica.now >= callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout:
         refuse(replica, Why.NO_LEADER)
-    for each in callers.open.values():
-        if (each.tokens or each.reads) and replica.now >= each.expires:
-            give_up(replica, each)
+    for open_batch in callers.open.values():
+        if (open_batch.tokens or open_batch.reads) and replica.now >= open_batch.expires:
+            give_up(replica, open_batch)
 
 
 def refuse(replica: Replica, why: Why) -> None:
@@ -194,51 +194,51 @@ def refuse(replica: Replica, why: Why) -> None:
         replica.effects.append(Rejected(tokens, why, replica.leader))
 
 
-def give_up(replica: Replica, each: OpenBatch) -> None:
+def give_up(replica: Replica, open_batch: OpenBatch) -> None:
     """Answer a batch's callers with an unknown outcome. The batch stays open, so that no number is missing."""
-    if each.tokens:
-        replica.effects.append(Lost(each.tokens))
-    if each.reads:
-        replica.effects.append(Rejected(each.reads, Why.NO_LEADER, replica.leader))
-    each.tokens = each.reads = ()
+    if open_batch.tokens:
+        replica.effects.append(Lost(open_batch.tokens))
+    if open_batch.reads:
+        replica.effects.append(Rejected(open_batch.reads, Why.NO_LEADER, replica.leader))
+    open_batch.tokens = open_batch.reads = ()
 
 
 def stop(replica: Replica, why: Why) -> None:
     """Answer all callers, because the replica has stopped or was removed."""
     refuse(replica, why)
-    for each in replica.own_requests.open.values():
-        give_up(replica, each)
+    for open_batch in replica.own_requests.open.values():
+        give_up(replica, open_batch)
     replica.own_requests.open.clear()
 
 
 def executed(replica: Replica, entry: Entry) -> list[Named]:
     """Find this node's batches in an executed entry. Reads that waited for these batches may run after the entry."""
-    found = []
+    named = []
     for position, batch in enumerate(entry.batches):
         replica.expected_requests.forwards.pop((batch.origin, batch.life, batch.number), None)
-        each = (
+        open_batch = (
             replica.own_requests.open.pop(batch.number, None)
             if (batch.origin, batch.life) == (replica.id, replica.incarnation)
             else None
         )
-        if each is None:
+        if open_batch is None:
             continue
-        size, window = len(each.forward.batch.requests), replica.own_requests.window
-        window.answered(size, replica.now - each.sealed_at, replica.own_requests.open_bytes)
+        size, window = len(open_batch.forward.batch.requests), replica.own_requests.window
+        window.answered(size, replica.now - open_batch.sealed_at, replica.own_requests.open_bytes)
         replica.own_requests.size -= size
         replica.own_requests.executed_at = replica.now
         if not replica.own_requests.open:
             replica.own_requests.pace.end_rounds(replica.now)
-        if each.forward.batch != batch:
+        if open_batch.forward.batch != batch:
             # This member's key has signed two batches with the same number. Either a second process uses the key, or
             # the disk was reset to an old copy.
-            give_up(replica, each)
+            give_up(replica, open_batch)
             continue
-        if each.tokens:
-            found.append(Named(entry.index, position, each.tokens))
-        if each.reads:
-            replica.effects.append(ReadAt(each.reads, entry.index))
-    return found
+        if open_batch.tokens:
+            named.append(Named(entry.index, position, open_batch.tokens))
+        if open_batch.reads:
+            replica.effects.append(ReadAt(open_batch.reads, entry.index))
+    return named
 
 
 def deadlines(replica: Replica) -> list[Instant]:
@@ -249,10 +249,10 @@ def deadlines(replica: Replica) -> list[Instant]:
         due.append(callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout)
         if callers.has_capacity() and needs_batch(replica):
             due.append(callers.pace.due(replica.now, replica.settings.linger, replica.disk_time))
-    for each in callers.open.values():
-        due.append(each.again_at)
-        if each.tokens or each.reads:
-            due.append(each.expires)
+    for open_batch in callers.open.values():
+        due.append(open_batch.again_at)
+        if open_batch.tokens or open_batch.reads:
+            due.append(open_batch.expires)
     return due
 
 
@@ -269,7 +269,7 @@ def on_forward(replica: Replica, sender: NodeId, forward: Forward) -> None:
         add_batch(replica, replica.role, forward)
     elif key not in replica.expected_requests.forwards:
         expected = replica.expected_requests.forwards
-        size = sum([len(each.batch.requests) for each in expected.values() if each.batch.origin == batch.origin])
+        size = sum([len(other.batch.requests) for other in expected.values() if other.batch.origin == batch.origin])
         if size > replica.settings.max_uncommitted or has_too_many(expected, batch.origin):
             replica.discard(sender, "too many requests of this node are pending")
             return
@@ -306,7 +306,9 @@ def add_batch(replica: Replica, role: Primary, forward: Forward) -> None:
     batch = forward.batch
     key = (batch.origin, batch.life, batch.number)
     # Each node keeps one place, so that a faulty one can't crowd the others out.
-    is_full = role.pace.size > replica.settings.max_uncommitted and any(each[0] == batch.origin for each in role.taken)
+    is_full = role.pace.size > replica.settings.max_uncommitted and any(
+        taken[0] == batch.origin for taken in role.taken
+    )
     if is_full or has_too_many(role.taken, batch.origin):
         return
     if key not in role.taken and replica.executed_batches.is_due(batch):
@@ -320,7 +322,7 @@ def take_over_requests(replica: Replica) -> None:
     if isinstance(replica.role, Primary):
         for forward in [
             *replica.expected_requests.forwards.values(),
-            *[each.forward for each in replica.own_requests.open.values()],
+            *[open_batch.forward for open_batch in replica.own_requests.open.values()],
         ]:
             add_batch(replica, replica.role, forward)
         replica.expected_requests.forwards.clear()

@@ -78,23 +78,23 @@ def ours(replica: Replica) -> Report:
 
 def missing(replica: Replica) -> tuple[tuple[Index, Digest], ...]:
     """The indexes and digests of decided or accepted entries that this replica has not received."""
-    found: list[tuple[Index, Digest]] = []
+    lacking: list[tuple[Index, Digest]] = []
     for index, slot in replica.log.after(replica.executed):
-        for each in (slot.committed, slot.accepted):
-            if each is not None and each.digest not in slot.entries and len(found) < MAX_REQUESTED_ENTRIES:
-                found.append((index, each.digest))
-    return tuple(dict.fromkeys(found))
+        for vote in (slot.committed, slot.accepted):
+            if vote is not None and vote.digest not in slot.entries and len(lacking) < MAX_REQUESTED_ENTRIES:
+                lacking.append((index, vote.digest))
+    return tuple(dict.fromkeys(lacking))
 
 
 def on_entries_request(replica: Replica, sender: NodeId, message: EntriesRequest) -> None:
     """Send the requested entries, up to the size of a message. (§4.4: a primary without a request asks for it)"""
-    found: list[Entry] = []
+    entries: list[Entry] = []
     for index, digest in message.wanted[:MAX_REQUESTED_ENTRIES]:
         slot = replica.log.get(index)
         entry = None if slot is None else slot.entries.get(digest)
         if entry is not None:
-            found.append(entry)
-    if found and (part := to_repeat(replica, replica.reports.transfers[sender].requested, found)):
+            entries.append(entry)
+    if entries and (part := to_repeat(replica, replica.reports.transfers[sender].requested, entries)):
         replica.send_now((sender,), EntriesResponse(tuple(part)))
 
 
@@ -109,7 +109,7 @@ def on_entries_response(replica: Replica, sender: NodeId, message: EntriesRespon
 
 
 def named(slot: Slot) -> set[Digest]:
-    return {each.digest for each in (slot.committed, slot.accepted) if each is not None}
+    return {vote.digest for vote in (slot.committed, slot.accepted) if vote is not None}
 
 
 def on_decided(replica: Replica, sender: NodeId, message: Decided) -> None:
@@ -236,7 +236,7 @@ def may_be_under_way(replica: Replica, peer: NodeId, message: ViewChange | NewVi
 def certificate_bytes(message: ViewChange | NewView) -> int:
     """The approximate size of the prepared certificates in a message."""
     changes = [message] if isinstance(message, ViewChange) else [change for _, change in message.changes]
-    return SIGNATURE_BYTES * sum([len(each.prepares) + 2 for change in changes for each in change.prepared])
+    return SIGNATURE_BYTES * sum([len(proof.prepares) + 2 for change in changes for proof in change.prepared])
 
 
 def to_repeat(replica: Replica, transfer: Transfer, lacking: list[Entry]) -> list[Entry]:
@@ -276,6 +276,6 @@ def resend_votes(replica: Replica, peer: NodeId, executed: Index) -> None:
             if vote is not None:
                 replica.send((peer,), vote)
     if proposals:
-        lacking = [each.entry for each in proposals.values()]
+        lacking = [proposal.entry for proposal in proposals.values()]
         for repeated in to_repeat(replica, replica.reports.transfers[peer].proposed, lacking):
             replica.send_now((peer,), proposals[repeated.index])

@@ -83,15 +83,18 @@ def measure_delays(replica: Replica) -> None:
         return
     own, delays = replica.own_requests, replica.delays
     if replica.now >= replica.reports.due and replica.leading():
-        forwards = [*[each.forward for each in own.open.values()], *replica.expected_requests.forwards.values()]
-        batches = [each.batch for each in forwards if not replica.executed_batches.is_settled(each.batch)]
-        waiting = [((each.origin, each.life, each.number), requests.intervals(each)) for each in batches]
+        forwards = [
+            *[open_batch.forward for open_batch in own.open.values()],
+            *replica.expected_requests.forwards.values(),
+        ]
+        batches = [forward.batch for forward in forwards if not replica.executed_batches.is_settled(forward.batch)]
+        waiting = [((batch.origin, batch.life, batch.number), requests.intervals(batch)) for batch in batches]
         heartbeat = replica.settings.heartbeat
         delays.measure(waiting, replica.view_timeout // heartbeat, replica.disk_time // heartbeat)
     if delays.is_slow and delays.shared != own.numbers:
-        for number, each in own.open.items():
+        for number, own_batch in own.open.items():
             if number > delays.shared:
-                requests.send_to_all(replica, each.forward)
+                requests.send_to_all(replica, own_batch.forward)
         delays.shared = own.numbers
 
 
@@ -186,8 +189,8 @@ def request_view(replica: Replica, view: View) -> None:
 
 def on_view_change(replica: Replica, sender: NodeId, change: ViewChange) -> None:
     """Keep the latest view-change of each replica."""
-    known = replica.changes.get(sender)
-    if known is not None and known.view >= change.view:
+    earlier = replica.changes.get(sender)
+    if earlier is not None and earlier.view >= change.view:
         replica.discard(sender, "a view-change that is not newer than the last one")
         return
     replica.changes[sender] = change
@@ -209,12 +212,12 @@ def reached(replica: Replica) -> dict[NodeId, View]:
     A voter may have lost its view-change in a crash. Without the report, the others could wait for ever for this
     message.
     """
-    found = {node: change.view for node, change in replica.changes.items()}
+    views = {node: change.view for node, change in replica.changes.items()}
     for node in replica.voters:
         report = replica.reports.latest.get(node)
         if report is not None and replica.configuration.has(report.view):
-            found[node] = max(report.view, found.get(node, 0))
-    return found
+            views[node] = max(report.view, views.get(node, 0))
+    return views
 
 
 def open_view_if_ready(replica: Replica) -> None:

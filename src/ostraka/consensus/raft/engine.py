@@ -129,10 +129,10 @@ class RaftEngine(Replica):
 
     def answer(self, sender: NodeId, request: Forward | ForwardChange, why: Why | None) -> None:
         if why is not None:
-            answer: Message = messages.ForwardRefused(self.term, request.life, request.number, why)
+            response: Message = messages.ForwardRefused(self.term, request.life, request.number, why)
         else:
-            answer = messages.MembersChanged(self.term, request.life, request.number)
-        self.send_now((sender,), answer)
+            response = messages.MembersChanged(self.term, request.life, request.number)
+        self.send_now((sender,), response)
 
 
 # Handlers of events.

@@ -226,8 +226,8 @@ class QuorumLog:
     def check(self, replica: Replica) -> None:
         commit = min(replica.commit, len(self.committed.entries))
         logs = [self.seen[node][0] for node in sorted(replica.members.everyone()) if node in self.seen]
-        holding = {each.id for each in logs if self.committed.are_in(each.log, commit)}
-        in_recovery = {each.id for each in logs if each.recovery is not None}
+        holding = {holder.id for holder in logs if self.committed.are_in(holder.log, commit)}
+        in_recovery = {holder.id for holder in logs if holder.recovery is not None}
         without = set(replica.members.everyone()) - holding - in_recovery
         assert not commit or not replica.quorum(without), (
             f"n{replica.id} takes {commit} as committed, and n{sorted(without)} don't hold it"
@@ -263,12 +263,12 @@ class MoreUpToDateCorrect:
     def compare(self, candidate: Replica, voter: Replica) -> None:
         if candidate.log.last < voter.log.last:
             return
-        known, upto = self.committed.entries, min(voter.commit, len(self.committed.entries))
-        while upto and known[upto - 1][1] > voter.log.last.epoch:
+        committed, upto = self.committed.entries, min(voter.commit, len(self.committed.entries))
+        while upto and committed[upto - 1][1] > voter.log.last.epoch:
             upto -= 1
         assert self.committed.are_in(candidate.log, upto), (
             f"n{candidate.id}'s log ends at {candidate.log.last} and n{voter.id}'s at {voter.log.last}, but only the "
-            f"latter holds {known[upto - 1][0]}, which is committed"
+            f"latter holds {committed[upto - 1][0]}, which is committed"
         )
 
 
@@ -321,16 +321,16 @@ class OneChangeAtATime:
     """Majorities of successive configurations overlap, and a leader has at most one uncommitted configuration. (§6)"""
 
     def observe(self, replica: Replica) -> None:
-        known = replica.configurations
-        for (_, old), (index, new) in pairwise(known):
+        configurations = replica.configurations
+        for (_, old), (index, new) in pairwise(configurations):
             assert not old.voters or are_neighbours(old, new), f"n{replica.id} went from {old} to {new} at {index}"
-        index = known[-1][0]
+        index = configurations[-1][0]
         if index <= replica.commit or not isinstance(replica.role, Leader) or index < replica.role.first:
             return
         assert replica.commit >= replica.role.first, (
             f"n{replica.id} changed members at {index} before an entry of term {replica.term} was committed"
         )
-        assert known[-2][0] <= replica.commit, f"n{replica.id} leads with {known[-2:]} not committed"
+        assert configurations[-2][0] <= replica.commit, f"n{replica.id} leads with {configurations[-2:]} not committed"
 
 
 def are_neighbours(old: Members, new: Members) -> bool:

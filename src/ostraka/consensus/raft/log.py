@@ -157,11 +157,11 @@ class Log:
         if self.memory_bytes <= most:
             return
         # Evict more than necessary, so that evictions are rare.
-        wanted = self.memory_bytes - max(most * 3 // 4, most - MAX_EXTRA_EVICTED_BYTES)
+        excess = self.memory_bytes - max(most * 3 // 4, most - MAX_EXTRA_EVICTED_BYTES)
         count = size = 0
         milestone = self._milestones[-1][1] if self._milestones else self._begin
         for entry in islice(self._entries, max(0, upto - self.evicted.index)):
-            if size + ENTRY_OVERHEAD_BYTES * count >= wanted:
+            if size + ENTRY_OVERHEAD_BYTES * count >= excess:
                 break
             count += 1
             size += entry.size()

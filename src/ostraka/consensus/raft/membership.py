@@ -137,7 +137,7 @@ def advance(replica: Replica, role: Leader, change: MembershipChange, now: Membe
         change.has_proposed = True
         append_configuration(replica, role, Members(now.voters, tuple(sorted({*now.learners, *added}))))
     elif change.caught_up(
-        [each.match for each in others], replica.log.last.index, replica.now, replica.settings.election_timeout
+        [progress.match for progress in others], replica.log.last.index, replica.now, replica.settings.election_timeout
     ):
         change.has_proposed = True
         append_configuration(replica, role, next_step(now, change.target))

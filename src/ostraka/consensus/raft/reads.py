@@ -63,9 +63,9 @@ def confirm(replica: Replica, role: Leader) -> None:
     lease no round is needed, since no other leader can have committed anything.
     """
     if role.waiting_reads and leader_lease.holds(replica, role, replica.now):
-        for asks in (role.confirming_reads, role.waiting_reads):
-            reply(replica, asks, replica.commit)
-            asks.clear()
+        for requests in (role.confirming_reads, role.waiting_reads):
+            reply(replica, requests, replica.commit)
+            requests.clear()
         if leader_lease.needs_renewal(replica, role):
             new_entries.append_noop(replica, role)
     while True:
@@ -86,9 +86,9 @@ def confirm(replica: Replica, role: Leader) -> None:
             new_entries.append_noop(replica, role)
 
 
-def reply(replica: Replica, asks: Mapping[NodeId, tuple[int, int]], index: Index) -> None:
+def reply(replica: Replica, requests: Mapping[NodeId, tuple[int, int]], index: Index) -> None:
     """Answer these reads with this read index."""
-    for node, (incarnation, number) in asks.items():
+    for node, (incarnation, number) in requests.items():
         if node == replica.id:
             replica.pending.reads_answered(number, index)
         else:

@@ -178,9 +178,9 @@ class Replica(BaseReplica):
         self.peers = frozenset(members.everyone()) - {self.id}
         self.is_member = self.id in members.everyone()
         if isinstance(self.role, Leader):
-            known, last = self.role.progress, self.log.last.index
+            previous, last = self.role.progress, self.log.last.index
             self.role.progress = {
-                peer: known.get(peer) or Progress(next=last, last_contact=self.now) for peer in sorted(self.peers)
+                peer: previous.get(peer) or Progress(next=last, last_contact=self.now) for peer in sorted(self.peers)
             }
         elif self.may_campaign() != (self.campaign_at is not None):
             self.reset_election_timer()

@@ -56,8 +56,8 @@ def conflict_at(log: Log, prev: Index, commit: Index) -> Position:
 
 def next_after_conflict(log: Log, rejected: Index, conflict: Position) -> Index:
     """Return nextIndex after a refusal. A whole term that the leader doesn't have is skipped in one step. (§5.3)"""
-    found = log.end_of_epoch(conflict.epoch, below=rejected) if conflict.epoch else None
-    return min(conflict.index if found is None else found + 1, rejected)
+    epoch_end = log.end_of_epoch(conflict.epoch, below=rejected) if conflict.epoch else None
+    return min(conflict.index if epoch_end is None else epoch_end + 1, rejected)
 
 
 # These functions run on the leader.
@@ -364,7 +364,7 @@ def on_loaded(replica: Replica, event: Loaded) -> None:
 
 def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:
     """Send compacted entries to a follower, if it still needs them. They are committed, so any leader may send them."""
-    entries = tuple([record.entry for record in takewhile(lambda each: isinstance(each, Logged), event.records)])
+    entries = tuple([record.entry for record in takewhile(lambda record: isinstance(record, Logged), event.records)])
     replica.retained.loaded(event, bool(entries))
     role = replica.role
     if not entries or not isinstance(role, Leader) or (progress := role.progress.get(event.peer)) is None:

@@ -42,8 +42,8 @@ def on_transfer(replica: BaseReplica, event: TransferLeadership) -> None:
     elif event.to not in replica.status().members.voters:
         why = Why.NOT_A_VOTER
     else:
-        voters = [each for each in event.alternatives if each in replica.status().members.voters]
-        begin(replica, leader, max([event.to, *voters], key=lambda each: leader.progress[each].standing), event.token)
+        voters = [node for node in event.alternatives if node in replica.status().members.voters]
+        begin(replica, leader, max([event.to, *voters], key=lambda node: leader.progress[node].standing), event.token)
         return
     replica.effects.append(Rejected((event.token,), why, replica.leader))
 
@@ -88,10 +88,10 @@ def yield_to_priority(replica: BaseReplica, leader: Leadership, ready: Collectio
     if replica.transfer is not None or leader.change is not None or replica.now < leader.yield_retry_at:
         return
     fit = [voter for voter in ready if voter not in replica.settings.avoided]
-    found = [(priority, voter) for voter, priority in leader.priorities.items() if voter in fit]
-    if found:
+    candidates = [(priority, voter) for voter, priority in leader.priorities.items() if voter in fit]
+    if candidates:
         leader.yield_retry_at = replica.now + YIELD_RETRY_TIMEOUTS * replica.settings.election_timeout
-        begin(replica, leader, max(found)[1])
+        begin(replica, leader, max(candidates)[1])
 
 
 def on_priority_claim(replica: BaseReplica, sender: NodeId, claim: PriorityClaim) -> None:

@@ -61,7 +61,7 @@ def report_if_stranded(
     if replica.now < recovery.last_contact + STRANDED_AFTER_TIMEOUTS * timeout:
         return
     recent = replica.now - REPORT_VALID_TIMEOUTS * timeout
-    recovering = {replica.id, *(node for node, said in recovery.others.items() if said >= recent)}
+    recovering = {replica.id, *(node for node, heard_at in recovery.others.items() if heard_at >= recent)}
     if not elects(voters - recovering):
         replica.effects.append(Stranded(tuple(sorted(recovering))))
 

@@ -540,14 +540,14 @@ def make_directories(path: Path) -> None:
 
     An existing empty directory is synced, too: the process that created it may have been killed before its sync.
     """
-    found = path.is_dir()
-    if found and (path.is_mount() or any(path.iterdir())):
+    exists = path.is_dir()
+    if exists and (path.is_mount() or any(path.iterdir())):
         return
-    if not found:
+    if not exists:
         make_directories(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
     # An existing directory whose parent this process may not open was created by another user.
-    with contextlib.suppress(*[PermissionError] if found else []):
+    with contextlib.suppress(*[PermissionError] if exists else []):
         sync_directory(path.parent)
 
 

@@ -37,7 +37,7 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
     A restore without `--wal-dir` leaves the log there, and so did the versions that ignored the flag. Raises
     ConfigurationError if an existing member has no log there, or if a new member finds another log. Raises OSError.
     """
-    exists, known = (data_dir / identity.FILE).exists(), log_directory(data_dir)
+    exists, recorded = (data_dir / identity.FILE).exists(), log_directory(data_dir)
     if exists and wal_dir != data_dir and _has_log(data_dir):
         if _has_log(wal_dir):
             advice = _two_logs_advice(data_dir, wal_dir)
@@ -49,17 +49,17 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
             *(data_dir, data_dir, wal_dir),
         )
         return data_dir
-    if _has_log(wal_dir) is exists or known == wal_dir == data_dir:
+    if _has_log(wal_dir) is exists or recorded == wal_dir == data_dir:
         return wal_dir
-    if not exists and known != wal_dir:
+    if not exists and recorded != wal_dir:
         raise ConfigurationError(
             f"--wal-dir: {wal_dir} has a log, but {data_dir} is new: give the data directory that belongs to the log, "
             "or another directory for the log"
         )
     if exists:
         raise ConfigurationError(
-            f"--wal-dir: the log of {data_dir} is not in {wal_dir}; it was in {known}: give that directory, mount its "
-            f"volume, or move the log: mv {known}/wal-* {wal_dir}/"
+            f"--wal-dir: the log of {data_dir} is not in {wal_dir}; it was in {recorded}: give that directory, "
+            f"mount its volume, or move the log: mv {recorded}/wal-* {wal_dir}/"
         )
     return wal_dir
 
@@ -69,7 +69,7 @@ def _two_logs_advice(data_dir: Path, wal_dir: Path) -> str:
     owner = owner_of_log(DirectoryFiles(wal_dir))
     if owner is not None and owner != identity.read_identity(DirectoryFiles(data_dir, data_dir)):
         return "the latter belongs to another data directory, so give a new --wal-dir"
-    twice = [each.name for each in sorted(data_dir.glob("wal-*")) if (wal_dir / each.name).exists()]
+    twice = [path.name for path in sorted(data_dir.glob("wal-*")) if (wal_dir / path.name).exists()]
     if not all((data_dir / name).read_bytes().startswith((wal_dir / name).read_bytes()) for name in twice):
         return "one of them is an older copy, so move its files wal-* to a third directory"
     return f"finish its move: mv {data_dir}/wal-* {wal_dir}/"

@@ -43,7 +43,7 @@ def retained_files(directory: Path) -> list[Path]:
 
 
 def encode_index(segment: SegmentIndex, successor: SegmentIndex) -> bytes:
-    groups = {group: (each.lowest, each.highest, each.size, each.packed) for group, each in segment.groups.items()}
+    groups = {group: (index.lowest, index.highest, index.size, index.packed) for group, index in segment.groups.items()}
     data = msgspec.msgpack.encode((successor.seed, segment.seed, segment.size, groups))
     return _checksum(data) + data
 
@@ -54,17 +54,17 @@ def open_retained(disk: Disk, oldest: SegmentIndex) -> list[SegmentIndex]:
     Records before a gap are useless, since a missing record may have replaced them. The caller syncs the directory.
     """
     unused = set(retained_names(disk))
-    found: list[SegmentIndex] = []
+    indexes: list[SegmentIndex] = []
     while (names := {retained_name(oldest.number - 1), index_name(oldest.number - 1)}) <= unused:
         before = _read_predecessor(disk, oldest)
         if before is None:
             break
-        found.append(before)
+        indexes.append(before)
         unused -= names
         oldest = before
     for name in sorted(unused):
         disk.remove(name)
-    return found[::-1]
+    return indexes[::-1]
 
 
 def _read_predecessor(disk: Disk, successor: SegmentIndex) -> SegmentIndex | None:

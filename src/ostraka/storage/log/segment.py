@@ -136,11 +136,11 @@ def read_segment(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Cont
     carried = True
     while (batch := _decode_batch(data, offset, seed, chain, following, carried)) is not None:
         position = BatchPosition(header.number, offset, seed, chain, following)
-        found, offset, chain = batch
-        records += found
+        batch_records, offset, chain = batch
+        records += batch_records
         if not carried:
-            following += len(found)
-            batches.append((position, offset, found))
+            following += len(batch_records)
+            batches.append((position, offset, batch_records))
         carried = False
     if carried:
         raise Corruption(
@@ -172,9 +172,9 @@ def read_undamaged(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Re
     offset, chain, following, carried = HEADER_SIZE, seed, header.first, True
     while True:
         if (batch := _decode_batch(data, offset, seed, chain, following, carried)) is not None:
-            found, offset, chain = batch
-            runs[-1] += found
-            following += 0 if carried else len(found)
+            batch_records, offset, chain = batch
+            runs[-1] += batch_records
+            following += 0 if carried else len(batch_records)
             carried = False
             continue
         later = _batch_header_after(data, offset, seed, following)
@@ -198,9 +198,9 @@ def read_batches(name: str, data: bytes, position: BatchPosition) -> list[Record
             raise Corruption(
                 f"{name}, offset {position.offset + offset}, sequence {following}: damaged since it was written"
             )
-        found, offset, chain = batch
-        records += found
-        following += len(found)
+        batch_records, offset, chain = batch
+        records += batch_records
+        following += len(batch_records)
     return records
 
 
@@ -265,8 +265,8 @@ def _decode_batch(
 
 def _batch_header_after(data: bytes, offset: int, seed: int, following: int) -> tuple[int, int] | None:
     """Offset and durable mark of the next valid batch header after an unreadable place."""
-    for found in _MAYBE_BATCH.finditer(data, offset + 1):
-        at = found.start()
+    for match in _MAYBE_BATCH.finditer(data, offset + 1):
+        at = match.start()
         if _has_batch_header(data, at, seed):
             _, _, _, first, durable, _ = _BATCH.unpack_from(data, at)
             if first >= following:

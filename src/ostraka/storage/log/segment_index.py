@@ -57,7 +57,7 @@ class GroupIndex:
         ]
 
     def pack(self) -> None:
-        self.packed = msgspec.msgpack.encode([(each.position, each.end, each.size, each.runs) for each in self._spans])
+        self.packed = msgspec.msgpack.encode([(span.position, span.end, span.size, span.runs) for span in self._spans])
         self._spans = []
 
 
@@ -146,7 +146,7 @@ def locate(
 def _spans(segments: Sequence[SegmentIndex], group: int, first: int, last: int) -> list[Span]:
     """The group's spans in the segments that may have marks from `first` to `last`."""
     indexes = [segment.groups[group] for segment in segments if group in segment.groups]
-    return [span for each in indexes if each.lowest <= last and first <= each.highest for span in each.spans()]
+    return [span for index in indexes if index.lowest <= last and first <= index.highest for span in index.spans()]
 
 
 def _reach(spans: list[Span], first: int, size: int) -> int:

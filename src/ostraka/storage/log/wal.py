@@ -228,7 +228,7 @@ class Wal:
 
     def retained_size(self) -> int:
         """Bytes of the retained segments."""
-        return sum([each.size for each in self._index[: -len(self._segments)]])
+        return sum([index.size for index in self._index[: -len(self._segments)]])
 
     def release(self, group: int, below: int) -> None:
         """Release the group's entries with marks below `below`, so that old segments can be deleted."""
@@ -372,7 +372,9 @@ class Wal:
     def _keeps_oldest(self) -> bool:
         """True if a group retains records of the oldest segment on disk, and the retained segments have room."""
         groups = self._index[0].groups
-        is_needed = any(each in groups and groups[each].highest >= mark for each, mark in self._retained_from.items())
+        is_needed = any(
+            group in groups and groups[group].highest >= mark for group, mark in self._retained_from.items()
+        )
         return is_needed and (self._max_retained is None or self.retained_size() <= self._max_retained)
 
     def _write_index(self) -> None:
@@ -430,39 +432,39 @@ class Wal:
             if group not in self._released:
                 self._released[group] = 0
 
-    def _read_next(self, wanted: _Wanted) -> None:
-        if wanted.parts:
-            self._read(wanted, segment_name(wanted.parts[0][0].segment))
+    def _read_next(self, read: _Wanted) -> None:
+        if read.parts:
+            self._read(read, segment_name(read.parts[0][0].segment))
         else:
-            wanted.done(_payloads(wanted), None)
+            read.done(_payloads(read), None)
 
-    def _read(self, wanted: _Wanted, name: str) -> None:
-        position, end = wanted.parts[0]
-        self._disk.load(name, position.offset, end - position.offset, partial(self._loaded, wanted, name))
+    def _read(self, read: _Wanted, name: str) -> None:
+        position, end = read.parts[0]
+        self._disk.load(name, position.offset, end - position.offset, partial(self._loaded, read, name))
 
-    def _loaded(self, wanted: _Wanted, name: str, data: bytes, failure: OSError | None) -> None:
-        position, end = wanted.parts[0]
+    def _loaded(self, read: _Wanted, name: str, data: bytes, failure: OSError | None) -> None:
+        position, end = read.parts[0]
         segment, offset = position.segment, position.offset
         if self._index[0].number > segment:
-            wanted.done([], None)  # The segment was deleted meanwhile.
+            read.done([], None)  # The segment was deleted meanwhile.
             return
         if failure is not None and self._segments[0][0] > segment and name == segment_name(segment):
             # Another thread renames the file at an unknown moment. Trying the names in this order always finds it.
-            self._read(wanted, retained_name(segment))
+            self._read(read, retained_name(segment))
             return
         if failure is not None:
-            wanted.done([], StorageError(f"{name}, offset {offset}: what is durable there can't be read: {failure}"))
+            read.done([], StorageError(f"{name}, offset {offset}: what is durable there can't be read: {failure}"))
             return
         try:
             records = read_batches(name, data, position)
             if offset + len(data) < end:
                 raise Corruption(f"{name}, offset {offset + len(data)}: the file ends before its durable records")
         except Corruption as corruption:
-            wanted.done([], corruption)
+            read.done([], corruption)
             return
-        wanted.records.extend([each for each in records if each[0] == wanted.group])
-        del wanted.parts[0]
-        self._read_next(wanted)
+        read.records.extend([record for record in records if record[0] == read.group])
+        del read.parts[0]
+        self._read_next(read)
 
     # Start-up.
 
@@ -530,18 +532,18 @@ class _Wanted(NamedTuple):
     done: Loaded
 
 
-def _payloads(wanted: _Wanted) -> list[bytes]:
+def _payloads(read: _Wanted) -> list[bytes]:
     """The requested payloads, in the order of their marks."""
     by_mark: dict[int, list[bytes]] = {}
-    for _, payload, mark in wanted.records:
+    for _, payload, mark in read.records:
         by_mark.setdefault(mark, []).append(payload)
     payloads: list[bytes] = []
     size = 0
-    for mark in range(wanted.first, wanted.last + 1):
-        found = by_mark[mark] if wanted.with_replaced else by_mark[mark][-1:]
-        payloads += found
-        size += sum(map(len, found))
-        if size >= wanted.size:
+    for mark in range(read.first, read.last + 1):
+        marked = by_mark[mark] if read.with_replaced else by_mark[mark][-1:]
+        payloads += marked
+        size += sum(map(len, marked))
+        if size >= read.size:
             break
     return payloads
 
@@ -626,24 +628,24 @@ def _read_runs(files: Files, identity: Identity, names: list[str], noted: int) -
         damage.append(_MISSING_LOG)
     for name in names:
         try:
-            found = read_undamaged(name, *read_around_errors(files, name))
+            segment = read_undamaged(name, *read_around_errors(files, name))
         except Corruption as error:
             damage.append(str(error))
             has_end = name != names[-1]
             continue
-        header = found.header
+        header = segment.header
         identity.require(header.identity, name)
         if before is None or (before.end, before.chain, before.next) == (
             header.previous_end,
             header.previous_chain,
             header.first,
         ):
-            runs[-1] += found.runs.pop(0)
+            runs[-1] += segment.runs.pop(0)
         else:
             damage.append(f"{name}: {header.first - before.next} records before this segment are damaged or missing")
-        runs += found.runs
-        damage += found.damage
-        before = found
+        runs += segment.runs
+        damage += segment.damage
+        before = segment
     if before is not None and before.next <= noted:
         damage.append(_shortened(before, noted))
     if not has_end or (before is not None and before.next <= noted):

@@ -87,23 +87,23 @@ def has_unlisted_files(directory: Path) -> bool:
 
     A start calls this, so it decodes only the last records. Raises OSError.
     """
-    numbers = [int(each.stem) for each in directory.glob("*.sst") if each.stem.isdecimal()]
+    numbers = [int(path.stem) for path in directory.glob("*.sst") if path.stem.isdecimal()]
     newest = max(numbers, default=0)
     is_in_version = False  # The last records may belong to a flush whose end is lost.
     for record in reversed([*_records(_read_manifest(directory))]):
         edits = _Edits()
         edits.apply(_Fields(record))
         is_in_version |= edits.is_version
-        if is_in_version and any(each.number >= newest for each in edits.files.values()):
+        if is_in_version and any(file.number >= newest for file in edits.files.values()):
             return False
     return bool(numbers)
 
 
 def _read_manifest(directory: Path) -> bytes:
-    manifests = sorted(directory.glob("MANIFEST-*"), key=lambda each: (len(each.name), each.name))
+    manifests = sorted(directory.glob("MANIFEST-*"), key=lambda path: (len(path.name), path.name))
     with suppress(FileNotFoundError):  # CURRENT may be lost, or name a MANIFEST that is newer than the copy.
         current = readable_start(directory / "CURRENT").strip()
-        manifests = [each for each in manifests if each.name.encode() == current] or manifests
+        manifests = [path for path in manifests if path.name.encode() == current] or manifests
     return readable_start(manifests[-1]) if manifests else b""
 
 
@@ -111,11 +111,11 @@ def write_manifest(directory: Path, files: Sequence[TableFile]) -> None:
     """Make these files the only ones of a store, in its default family. Raises OSError."""
     numbers = {
         _Tag.LOG_NUMBER: 0,
-        _Tag.NEXT_FILE: max([each.number for each in files], default=0) + 2,
-        _Tag.LAST_SEQUENCE: max([each.newest for each in files], default=0),
+        _Tag.NEXT_FILE: max([file.number for file in files], default=0) + 2,
+        _Tag.LAST_SEQUENCE: max([file.newest for file in files], default=0),
     }
     record = b"".join([_varint(tag) + _varint(number) for tag, number in numbers.items()])
-    record += b"".join([each.encoded for each in files])
+    record += b"".join([file.encoded for file in files])
     capacity = _BLOCK_BYTES - _HEADER.size
     parts = [record[at : at + capacity] for at in range(0, len(record), capacity)]
     kinds = [_WHOLE] if len(parts) == 1 else [_FIRST, *[_MIDDLE] * (len(parts) - 2), _LAST]

@@ -81,8 +81,8 @@ class DamagedFiles:
     def opened(self, files: Sequence[TableFile]) -> Iterator[Any]:
         """A store of RocksDB that has only these files. Raises RocksDB's errors."""
         with TemporaryDirectory(dir=self._scratch) as links:
-            for each in files:
-                Path(links, each.name).symlink_to(self._directory / each.name)
+            for file in files:
+                Path(links, file.name).symlink_to(self._directory / file.name)
             write_manifest(Path(links), files)
             store = rocksdict.Rdict(links, _options(), access_type=rocksdict.AccessType.read_only(False))
             try:
@@ -94,8 +94,8 @@ class DamagedFiles:
         """All whole files, as it orders them by itself. Nothing tells which are missing or obsolete."""
         links = self._scratch / "repaired"
         links.mkdir()
-        for each in self._directory.glob("*.sst"):
-            (links / each.name).symlink_to(each)
+        for path in self._directory.glob("*.sst"):
+            (links / path.name).symlink_to(path)
         try:
             rocksdict.Rdict.repair(str(links), _options())
         except Exception as error:  # noqa: BLE001 - RocksDB has no classes of errors.
@@ -114,8 +114,8 @@ class ReadableRows:
 
     def items(self, start: bytes, stop: bytes, family: str = "") -> Iterator[Pair]:
         """The rows with start ≤ key < stop, in order. `family`: only those of this column family."""
-        families = [family] if family else sorted({each.family for each in self.version})
-        return merge(*[self._family_items(each, start, stop) for each in families])
+        families = [family] if family else sorted({file.family for file in self.version})
+        return merge(*[self._family_items(name, start, stop) for name in families])
 
     def table(self, prefix: bytes, family: str = "") -> TableView:
         """The rows with this prefix. Only `scan` reads other families than the common one."""
@@ -129,16 +129,16 @@ class ReadableRows:
         """True if no hole of the common family can have replaced this row."""
         damaged = [hole.file for hole in self.holes_in(COMMON_FAMILY, key, key + b"\0")]
         files = self._whole_files(COMMON_FAMILY, key, key + b"\0")
-        newer = [file for file in files if all(file.is_newer_than(each) for each in damaged)]
+        newer = [file for file in files if all(file.is_newer_than(other) for other in damaged)]
         return not damaged or self._read(key, newer) is not None
 
     def holes_in(self, family: str, start: bytes, stop: bytes) -> list[Hole]:
-        return [each for each in self.holes if each.file.family == family and each.overlaps(start, stop)]
+        return [hole for hole in self.holes if hole.file.family == family and hole.overlaps(start, stop)]
 
     def _whole_files(self, family: str, start: bytes, stop: bytes) -> list[TableFile]:
-        damaged = {each.file for each in self.holes_in(family, start, stop)}
-        files = [each for each in self.version if each.family == family and each not in damaged]
-        return [each for each in files if each.start < stop and start < each.stop]
+        damaged = {hole.file for hole in self.holes_in(family, start, stop)}
+        files = [file for file in self.version if file.family == family and file not in damaged]
+        return [file for file in files if file.start < stop and start < file.stop]
 
     def _read(self, key: bytes, files: Sequence[TableFile]) -> bytes | None:
         if not files:

@@ -215,7 +215,7 @@ class HistoryFiles:
     def _merge(self, file: File, last_level: list[File]) -> Merge:
         first = bisect_left(last_level, file["start_key"], key=_END)
         below = last_level[first : bisect_right(last_level, file["end_key"], key=_START)]
-        size = sum([each["size"] for each in below])
+        size = sum([file["size"] for file in below])
         share = self._counts[file["name"]].tombstones / max(self._total(below).rows, 1)
         return Merge(file, size, int(size * min(share, 1)))
 
@@ -226,7 +226,7 @@ class HistoryFiles:
             is_due = self._is_due(merge)
             if is_due:
                 step.append(merge)
-            is_full = sum([each.rewritten for each in step]) >= MEMTABLES_PER_STEP * self._memtable
+            is_full = sum([merge.rewritten for merge in step]) >= MEMTABLES_PER_STEP * self._memtable
             if step and (is_full or not is_due or merge is level[-1]):
                 yield step[0].file["start_key"], step[-1].file["end_key"]
                 step = []
@@ -244,9 +244,9 @@ class HistoryFiles:
 def overlapping(files: list[File]) -> list[File]:
     """The files of a family whose ranges of keys overlap with those of other files."""
     files = sorted(files, key=_START)
-    found, end = [], b""
+    overlapping, end = [], b""
     for file, following in zip_longest(files, files[1:]):
         if file["start_key"] <= end or (following is not None and following["start_key"] <= file["end_key"]):
-            found.append(file)
+            overlapping.append(file)
         end = max(end, file["end_key"])
-    return found
+    return overlapping

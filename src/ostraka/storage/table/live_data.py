@@ -77,28 +77,28 @@ class LiveData:
     def range_deleted(self) -> None:
         """Read the rows again, because RocksDB counts the deletion of a range as one deletion."""
         self._has_deleted_range = True
-        for each in self._ranges.values():
-            each.must_count = True
+        for key_range in self._ranges.values():
+            key_range.must_count = True
 
     def size(self, start: bytes, stop: bytes) -> int:
         """Approximate size of the live rows in this range, in bytes. RocksDB's own estimate has no range."""
-        found = self._ranges.get(start)
-        if found is None:
-            found = self._ranges[start] = _Range(must_count=self._has_deleted_range or bool(self._ranges))
+        key_range = self._ranges.get(start)
+        if key_range is None:
+            key_range = self._ranges[start] = _Range(must_count=self._has_deleted_range or bool(self._ranges))
         version = self._version()
         postponed = sum([merge.freed for merge in self._history.postponed if _overlaps(merge.file, start, stop)])
-        if version != found.version or postponed != found.postponed:
-            found.version = version
-            self._measure(found, start, stop, postponed)
-        estimate = int(found.confirmed * postponed) if found.has_postponed else 0
-        return max(found.file_bytes - max(found.dead_bytes, estimate), 0)
+        if version != key_range.version or postponed != key_range.postponed:
+            key_range.version = version
+            self._measure(key_range, start, stop, postponed)
+        estimate = int(key_range.confirmed * postponed) if key_range.has_postponed else 0
+        return max(key_range.file_bytes - max(key_range.dead_bytes, estimate), 0)
 
     def uncompressed(self, measure: Callable[[], int]) -> int:
         """The size without compression of the rows whose size in the files `measure` returns."""
         for _ in range(_MAX_MEASUREMENTS):
             version = self._version()
             if self._totals[0] != version:
-                files = sum([each["size"] for each in self._families.common.live_files() if each["end_key"] >= _GROUPS])
+                files = sum([file["size"] for file in self._families.common.live_files() if file["end_key"] >= _GROUPS])
                 self._totals = version, files, sum([_sizes(family)[1] for family in self._families.all()])
             size = measure()
             if self._version() == version:
@@ -106,37 +106,37 @@ class LiveData:
         _, files, rows = self._totals
         return rows * min(size, files) // max(files, 1)
 
-    def _measure(self, found: _Range, start: bytes, stop: bytes, postponed: int) -> None:
+    def _measure(self, key_range: _Range, start: bytes, stop: bytes, postponed: int) -> None:
         everything = self._families.common.live_files()
         files = [file for file in everything if _overlaps(file, start, stop)]
         size = sum([file["size"] for file in files])
         rows = sum([file["num_entries"] for file in files])
         tombstones = sum([file["num_deletions"] for file in files if not self._history.postpones(file)])
-        if tombstones < found.tombstones or size < found.file_bytes:  # A compaction has removed deleted rows.
-            found.tombstones = found.dead_bytes = 0
-        found.has_postponed = any(map(self._history.postpones, files))
-        found.postponed = postponed
-        found.least_postponed = min(found.least_postponed, postponed)
-        found.file_bytes = size
-        found.least_bytes = min(found.least_bytes, size)
-        has_grown = size > GROWTH_PER_COUNT * found.least_bytes and postponed > 0
+        if tombstones < key_range.tombstones or size < key_range.file_bytes:  # A compaction has removed deleted rows.
+            key_range.tombstones = key_range.dead_bytes = 0
+        key_range.has_postponed = any(map(self._history.postpones, files))
+        key_range.postponed = postponed
+        key_range.least_postponed = min(key_range.least_postponed, postponed)
+        key_range.file_bytes = size
+        key_range.least_bytes = min(key_range.least_bytes, size)
+        has_grown = size > GROWTH_PER_COUNT * key_range.least_bytes and postponed > 0
         has_new_tombstones = (
-            tombstones - found.tombstones > TOMBSTONES_PER_COUNT * rows
-            or postponed - found.least_postponed > POSTPONED_PER_COUNT * size
+            tombstones - key_range.tombstones > TOMBSTONES_PER_COUNT * rows
+            or postponed - key_range.least_postponed > POSTPONED_PER_COUNT * size
         )
-        if rows and (found.must_count or has_grown or has_new_tombstones):
-            found.least_postponed = postponed
-            found.must_count, found.tombstones, found.least_bytes = False, tombstones, size
-            self._run(partial(self._count, found, files, start, stop))
+        if rows and (key_range.must_count or has_grown or has_new_tombstones):
+            key_range.least_postponed = postponed
+            key_range.must_count, key_range.tombstones, key_range.least_bytes = False, tombstones, size
+            self._run(partial(self._count, key_range, files, start, stop))
 
-    def _count(self, found: _Range, files: list[Any], start: bytes, stop: bytes) -> None:
+    def _count(self, key_range: _Range, files: list[Any], start: bytes, stop: bytes) -> None:
         dead = 0
         for family in self._families.all():
             own = [file for file in files if self._families.family_of(file["start_key"]) is family]
             dead += self._dead_bytes(family, own, start, stop) if own else 0
         # The job may have waited for a compaction, which has removed some of these bytes.
-        found.dead_bytes = max(dead - max(sum([file["size"] for file in files]) - found.file_bytes, 0), 0)
-        found.confirmed = min(found.dead_bytes / found.postponed, 1.0) if found.postponed else 0.0
+        key_range.dead_bytes = max(dead - max(sum([file["size"] for file in files]) - key_range.file_bytes, 0), 0)
+        key_range.confirmed = min(key_range.dead_bytes / key_range.postponed, 1.0) if key_range.postponed else 0.0
 
     def _dead_bytes(self, family: Any, files: list[Any], start: bytes, stop: bytes) -> int:
         """The size of all in these files of a family that is no live row of this range."""
@@ -160,16 +160,16 @@ class LiveData:
         options.fill_cache(False)
         options.set_iterate_upper_bound(stop)
         options.set_background_purge_on_iterator_cleanup(True)  # Or files are deleted with the interpreter lock.
-        found = pause_at = 0
+        size = pause_at = 0
         with contextlib.suppress(Exception):  # Calls that need a damaged block report it.
             for key, value in family.items(from_key=start, read_opt=options):
                 if self.closing:
                     break
-                found += len(key) + len(value)
-                if found > pause_at:
-                    pause_at = found + _BYTES_AT_A_TIME
+                size += len(key) + len(value)
+                if size > pause_at:
+                    pause_at = size + _BYTES_AT_A_TIME
                     time.sleep(_PAUSE)
-        return found
+        return size
 
 
 def _overlaps(file: File, start: bytes, stop: bytes) -> bool:

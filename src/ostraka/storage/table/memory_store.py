@@ -140,8 +140,8 @@ class MemoryStore:
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         values, keys = self._values, self._keys
-        found = [(key, self._resolve(values[key])) for key in keys[bisect_left(keys, start) : bisect_left(keys, stop)]]
-        rows: Iterator[Pair] = reversed(found) if reverse else iter(found)
+        pairs = [(key, self._resolve(values[key])) for key in keys[bisect_left(keys, start) : bisect_left(keys, stop)]]
+        rows: Iterator[Pair] = reversed(pairs) if reverse else iter(pairs)
         return rows if self.on_row is None else _reported(rows, self.on_row)
 
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:

@@ -169,8 +169,8 @@ class Compactor:
     def _remove_deleted(self, family: Any, start: bytes, end: bytes | None) -> None:
         if self._families.history is None:  # Its flush must not meet `Families.begin_history`.
             return
-        files = [each for each in self._families.files(family) if end is None or each["start_key"] <= end]
-        self._require_space(2 * self.backlog() + sum([each["size"] for each in files if each["end_key"] >= start]))
+        files = [file for file in self._families.files(family) if end is None or file["start_key"] <= end]
+        self._require_space(2 * self.backlog() + sum([file["size"] for file in files if file["end_key"] >= start]))
         family.compact_range(start, end, _rewriting_options())  # It first flushes all families.
         self.flushed()
 
@@ -260,7 +260,7 @@ class Compactor:
 
         RocksDB's own limit is not enough: it takes two upper files at once, with all lower files between them.
         """
-        files = [each for each in self._families.files(family) if each["level"] == LAST_LEVEL]
+        files = [candidate for candidate in self._families.files(family) if candidate["level"] == LAST_LEVEL]
         start: bytes | None = None
         size = 0
         for file in sorted(files, key=itemgetter("end_key")):
@@ -349,17 +349,17 @@ def require_known_format(path: Path, key: bytes, known: tuple[int, ...], max_ope
         options.set_max_open_files(max_open_files)
     try:
         db = rocksdict.Rdict(str(path), options, access_type=rocksdict.AccessType.read_only(False))
-        found = db.get(key)
+        stored = db.get(key)
         db.close()
     except Exception as error:
         raise opening_error(path, error) from error
-    if found is not None and int(found) > newest:
+    if stored is not None and int(stored) > newest:
         raise NewerFormat(
-            f"the table in {path} has format {int(found)}, and this version of Ostraka knows {newest}: start the "
+            f"the table in {path} has format {int(stored)}, and this version of Ostraka knows {newest}: start the "
             "newer version that wrote it; nothing was changed"
         )
-    if found is not None and int(found) not in known:
-        raise unreleased_format(f"the table in {path} has format {int(found)}")
+    if stored is not None and int(stored) not in known:
+        raise unreleased_format(f"the table in {path} has format {int(stored)}")
 
 
 def new_cache(size: int) -> Any:

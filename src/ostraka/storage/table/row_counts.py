@@ -57,12 +57,12 @@ def _block(file: BinaryIO, offset: int, size: int) -> dict[bytes, bytes]:
     _seek(file, offset)
     data = file.read(min(size, _MAX_BLOCK_BYTES))
     end = len(data) - 4 * (int.from_bytes(data[-4:], "little") + 1)  # The rest is an index, and its length.
-    block, key, found = io.BytesIO(data), b"", {}
+    block, key, values = io.BytesIO(data), b"", {}
     while block.tell() < end:
         shared, own, value_bytes = _varint(block), _varint(block), _varint(block)
         key = key[:shared] + block.read(own)
-        found[key] = block.read(value_bytes)
-    return found
+        values[key] = block.read(value_bytes)
+    return values
 
 
 def _varint(data: BinaryIO) -> int:

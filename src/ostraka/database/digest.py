@@ -117,14 +117,14 @@ class StateDigest:
         """The pieces of the table's current rows, encoded for `model.pieces.decode_pieces`."""
         for _ in self.update():
             pass
-        found = []
+        summaries = []
         after = _HISTORY[0]
         for piece in self._pieces:
             if piece.size:
                 piece.digest = piece.digest or digest_of_sum(piece.sum)
-                found.append((after, piece.upto, piece.size, piece.digest))
+                summaries.append((after, piece.upto, piece.size, piece.digest))
             after = _IN_PLACE[0] if piece.upto == _HISTORY[1] else piece.upto
-        return _encode(found)
+        return _encode(summaries)
 
     def update(self) -> Iterator[None]:
         """Bring the pieces up to date, some rows at a time. The table must not change in between.
@@ -226,8 +226,8 @@ class StateDigest:
         start = _IN_PLACE[0] if after == _HISTORY[1] else after + b"\0"
         piece = DigestPiece(key)
         for rows in scan_in_slices(self._table.table, start, key + b"\0"):
-            for each, value in rows:
-                piece.add(len(each) + len(value), row_hash(each, value))
+            for row_key, value in rows:
+                piece.add(len(row_key) + len(value), row_hash(row_key, value))
             yield
         self._pieces[position].add(-piece.size, -piece.sum)
         self._pieces.insert(position, piece)
@@ -247,9 +247,9 @@ def scan_in_slices(table: TableView, start: bytes, stop: bytes) -> Iterator[list
         start = rows[-1][0] + b"\0"
 
 
-def _first_slice(found: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+def _first_slice(source: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
     rows, size = [], 0
-    for row in islice(found, SLICE_ROWS):
+    for row in islice(source, SLICE_ROWS):
         rows.append(row)
         size += len(row[0]) + len(row[1])
         if size >= SLICE_BYTES:

@@ -147,15 +147,15 @@ class Leases:
 
         Until `begin_expiry`, a lease that is due can still be renewed, since its keys still exist.
         """
-        known = self._by_id.get(lease)
-        if known is None:
+        stored = self._by_id.get(lease)
+        if stored is None:
             return 0
-        if known.deadline == HELD:
-            heapq.heappush(self._heap, (now + known.ttl * SECOND, lease))
-        known.deadline = now + known.ttl * SECOND
-        self._table.put(row_key(lease), _encode(known))
+        if stored.deadline == HELD:
+            heapq.heappush(self._heap, (now + stored.ttl * SECOND, lease))
+        stored.deadline = now + stored.ttl * SECOND
+        self._table.put(row_key(lease), _encode(stored))
         self.renewed += 1
-        return known.ttl
+        return stored.ttl
 
     def hold(self, lease: LeaseId, ttl: int) -> None:
         """Create or replace a lease that does not expire before its first renewal."""
@@ -164,8 +164,8 @@ class Leases:
 
     def release(self, now: ClusterTime) -> None:
         """Give all held leases a deadline."""
-        for lease, known in self._by_id.items():
-            if known.deadline == HELD:
+        for lease, stored in self._by_id.items():
+            if stored.deadline == HELD:
                 self.renew(lease, now)
 
     def get(self, lease: LeaseId) -> Lease | None:
@@ -173,9 +173,9 @@ class Leases:
 
     def begin_expiry(self, lease: LeaseId) -> None:
         """Keep a lease due forever, since some of its keys were deleted. Renewals answer that it doesn't exist."""
-        known = self._by_id[lease]
-        known.ttl = 0
-        self._table.put(row_key(lease), _encode(known))
+        stored = self._by_id[lease]
+        stored.ttl = 0
+        self._table.put(row_key(lease), _encode(stored))
 
     def remove(self, lease: LeaseId) -> None:
         """Remove the lease, whose keys were deleted before."""
@@ -185,8 +185,8 @@ class Leases:
 
     def is_due(self, lease: LeaseId, now: ClusterTime) -> bool:
         """True if the lease exists and its deadline has come."""
-        known = self._by_id.get(lease)
-        return known is not None and known.deadline <= now
+        stored = self._by_id.get(lease)
+        return stored is not None and stored.deadline <= now
 
     def due(self, now: ClusterTime, limit: int, ending: Container[LeaseId] = ()) -> tuple[tuple[LeaseId, ...], bool]:
         """At most `limit` leases whose deadline has come, the earliest first; and True if there may be more.
@@ -194,27 +194,27 @@ class Leases:
         `ending`: leases to omit from now on.
         """
         heap, by_id = self._heap, self._by_id
-        found: dict[LeaseId, ClusterTime] = {}
+        deadlines: dict[LeaseId, ClusterTime] = {}
         checks = MAX_HEAP_CHECKS
-        while heap and heap[0][0] <= now and len(found) < limit and checks:
+        while heap and heap[0][0] <= now and len(deadlines) < limit and checks:
             checks -= 1
             _, lease = heapq.heappop(heap)
-            known = by_id.get(lease)
-            if known is None or lease in found or lease in ending:
+            stored = by_id.get(lease)
+            if stored is None or lease in deadlines or lease in ending:
                 continue  # The lease was revoked; or it was granted again after that, and has two entries.
-            if known.deadline <= now:
-                found[lease] = known.deadline
+            if stored.deadline <= now:
+                deadlines[lease] = stored.deadline
             else:
-                heapq.heappush(heap, (known.deadline, lease))
+                heapq.heappush(heap, (stored.deadline, lease))
         more = bool(heap) and heap[0][0] <= now
-        for lease, deadline in found.items():
+        for lease, deadline in deadlines.items():
             heapq.heappush(heap, (deadline, lease))  # A lease is due until it is revoked.
-        return tuple(sorted(found, key=lambda lease: (found[lease], lease))), more
+        return tuple(sorted(deadlines, key=lambda lease: (deadlines[lease], lease))), more
 
     def by_deadline(self) -> tuple[LeaseId, ...]:
         """All leases, the one with the earliest deadline first."""
         return tuple(sorted(self._by_id, key=lambda lease: (self._by_id[lease].deadline, lease)))
 
     def _rebuild(self) -> None:
-        self._heap = [(known.deadline, lease) for lease, known in self._by_id.items()]
+        self._heap = [(stored.deadline, lease) for lease, stored in self._by_id.items()]
         heapq.heapify(self._heap)

@@ -110,7 +110,9 @@ class Database:
             context.sessions.sweep(entry.index)
         context.sessions.save()
         if context.notices or context.members_changed:
-            lineage.extend(context.tracked, entry, [each for each in context.notices if type(each) in _IN_LINEAGE])
+            lineage.extend(
+                context.tracked, entry, [notice for notice in context.notices if type(notice) in _IN_LINEAGE]
+            )
         if context.application is not None:
             context.application.end_entry(entry.index, context.state.cluster_version)
         if context.state.sweep_from is not None:

@@ -130,7 +130,7 @@ class Cost:
             rows = mvcc.rows_at_revision(table, query.key, query.range_end, query.revision)
         else:
             rows = mvcc.current_rows(table, query.key, query.range_end)
-        wanted = query.limit if mvcc.is_limited_before_sorting(query) else mvcc.UNLIMITED_ROWS
+        remaining = query.limit if mvcc.is_limited_before_sorting(query) else mvcc.UNLIMITED_ROWS
         bytes_left = self._max_bytes - self.result_bytes
         total = largest = 0
         for row in rows:
@@ -139,9 +139,13 @@ class Cost:
             limit -= mvcc.row_cost(row)
             if deletes and len(row) > SHORT_KEY_BYTES and not self.count_deletion(mvcc.key_of(row)):
                 break
-            if wanted > 0 and not query.count_only and mvcc.matches_filters(query, pair := mvcc.decode_metadata(row)):
+            if (
+                remaining > 0
+                and not query.count_only
+                and mvcc.matches_filters(query, pair := mvcc.decode_metadata(row))
+            ):
                 size = PAIR_BYTES + len(pair.key) + (len(pair.value) if has_values else 0)
-                total, largest, wanted = total + size, max(largest, size), wanted - 1
+                total, largest, remaining = total + size, max(largest, size), remaining - 1
         for key, value_bytes in self._puts_in(query):
             self._rows_left -= 1
             size = 0 if query.count_only else PAIR_BYTES + len(key) + (value_bytes if has_values else 0)

@@ -69,8 +69,8 @@ def reply_and_user(stored: bytes) -> tuple[bytes, str]:
     """A stored reply, and the user who requested it; "" if it was no user."""
     if not stored.startswith(_TAG_OF_USER):
         return stored, ""
-    known = _decode_reply_to_user(stored)
-    return known.reply, known.user
+    record = _decode_reply_to_user(stored)
+    return record.reply, record.user
 
 
 def row_key(client: int) -> bytes:
@@ -214,7 +214,7 @@ class Sessions:
         self._table.delete(reply_key(client, number))
 
     def _discard_replies(self, client: int, session: Session, floor: int) -> None:
-        for number in [each for each in session.replies if each <= floor]:
+        for number in [number for number in session.replies if number <= floor]:
             self._discard_reply(client, session, number)
         session.floor = floor
         self._changed[client] = None

@@ -114,7 +114,7 @@ def has_puts(txn: Txn) -> bool:
 def wants_previous_ranges(command: object) -> bool:
     """True if a command may delete a range with `prev_kv`."""
     if isinstance(command, Txn):
-        return any(wants_previous_ranges(each) for each in command.success + command.failure)
+        return any(wants_previous_ranges(operation) for operation in command.success + command.failure)
     return isinstance(command, DeleteRange) and command.prev_kv and command.range_end != b""
 
 
@@ -286,7 +286,9 @@ def _measured_branch(
     if refused is not None:
         return refused
     operations = tuple(_flat_operations(branch)) if branch.nested else branch.operations
-    if deletions is not None and any(type(each) is _DeleteRange and each.range_end != b"" for each in operations):
+    if deletions is not None and any(
+        type(operation) is _DeleteRange and operation.range_end != b"" for operation in operations
+    ):
         cost.limits = deletions.limits(operations, entry_changes)
         cost.count_keys = None  # `_Execution._read` would miss hidden keys.
     cost.add(table, operations, revision)
@@ -296,7 +298,7 @@ def _measured_branch(
 def _choose_branch(table: Table, txn: Txn, cost: Cost) -> _Branch:
     succeeded = all(_is_true(table, compare, cost) for compare in txn.compares)
     operations = txn.success if succeeded else txn.failure
-    nested = [_choose_branch(table, each, cost) for each in operations if type(each) is _Txn]
+    nested = [_choose_branch(table, operation, cost) for operation in operations if type(operation) is _Txn]
     return _Branch(succeeded, operations, nested)
 
 
@@ -391,12 +393,12 @@ class _Execution:
         revision, counts = self._before + bool(self.changes), self._cost.counts
         if counts is not None and query in counts:
             start, stop = mvcc.current_row_bounds(query.key, query.range_end)
-            within = [each for each in self.changes if start <= b"c" + each.key < stop]
-            added = sum([(each.old is None) - (each.new is None) for each in within])
+            within = [change for change in self.changes if start <= b"c" + change.key < stop]
+            added = sum([(change.old is None) - (change.new is None) for change in within])
             return RangeDone(revision, (), False, counts[query] + added)
-        found = read_range(self._table, query, revision, self._compacted)
-        assert type(found) is RangeDone, f"checked before: {found}"
-        return found
+        result = read_range(self._table, query, revision, self._compacted)
+        assert type(result) is RangeDone, f"checked before: {result}"
+        return result
 
     def _put(self, operation: Put) -> PutDone:
         before, changes = self._before, self.changes

@@ -271,17 +271,19 @@ class AuthState:
 
     def _keys_of(self, name: str, kind: PermissionKind, keyspace: str = "") -> KeyRanges:
         """The keys of a keyspace that the user with this name may read (or write), by all its roles."""
-        known = self._granted.get((name, kind, keyspace))
-        if known is None:
+        granted = self._granted.get((name, kind, keyspace))
+        if granted is None:
             user = self._users.get(name)
             if user is None:
                 return _NO_KEYS
             if ROOT in user.roles:
                 return _ALL_KEYS
-            permissions = [each for role in self._roles_of(user) for each in role.permissions_in(keyspace)]
-            known = KeyRanges(each for each in permissions if each.kind in (kind, PermissionKind.READWRITE))
-            self._granted[name, kind, keyspace] = known
-        return known
+            permissions = [permission for role in self._roles_of(user) for permission in role.permissions_in(keyspace)]
+            granted = KeyRanges(
+                permission for permission in permissions if permission.kind in (kind, PermissionKind.READWRITE)
+            )
+            self._granted[name, kind, keyspace] = granted
+        return granted
 
     def _roles_of(self, user: User) -> list[Role]:
         return [self._roles[name] for name in user.roles if name in self._roles]
@@ -495,11 +497,11 @@ def _role_key(name: str) -> bytes:
 
 
 def _without_role(user: User, role: str) -> User:
-    return msgspec.structs.replace(user, roles=tuple(each for each in user.roles if each != role))
+    return msgspec.structs.replace(user, roles=tuple(other for other in user.roles if other != role))
 
 
 def _without(permissions: Iterable[Permission], key: bytes, range_end: bytes) -> tuple[Permission, ...]:
-    return tuple(each for each in permissions if (each.key, each.range_end) != (key, range_end))
+    return tuple(permission for permission in permissions if (permission.key, permission.range_end) != (key, range_end))
 
 
 _COMMANDS: Final[dict[type[Command], Callable[[AuthState, Any], Failure | None]]] = {
@@ -523,5 +525,5 @@ def _with_same_access(command: CommitTransaction | ReserveKeys) -> Txn:
     if isinstance(command, ReserveKeys):
         operations += [Put(key) for key in command.writes]
     else:
-        operations += [Put(each.key, prev_kv=True) if isinstance(each, Add) else each for each in command.writes]
+        operations += [Put(write.key, prev_kv=True) if isinstance(write, Add) else write for write in command.writes]
     return Txn((), tuple(operations))

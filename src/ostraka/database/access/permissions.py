@@ -29,7 +29,9 @@ class KeyRanges:
     def __init__(self, permissions: Iterable[Permission]) -> None:
         self._starts: list[bytes] = []
         self._ends: list[bytes | None] = []  # The end of each range is excluded; None: it has no end.
-        for start, end in sorted([bounds(each.key, each.range_end) for each in permissions], key=lambda pair: pair[0]):
+        for start, end in sorted(
+            [bounds(permission.key, permission.range_end) for permission in permissions], key=lambda pair: pair[0]
+        ):
             last = self._ends[-1] if self._ends else b""
             if last is None:
                 break

@@ -41,20 +41,20 @@ def newest(key_owner: str) -> str:
 
 def marks(roles: Iterable[str]) -> dict[str, int]:
     """For each user with revoked keys, a number that rises with each revocation in these roles, of any CA."""
-    found: dict[str, int] = {}
+    totals: dict[str, int] = {}
     for name, minimum in merged({}, in_roles(roles)).items():
         if not name.endswith(_NEWEST):
             user = name.rpartition("@")[0]
-            found[user] = found.get(user, 0) + minimum
-    return found
+            totals[user] = totals.get(user, 0) + minimum
+    return totals
 
 
 def merged(known: Minimums, records: Iterable[str]) -> dict[str, int]:
     """The known minimums, raised by all texts of the form OWNER=GENERATION."""
-    found = dict(known)
+    minimums = dict(known)
     for parts in filter(None, map(RECORD.fullmatch, records)):
-        found[parts[1]] = max(int(parts[2]), found.get(parts[1], 0))
-    return found
+        minimums[parts[1]] = max(int(parts[2]), minimums.get(parts[1], 0))
+    return minimums
 
 
 def as_records(known: Minimums) -> list[str]:
@@ -70,10 +70,10 @@ def missing_roles(known: Minimums, roles: Iterable[str]) -> list[str]:
     """The roles that a cluster needs besides these, to know all these minimums."""
     stored = merged({}, in_roles(roles))
     missing = {name: generation for name, generation in known.items() if generation > stored.get(name, 0)}
-    return [_ROLE_PREFIX + each for each in as_records(missing)]
+    return [_ROLE_PREFIX + record for record in as_records(missing)]
 
 
 def outdated_roles(roles: Iterable[str]) -> list[str]:
     """The roles for which there is one with a higher minimum."""
     records = list(filter(RECORD.fullmatch, in_roles(roles)))
-    return [_ROLE_PREFIX + each for each in sorted({*records} - {*as_records(merged({}, records))})]
+    return [_ROLE_PREFIX + record for record in sorted({*records} - {*as_records(merged({}, records))})]

@@ -93,7 +93,9 @@ class Tokens:
     def _earliest_of(self, user: str) -> bytes:
         """The user's token with the lowest deadline and digest. The result must not depend on the age of the heap."""
         if user not in self._evictable:
-            self._evictable[user] = sorted([(self._by_digest[each].deadline, each) for each in self._by_user[user]])
+            self._evictable[user] = sorted(
+                [(self._by_digest[token_digest].deadline, token_digest) for token_digest in self._by_user[user]]
+            )
         while True:
             deadline, digest = heapq.heappop(self._evictable[user])
             if digest in self._by_user[user] and self._by_digest[digest].deadline == deadline:
@@ -139,27 +141,27 @@ class Tokens:
     def due(self, now: ClusterTime, limit: int) -> tuple[bytes, ...]:
         """The digests of at most `limit` expired tokens, the earliest first."""
         self._load()
-        heap, found, checks = self._heap, dict[bytes, ClusterTime](), MAX_HEAP_CHECKS
-        while heap and heap[0][0] <= now and len(found) < limit and checks:
+        heap, expired, checks = self._heap, dict[bytes, ClusterTime](), MAX_HEAP_CHECKS
+        while heap and heap[0][0] <= now and len(expired) < limit and checks:
             checks -= 1
             _, digest = heapq.heappop(heap)
             token = self._by_digest.get(digest)
-            if token is None or digest in found:
+            if token is None or digest in expired:
                 continue
             if token.deadline <= now:
-                found[digest] = token.deadline
+                expired[digest] = token.deadline
             else:
                 heapq.heappush(heap, (token.deadline, digest))
-        for digest, deadline in found.items():
+        for digest, deadline in expired.items():
             heapq.heappush(heap, (deadline, digest))  # A token is due until it is removed.
-        return tuple(found)
+        return tuple(expired)
 
     def _add(self, digest: bytes, token: Token) -> None:
         self._by_digest[digest] = token
         self._by_user.setdefault(token.user, set()).add(digest)
         self._note_deadline(digest, token)
         if len(self._heap) > 2 * len(self._by_digest) + 100:  # Most entries of the heap belong to former tokens.
-            self._heap = [(each.deadline, known) for known, each in self._by_digest.items()]
+            self._heap = [(issued.deadline, token_digest) for token_digest, issued in self._by_digest.items()]
             heapq.heapify(self._heap)
         else:
             heapq.heappush(self._heap, (token.deadline, digest))

@@ -59,7 +59,7 @@ class Role(msgspec.Struct, frozen=True, array_like=True):
 
     def with_permissions(self, keyspace: str, permissions: Iterable[Permission]) -> Role:
         """The role with these permissions for a keyspace, in place of the present ones."""
-        ordered = tuple(sorted(permissions, key=lambda each: (each.key, each.range_end)))
+        ordered = tuple(sorted(permissions, key=lambda permission: (permission.key, permission.range_end)))
         if not keyspace:
             return Role(self.name, ordered, self.in_keyspaces)
         others = {**dict(self.in_keyspaces), keyspace: ordered}

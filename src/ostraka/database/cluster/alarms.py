@@ -65,7 +65,7 @@ class Alarms:
         self._replace({(kind, member) for kind, member in self.raised if member not in former})
 
     def has(self, kind: AlarmKind) -> bool:
-        return any(each == kind for each, _ in self.raised)
+        return any(raised == kind for raised, _ in self.raised)
 
     def _replace(self, raised: set[tuple[int, int]]) -> None:
         if raised != self.raised:

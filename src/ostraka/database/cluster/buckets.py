@@ -63,13 +63,13 @@ def known(table: Table) -> KnownBuckets:
     stored, key = _ring_row(table), table.get(SESSION_KEY) or b""
     if stored is None:
         return KnownBuckets(session_key=key)
-    return KnownBuckets(tuple([_decode(each) for _, each in table.scan(*BUCKET_ROWS)]), stored.ring, key)
+    return KnownBuckets(tuple([_decode(row) for _, row in table.scan(*BUCKET_ROWS)]), stored.ring, key)
 
 
 def candidates(known: Iterable[Node], voters: Sequence[NodeId]) -> tuple[RingMember, ...]:
     """The nodes that should be in the ring, with their zones: voters and data nodes, one process of each machine."""
-    able = [each for each in known if (each.id in voters if each.is_member else each.machine == each.id)]
-    return tuple([RingMember(each.id, each.zone) for each in able if each.state is NodeState.ACTIVE])
+    able = [node for node in known if (node.id in voters if node.is_member else node.machine == node.id)]
+    return tuple([RingMember(node.id, node.zone) for node in able if node.state is NodeState.ACTIVE])
 
 
 def set_session_key(table: TrackedTable, command: SetSessionKey) -> Done:
@@ -124,7 +124,7 @@ def _add(table: TrackedTable, ring: Ring, bucket: BucketBasics) -> Failure | Non
 def update(table: TrackedTable, command: UpdateBucket, with_lowest: bool) -> BucketConfigured | Failure:
     """Change the settings of a bucket. The ring gets a new epoch, so replicas with other settings can't cooperate."""
     stored = _ring_row(table.table)
-    old = next((each for each in known(table.table).buckets if each.name == command.name), None)
+    old = next((bucket for bucket in known(table.table).buckets if bucket.name == command.name), None)
     if stored is None or old is None:
         return not_found(command.name)
     ring = stored.ring
@@ -208,7 +208,7 @@ def change_ring(table: TrackedTable, command: ChangeRing, checks_size: bool = Tr
         return _refusal(
             "the ring was changed meanwhile: read it again, and repeat the change", Code.FAILED_PRECONDITION
         )
-    ids = [each.member for each in command.ring.members]
+    ids = [member.member for member in command.ring.members]
     if not ids or len({*ids}) < len(ids):
         return _refusal("a ring has at least one member, and each one only once")
     if checks_size and (reason := size_error(known(table.table).buckets, stored.ring, command.ring)):
@@ -252,7 +252,7 @@ def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Don
 def size_error(buckets: tuple[Bucket, ...], before: Ring, after: Ring) -> str:
     """The reason why a ring with fewer members is too small for the buckets, or ""."""
     size = len(after.members)
-    for bucket in [each.fitted(size) for each in buckets]:
+    for bucket in [bucket.fitted(size) for bucket in buckets]:
         needed = max(bucket.read, bucket.write)
         if size < needed <= len(before.members):
             return (
@@ -281,7 +281,7 @@ def _key(number: Count) -> bytes:
 
 def _voters_error(table: Table, command: CreateBucket | CreateGrowingBucket) -> Failure | None:
     addresses = [address_of(table, voter) for voter in command.voters]
-    if not addresses or any(each is None or each.status is not MembershipStatus.MEMBER for each in addresses):
+    if not addresses or any(address is None or address.status is not MembershipStatus.MEMBER for address in addresses):
         return _refusal("the members of the cluster have just changed: try again", Code.UNAVAILABLE)
     return None
 

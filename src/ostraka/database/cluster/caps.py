@@ -30,7 +30,7 @@ def known(table: Table) -> Caps:
 
 
 def change(table: TrackedTable, command: CapCaller) -> Done | Failure:
-    caps = [each for each in known(table.table) if each[:2] != (command.kind, command.name)]
+    caps = [cap for cap in known(table.table) if cap[:2] != (command.kind, command.name)]
     if command.percent:
         caps.append((command.kind, command.name, command.percent))
     row = msgspec.msgpack.encode(sorted(caps))

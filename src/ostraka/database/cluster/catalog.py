@@ -33,8 +33,8 @@ def rows(table: Table) -> dict[bytes, bytes]:
 
 def row(table: Table, key: bytes) -> bytes | None:
     """The catalog's row with this key, or None."""
-    found = table.get(key) if any(start <= key < end for start, end in _RANGES) else None
-    return None if found is None else _copied(key, found)
+    stored = table.get(key) if any(start <= key < end for start, end in _RANGES) else None
+    return None if stored is None else _copied(key, stored)
 
 
 def _copied(key: bytes, row: bytes) -> bytes:

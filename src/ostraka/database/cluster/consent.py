@@ -71,7 +71,7 @@ class Consent:
     def give(self, voter: NodeId, subject: bytes, now: ClusterTime, lifetime: Duration = CONSENT_LIFETIME) -> bool:
         """Record a voter's consent. Returns True if it completes that of f + 1 voters, which is then used up."""
         times = self.state(voter, subject, now)
-        if sum([now - each <= lifetime for each in times]) <= self.max_faulty():
+        if sum([now - given_at <= lifetime for given_at in times]) <= self.max_faulty():
             return False
         self.forget(subject)
         return True
@@ -84,14 +84,18 @@ class Consent:
 
     def listed(self) -> list[tuple[NodeId, ClusterTime, bytes]]:
         """The voter, the end and the subject of each listed consent, also of expired ones."""
-        keys = [(voter, _row_key(voter) + each) for voter in self.members.voters for each in self._statements(voter)]
+        keys = [
+            (voter, _row_key(voter) + statement)
+            for voter in self.members.voters
+            for statement in self._statements(voter)
+        ]
         return [(voter, *_decode_listed(row)) for voter, key in keys if (row := self._table.get(key)) is not None]
 
     def withdraw(self, voter: NodeId, subject: bytes) -> None:
         self._take(voter, subject)
 
     def without_statement(self, subject: bytes) -> list[NodeId]:
-        return [each for each in self.members.voters if _digest(subject) not in self._statements(each)]
+        return [voter for voter in self.members.voters if _digest(subject) not in self._statements(voter)]
 
     def expect_late(self, voters: Iterable[NodeId], subject: bytes, now: ClusterTime) -> None:
         """Note that these voters may still consent to a change that is done. A faulty one could repeat it with them."""
@@ -108,10 +112,10 @@ class Consent:
         if voter not in self.members.voters:
             return []
         digest = _digest(subject)
-        earlier = [each for each in self._statements(voter).items() if each[0] != digest]
+        earlier = [item for item in self._statements(voter).items() if item[0] != digest]
         self._store(voter, dict([*earlier, (digest, number)]))
-        found = [self._statements(each) for each in self.members.voters]
-        return sorted([each[digest] for each in found if digest in each], reverse=True)
+        by_voter = [self._statements(voter) for voter in self.members.voters]
+        return sorted([statements[digest] for statements in by_voter if digest in statements], reverse=True)
 
     def forget(self, subject: bytes) -> None:
         for voter in self.members.voters:
@@ -123,8 +127,8 @@ class Consent:
         Listed consents have their own limit, since the changes of others add statements: see `expect_late`.
         """
         if len(statements) > MAX_STATEMENTS:
-            listed = [each for each in statements if self._table.get(_row_key(voter) + each) is not None]
-            others = [each for each in statements if each not in listed]
+            listed = [statement for statement in statements if self._table.get(_row_key(voter) + statement) is not None]
+            others = [statement for statement in statements if statement not in listed]
             for evicted in listed[:-MAX_STATEMENTS] + others[:-MAX_STATEMENTS]:
                 del statements[evicted]
                 self._unlist(voter, evicted)

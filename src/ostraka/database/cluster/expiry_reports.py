@@ -64,8 +64,8 @@ class ExpiryReports:
 
     def is_over(self, lease: LeaseId) -> bool:
         """True if the lease exists, and has enough reports, or has begun to expire."""
-        known = self.leases.get(lease)
-        return known is not None and (not known.ttl or self._consent.is_enough(self.renewal_of(lease).reporters))
+        stored = self.leases.get(lease)
+        return stored is not None and (not stored.ttl or self._consent.is_enough(self.renewal_of(lease).reporters))
 
     def forget(self, lease: LeaseId) -> None:
         self._table.delete(_row_key(lease))

@@ -63,7 +63,7 @@ def known(table: Table) -> tuple[Keyspace, ...]:
 
 def exists(table: Table, name: str) -> bool:
     """True if there is a sharded keyspace of this name."""
-    return any(each.name == name for each in known(table))
+    return any(keyspace.name == name for keyspace in known(table))
 
 
 def first_revision(table: Table, name: str) -> int:
@@ -78,9 +78,9 @@ def unknown(name: str) -> Failure:
 
 def require_released(table: Table) -> None:
     """Raise NewerFormat if a keyspace has a layout that no release creates."""
-    for each in known(table):
-        if each.ledger not in each.data:
-            raise unreleased_format(f"the ledger of the keyspace {each.name!r} holds no keys")
+    for keyspace in known(table):
+        if keyspace.ledger not in keyspace.data:
+            raise unreleased_format(f"the ledger of the keyspace {keyspace.name!r} holds no keys")
 
 
 def create(table: TrackedTable, command: CreateKeyspace) -> KeyspaceCreated | Failure:
@@ -110,7 +110,7 @@ def create_placed(table: TrackedTable, command: CreatePlacedKeyspace) -> Keyspac
 
 def set_replicas(table: TrackedTable, command: SetReplicas) -> Done | Failure:
     """Change the number of replicas. The groups of the keyspace no longer follow the members."""
-    keyspace = next((each for each in known(table.table) if each.name == command.name), None)
+    keyspace = next((keyspace for keyspace in known(table.table) if keyspace.name == command.name), None)
     if keyspace is None:
         return unknown(command.name)
     if refused := replicas_error(command.replicas):
@@ -132,7 +132,7 @@ def add_group(table: TrackedTable, command: AddDataGroup) -> Done | Failure:
     """Add a group to a placed keyspace."""
     if command.keyspace not in placement.known(table.table).keyspaces or not _fit(table.table, [command.nodes]):
         return placement.OUTDATED
-    keyspace = next(each for each in known(table.table) if each.number == command.keyspace)
+    keyspace = next(keyspace for keyspace in known(table.table) if keyspace.number == command.keyspace)
     if len(keyspace.groups) != command.groups:
         return placement.OUTDATED
     group = _last_ids(table.table)[1] + 1
@@ -142,12 +142,13 @@ def add_group(table: TrackedTable, command: AddDataGroup) -> Done | Failure:
 
 
 def remove_group(table: TrackedTable, command: RemoveDataGroup) -> Done | Failure:
-    keyspace = next((each for each in known(table.table) if command.group in each.data[1:]), None)
+    keyspace = next((keyspace for keyspace in known(table.table) if command.group in keyspace.data[1:]), None)
     if keyspace is None:
         return placement.OUTDATED
     table.put(_LAST_IDS, _encode(_last_ids(table.table)))
     _put(
-        table, msgspec.structs.replace(keyspace, data=tuple([each for each in keyspace.data if each != command.group]))
+        table,
+        msgspec.structs.replace(keyspace, data=tuple([group for group in keyspace.data if group != command.group])),
     )
     placement.forget_group(table, command.group)
     return Done()
@@ -175,7 +176,7 @@ def _put(table: TrackedTable, keyspace: Keyspace) -> None:
 
 def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) -> Failure | None:
     """Delete a keyspace."""
-    keyspace = next((each for each in known(table.table) if each.name == command.name), None)
+    keyspace = next((keyspace for keyspace in known(table.table) if keyspace.name == command.name), None)
     if keyspace is None or (isinstance(command, DeleteClosedKeyspace) and command.number != keyspace.number):
         return unknown(command.name)
     if isinstance(command, DeleteClosedKeyspace):
@@ -188,7 +189,7 @@ def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) 
 
 def deleted_groups(table: Table) -> tuple[GroupId, ...]:
     """The ids of all retired groups, and of those of deleted keyspaces."""
-    current = {group for each in known(table) for group in each.groups}
+    current = {group for keyspace in known(table) for group in keyspace.groups}
     return tuple([group for group in range(DEFAULT_GROUP + 1, _last_ids(table)[1] + 1) if group not in current])
 
 
@@ -197,24 +198,24 @@ def _last_ids(table: Table) -> tuple[int, GroupId]:
     row = table.get(_LAST_IDS)
     number, group = (0, DEFAULT_GROUP) if row is None else _decode_ids(row)
     current = known(table)
-    groups = [each for keyspace in current for each in keyspace.groups]
-    return max([number, *[each.number for each in current]]), max([group, *groups])
+    groups = [group for keyspace in current for group in keyspace.groups]
+    return max([number, *[keyspace.number for keyspace in current]]), max([group, *groups])
 
 
 def _members(table: Table) -> list[NodeId]:
-    return [each.id for each in nodes.known(table) if each.is_member and each.state is not NodeState.REMOVED]
+    return [node.id for node in nodes.known(table) if node.is_member and node.state is not NodeState.REMOVED]
 
 
 def _group_counts(table: Table) -> Counter[NodeId]:
     """The number of groups on each node, without the default one."""
     placements = placement.known(table)
-    everywhere = sum(len(each.groups) for each in known(table)) - len(placements.groups)
+    everywhere = sum(len(keyspace.groups) for keyspace in known(table)) - len(placements.groups)
     return placement.replica_counts(placements) + Counter(dict.fromkeys(_members(table), everywhere))
 
 
 def _fit(table: Table, groups: Sequence[Sequence[NodeId]]) -> bool:
     """True if new groups can be placed on these nodes."""
-    added, current = Counter(node for each in groups for node in each), _group_counts(table)
+    added, current = Counter(node for group in groups for node in group), _group_counts(table)
     are_valid = bool(groups) and all(map(placement.are_distinct, groups)) and placement.are_active(table, list(added))
     return are_valid and all(current[node] + added[node] < MAX_GROUPS for node in added)
 
@@ -237,7 +238,7 @@ def _error(table: Table, command: CreateKeyspace) -> Failure | None:
     if refused := _splits_error(command.splits):
         return refused
     addresses = [address_of(table, voter) for voter in command.voters]
-    if not addresses or any(each is None or each.status is not MembershipStatus.MEMBER for each in addresses):
+    if not addresses or any(address is None or address.status is not MembershipStatus.MEMBER for address in addresses):
         return _refusal("the members of the cluster have just changed: try again", Code.UNAVAILABLE)
     return None
 

@@ -68,7 +68,7 @@ def begin(table: TrackedTable) -> bool:
 
     Members that are restored one by one can't draw a common number. But each draws the id of its disk.
     """
-    disks = [each.disk for each in known_members(table.table).registrations]
+    disks = [registration.disk for registration in known_members(table.table).registrations]
     if not disks or current(table.table).identity:
         return False
     _put(table, Lineage(_hash(disks), 1, _hash(disks)))
@@ -79,7 +79,7 @@ def extend(table: TrackedTable, entry: Entry, changes: Sequence[Command]) -> Non
     """Add an entry to the lineage if it has changed the catalog. `changes`: its notices with `Affects.LINEAGE`."""
     if (changes or entry.kind is Kind.MEMBERS) and (last := current(table.table)).identity:
         # A keyspace that is created again after a restore is another one. The lives of processes tell them apart.
-        content = last, entry.index, entry.stamp, entry.members, [each.life for each in entry.batches], changes
+        content = last, entry.index, entry.stamp, entry.members, [batch.life for batch in entry.batches], changes
         _put(table, Lineage(last.identity, last.changes + 1, _hash(content)))
 
 

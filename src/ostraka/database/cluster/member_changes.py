@@ -89,15 +89,15 @@ def agree(table: TrackedTable, change: ChangeMembership) -> None:
 
 def drop_impossible(table: TrackedTable, now: Members) -> None:
     """After a change of the members: forget the agreed changes that are made or impossible, and their addresses."""
-    left = [each for each in agreed(table.table) if target_of(each, now) is not None]
+    left = [change for change in agreed(table.table) if target_of(change, now) is not None]
     table.put(_AGREED_KEY, encode(left))
     drop_unused_addresses(table, 0)
 
 
 def drop_unused_addresses(table: TrackedTable, tolerated: int) -> None:
     """Delete the pending addresses of no agreed change, if there are more than `tolerated`."""
-    needed = {new_member(each) for each in agreed(table.table)}
+    needed = {new_member(change) for change in agreed(table.table)}
     addresses = members.known_members(table.table).addresses
-    unused = [node for node, each in addresses if each.status is MembershipStatus.PENDING and node not in needed]
+    unused = [node for node, address in addresses if address.status is MembershipStatus.PENDING and node not in needed]
     for node in unused if len(unused) > tolerated else ():
         table.delete(members.address_key(node))

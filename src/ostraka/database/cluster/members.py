@@ -84,11 +84,13 @@ def known_members(table: Table) -> KnownMembers:
     addresses = tuple((int.from_bytes(key[1:], "big"), _decode_address(row)) for key, row in table.scan(b"m", b"n"))
     versions = {int.from_bytes(key[2:], "big"): int(row) for key, row in table.scan(b"zv", b"zw")}
     registrations = [_decode(row) for _, row in table.scan(b"n", b"o")]
-    for at, each in enumerate(registrations):
-        urls = each.member.peer_urls
-        if urls and (found := _VERSION_URL.fullmatch(urls[-1])):
-            versions[each.member.id] = int(found[1])
-            registrations[at] = Registration(msgspec.structs.replace(each.member, peer_urls=urls[:-1]), each.disk)
+    for at, registration in enumerate(registrations):
+        urls = registration.member.peer_urls
+        if urls and (match := _VERSION_URL.fullmatch(urls[-1])):
+            versions[registration.member.id] = int(match[1])
+            registrations[at] = Registration(
+                msgspec.structs.replace(registration.member, peer_urls=urls[:-1]), registration.disk
+            )
     return KnownMembers(tuple(registrations), addresses, tuple(sorted(versions.items())))
 
 
@@ -140,7 +142,7 @@ def with_version(info: MemberInfo, version: int) -> MemberInfo:
 
 def all_know_version_12(table: Table) -> bool:
     """True unless a member of a PBFT cluster was an older release at its last start: see `with_version`."""
-    return all(each.member.learner for each in known_members(table).registrations)
+    return all(registration.member.learner for registration in known_members(table).registrations)
 
 
 def set_initial(table: TrackedTable, command: InitialMembers) -> Done:
@@ -213,9 +215,9 @@ def _has_url_of_another(
     table: TrackedTable, member_id: int, peer_urls: Iterable[str], statuses: tuple[MembershipStatus, ...]
 ) -> bool:
     """True if another member with one of these statuses has one of these URLs."""
-    wanted = set(peer_urls)
+    urls = set(peer_urls)
     return any(
-        other != member_id and address.status in statuses and not wanted.isdisjoint(address.peer_urls)
+        other != member_id and address.status in statuses and not urls.isdisjoint(address.peer_urls)
         for other, address in known_members(table.table).addresses
     )
 

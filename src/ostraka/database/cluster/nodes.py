@@ -45,7 +45,7 @@ _decode: Final = msgspec.msgpack.Decoder(Node).decode
 def known(table: Table) -> tuple[Node, ...]:
     """All nodes, also the removed ones, in the order of ids."""
     nodes = {node.id: node for node in [_decode(row) for _, row in table.scan(*NODE_ROWS)]} | _members(table)
-    return tuple([nodes[each] for each in sorted(nodes)])
+    return tuple([nodes[node_id] for node_id in sorted(nodes)])
 
 
 def find(table: Table, node_id: NodeId) -> Node | None:
@@ -64,7 +64,7 @@ def add(table: TrackedTable, command: AddNode) -> Done | Failure:
     node = command.node
     if (current := find(table.table, node.id)) is not None:
         return _identity_error(current, node) or Done()
-    if sum(each.state is not NodeState.REMOVED for each in known(table.table)) >= MAX_NODES:
+    if sum(node.state is not NodeState.REMOVED for node in known(table.table)) >= MAX_NODES:
         return _refusal(f"a cluster has at most {MAX_NODES} nodes: remove one first", Code.RESOURCE_EXHAUSTED)
     return _conflict(table.table, node) or _put(table, replace(node, state=NodeState.ACTIVE, is_member=False))
 
@@ -94,7 +94,7 @@ def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
         return _removed(node)
     if node.is_member and command.state is NodeState.REMOVED:
         return _refusal(f"node {node.id:x} is a member: remove it with `ostraka member remove`")
-    if sum([each.state is NodeState.ACTIVE for each in known(table.table)]) < command.active:
+    if sum([node.state is NodeState.ACTIVE for node in known(table.table)]) < command.active:
         return FEWER_ACTIVE
     return _put(table, replace(node, state=command.state))
 
@@ -119,7 +119,10 @@ def unknown(name: str) -> Failure:
 def _members(table: Table) -> dict[NodeId, Node]:
     """The present and former members. One that was never started has no name, client URLs and disk."""
     members = known_members(table)
-    registrations, versions = {each.member.id: each for each in members.registrations}, dict(members.versions)
+    registrations, versions = (
+        {registration.member.id: registration for registration in members.registrations},
+        dict(members.versions),
+    )
     nodes = {}
     for member, address in members.addresses:
         if address.status is MembershipStatus.PENDING:

@@ -62,12 +62,12 @@ def known(table: TableView) -> Placements:
 
 def replica_counts(placements: Placements) -> Counter[NodeId]:
     """The number of placed replicas on each node."""
-    return Counter(node for each in placements.groups.values() for node in each.nodes)
+    return Counter(node for placement in placements.groups.values() for node in placement.nodes)
 
 
 def are_active(table: Table, wanted: Sequence[NodeId]) -> bool:
     """True if all these nodes may get new replicas."""
-    return {each.id for each in nodes.known(table) if each.state is NodeState.ACTIVE}.issuperset(wanted)
+    return {node.id for node in nodes.known(table) if node.state is NodeState.ACTIVE}.issuperset(wanted)
 
 
 def are_distinct(wanted: Sequence[NodeId]) -> bool:
@@ -107,14 +107,14 @@ def begin(table: TrackedTable, command: BeginPlacement) -> Done | Failure:
     current = _at_version(table, command.group, command.version)
     if current is None or not are_distinct(command.nodes):
         return OUTDATED
-    old = {each.node: each for each in current.replicas}
+    old = {replica.node: replica for replica in current.replicas}
     if not are_active(table.table, [node for node in command.nodes if node not in old]):
         return OUTDATED
     since = _version(table.table) + 1
     replicas = [old.pop(node, PlacedReplica(node, since, ReplicaState.JOINING)) for node in command.nodes]
     # The group may have removed a leaving replica already.
-    replicas = [replace(each, state=min(each.state, ReplicaState.JOINING)) for each in replicas]
-    replicas += [replace(each, state=ReplicaState.LEAVING) for each in old.values()]
+    replicas = [replace(replica, state=min(replica.state, ReplicaState.JOINING)) for replica in replicas]
+    replicas += [replace(replica, state=ReplicaState.LEAVING) for replica in old.values()]
     changed = replace(current, replicas=tuple(replicas))
     return _put(table, replace(changed, reason=command.reason if changed.is_changing else ""))
 
@@ -124,7 +124,9 @@ def end(table: TrackedTable, command: EndPlacement) -> Done | Failure:
     current = _at_version(table, command.group, command.version)
     if current is None:
         return OUTDATED
-    staying = [PlacedReplica(each.node, each.since) for each in current.replicas if each.node in current.target]
+    staying = [
+        PlacedReplica(replica.node, replica.since) for replica in current.replicas if replica.node in current.target
+    ]
     return _put(table, replace(current, replicas=tuple(staying), reason=""))
 
 
@@ -135,8 +137,8 @@ def set_full_nodes(table: TrackedTable, command: SetFullNodes) -> Done:
 
 def _at_version(table: TrackedTable, group: GroupId, version: int) -> Placement | None:
     row = table.get(_key(_GROUPS, group))
-    found = None if row is None else _decode(row)
-    return found if found is not None and found.version == version else None
+    placement = None if row is None else _decode(row)
+    return placement if placement is not None and placement.version == version else None
 
 
 def _put(table: TrackedTable, placement: Placement) -> Done:

@@ -28,7 +28,7 @@ class Setting(NamedTuple):
 
 
 def _check_leader_zones(table: Table, wanted: tuple[str, ...]) -> str:
-    zones = sorted({each.zone for each in nodes.known(table) if each.state is not NodeState.REMOVED} - {""})
+    zones = sorted({node.zone for node in nodes.known(table) if node.state is not NodeState.REMOVED} - {""})
     if set(zones).issuperset(wanted) and len(set(wanted)) == len(wanted):
         return ""
     return f"give each zone once, and only zones of nodes: {', '.join(zones) or 'no node has a --zone'}"
@@ -61,7 +61,7 @@ def set_leader_zones(table: TrackedTable, command: SetLeaderZones) -> Done | Fai
 
 
 def _change(table: TrackedTable, name: str, setting: str, value: object) -> Done | Failure:
-    keyspace = next((each for each in keyspaces.known(table.table) if each.name == name), None)
+    keyspace = next((keyspace for keyspace in keyspaces.known(table.table) if keyspace.name == name), None)
     if keyspace is None:
         return keyspaces.unknown(name)
     before = placement.known(table.table).keyspaces.get(keyspace.number)

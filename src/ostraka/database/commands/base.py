@@ -58,6 +58,6 @@ class Done(Reply, frozen=True, tag=3):
 
 def union_of(base: type[Command | Reply], package: str) -> Any:
     """The union of the subclasses of `base` that the modules of a package define. A decoder refuses a repeated tag."""
-    classes = [each for each in vars(sys.modules[package]).values() if isinstance(each, type)]
-    own = [each for each in classes if each.__module__.startswith(package)]
-    return reduce(or_, [each for each in own if issubclass(each, base) and each is not base])
+    classes = [value for value in vars(sys.modules[package]).values() if isinstance(value, type)]
+    own = [kind for kind in classes if kind.__module__.startswith(package)]
+    return reduce(or_, [kind for kind in own if issubclass(kind, base) and kind is not base])

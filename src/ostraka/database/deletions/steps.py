@@ -49,7 +49,7 @@ class Deletions:
 
     def rebuild_copies(self) -> Iterator[None]:
         """Write the rows `e`, which a certified snapshot lacks."""
-        for deletion in [each for each in self.pending if not each.lease]:
+        for deletion in [pending for pending in self.pending if not pending.lease]:
             for rows in scan_in_slices(self._rows, b"c" + deletion.start, b"c" + deletion.stop):
                 for name, row in rows:
                     if mvcc.revision_of(row) >= deletion.revision:
@@ -69,12 +69,19 @@ class Deletions:
 
         With `prev_kv`, the reply needs all keys. And the order of a put and a deletion of one key must be kept.
         """
-        puts = [each.key for each in operations if isinstance(each, Put)]
-        ranges = [each for each in operations if isinstance(each, DeleteRange) and each.range_end and not each.prev_kv]
+        puts = [operation.key for operation in operations if isinstance(operation, Put)]
+        ranges = [
+            operation
+            for operation in operations
+            if isinstance(operation, DeleteRange) and operation.range_end and not operation.prev_kv
+        ]
         return {
-            each: self.limit(changes, len(ranges))
-            for each in ranges
-            if not any(each.key <= key and (key < each.range_end or each.range_end == mvcc.OPEN_END) for key in puts)
+            deleted_range: self.limit(changes, len(ranges))
+            for deleted_range in ranges
+            if not any(
+                deleted_range.key <= key and (key < deleted_range.range_end or deleted_range.range_end == mvcc.OPEN_END)
+                for key in puts
+            )
         }
 
     def hide_range(self, start: bytes, range_end: bytes, revision: int, number: int) -> None:
@@ -104,7 +111,7 @@ class Deletions:
 
     def prepare_put(self, key: bytes) -> None:
         """Remove this key if it is hidden, because its next change must link to its deletion."""
-        if not any(each.start <= key < each.stop for each in self.pending):
+        if not any(pending.start <= key < pending.stop for pending in self.pending):
             return
         row = self._rows.get(b"c" + key)
         if row is not None and (deletion := hidden_by(self.pending, key, row)) is not None:
@@ -151,10 +158,10 @@ class Deletions:
         after = replace(deletion, start=rest, removed=deletion.removed + len(rows))
         if rest < deletion.stop:
             tracked.put(b"y" + _id(after), _encode(after))
-            self._use([after if each is deletion else each for each in self.pending])
+            self._use([after if other is deletion else other for other in self.pending])
             return
         tracked.delete(b"y" + _id(after))
-        self._use([each for each in self.pending if each is not deletion])
+        self._use([other for other in self.pending if other is not deletion])
         if not deletion.lease:
             tracked.put(b"x" + _id(after), b"%d" % after.removed)
             for key, _ in list(tracked.scan(b"x", b"y"))[:-MAX_KEPT_COUNTS]:
@@ -181,14 +188,14 @@ class Deletions:
 
     def total(self, notice: KeysDeleted) -> int | None:
         """The number of keys that a command has deleted; None while some are hidden."""
-        if any(each.revision == notice.revision for each in self.pending):
+        if any(deletion.revision == notice.revision for deletion in self.pending):
             return None
         start, stop = mvcc.encode_change_id(notice.revision, 0), mvcc.encode_change_id(notice.revision + 1, 0)
         return notice.count + sum([int(row) for _, row in self._rows.scan(b"x" + start, b"x" + stop)])
 
     def completed(self, reply: Deleting) -> Reply:
         """The reply with the full numbers of deleted keys; or the same reply while keys are hidden."""
-        if any(each.revision == reply.revision for each in self.pending):
+        if any(deletion.revision == reply.revision for deletion in self.pending):
             return reply
         removed = {}
         for number in reply.numbers:
@@ -204,7 +211,7 @@ def _with_removed(response: Response, removed: dict[int, int], numbers: Iterator
         return replace(response, deleted=response.deleted + removed.get(next(numbers), 0))
     if isinstance(response, TxnDone):
         return replace(
-            response, responses=tuple([_with_removed(each, removed, numbers) for each in response.responses])
+            response, responses=tuple([_with_removed(nested, removed, numbers) for nested in response.responses])
         )
     return response
 

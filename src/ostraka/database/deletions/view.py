@@ -26,16 +26,16 @@ def without_hidden(table: TableView, deletions: Sequence[Deletion], with_gaps: b
 
 def hidden_by(deletions: Sequence[Deletion], key: bytes, row: bytes) -> Deletion | None:
     """The deletion that has deleted the key with this present row, if any."""
-    for each in deletions:
-        is_older = each.start <= key < each.stop and mvcc.revision_of(row) < each.revision
-        if is_older and (not each.lease or mvcc.decode_metadata(row).lease == each.lease):
-            return each
+    for deletion in deletions:
+        is_older = deletion.start <= key < deletion.stop and mvcc.revision_of(row) < deletion.revision
+        if is_older and (not deletion.lease or mvcc.decode_metadata(row).lease == deletion.lease):
+            return deletion
     return None
 
 
 def needs_copy(deletions: Sequence[Deletion], key: bytes) -> bool:
     """True if scans find this key only by its row `e`."""
-    return any(not each.lease and each.start <= key < each.stop for each in deletions)
+    return any(not deletion.lease and deletion.start <= key < deletion.stop for deletion in deletions)
 
 
 class VisibleRows:
@@ -67,17 +67,23 @@ class VisibleRows:
             return self._visible(chain(*(parts[::-1] if reverse else parts)))
         rows = scan(start, stop, reverse)
         if kind == b"d":
-            met = [each for each in self._deletions if b"d" + each.start < stop and start < b"d" + each.stop]
+            met = [
+                deletion
+                for deletion in self._deletions
+                if b"d" + deletion.start < stop and start < b"d" + deletion.stop
+            ]
             if met:
-                first = max(start[1:], min([each.start for each in met]))
-                last = min(stop, b"d" + max([each.stop for each in met]))[1:]
+                first = max(start[1:], min([deletion.start for deletion in met]))
+                last = min(stop, b"d" + max([deletion.stop for deletion in met]))[1:]
                 return iter(merge(rows, self._deletion_rows(scan(b"c" + first, b"c" + last, reverse)), reverse=reverse))
         return self._attached(rows) if kind == b"k" else rows
 
     def _parts(self, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
         """Divide a range of present rows: the rows `e` replace those in deleted ranges."""
         parts = []
-        for begin, end in sorted([(each.start, each.stop) for each in self._deletions if not each.lease]):
+        for begin, end in sorted(
+            [(deletion.start, deletion.stop) for deletion in self._deletions if not deletion.lease]
+        ):
             first, last = max(start, b"c" + begin), min(stop, b"c" + end)
             if first < last:
                 parts += [(start, first), (b"e" + first[1:], b"e" + last[1:])]

@@ -144,11 +144,11 @@ def raise_revision(execute: Handler, context: Context, command: RaiseRevision) -
 
 def compact(execute: Handler, context: Context, command: commands.ForServer) -> Reply:
     """Compact as far as the retention of f + 1 voters allows. No other command runs without a permission."""
-    wanted = command.command
-    if not isinstance(wanted, Compact):
+    inner = command.command
+    if not isinstance(inner, Compact):
         return error_messages.NOT_WITH_PBFT
     faulty = context.consent.max_faulty()
-    revisions = context.consent.state(context.submitter, b"compact", wanted.revision)
+    revisions = context.consent.state(context.submitter, b"compact", inner.revision)
     if len(revisions) <= faulty:
         return error_messages.NEEDS_CONSENT
     return context.client_handlers[Compact](context, Compact(revisions[faulty]))

@@ -102,14 +102,17 @@ def set_alarm(context: Context, command: commands.SetAlarm) -> Reply:
 def describe(context: Context) -> Reply:
     """The members of a PBFT cluster, and the alarms that have an effect."""
     known, current = members.known_members(context.table), context.consent.members
-    addresses, claims = dict(known.addresses), {each.member.id: each.member for each in known.registrations}
+    addresses, claims = (
+        dict(known.addresses),
+        {registration.member.id: registration.member for registration in known.registrations},
+    )
     infos = []
     for node in current.everyone():
         claim = claims.get(node, MemberInfo(node, "", (), ()))
         urls = addresses[node].peer_urls if node in addresses else ()
         infos.append(MemberInfo(node, claim.name, urls or claim.peer_urls, claim.client_urls, node in current.learners))
     full = context.state.full_members if context.is_full() else ()
-    alarms = sorted({*context.alarms.raised, *[(int(AlarmKind.NOSPACE), each) for each in full]})
+    alarms = sorted({*context.alarms.raised, *[(int(AlarmKind.NOSPACE), member) for member in full]})
     return commands.ClusterDescription(
         context.state.revision, context.index, context.epoch, tuple(infos), tuple(alarms)
     )
@@ -118,7 +121,7 @@ def describe(context: Context) -> Reply:
 def remove_alarms_of_former_members(context: Context, everyone: Sequence[NodeId]) -> None:
     """Clear the alarms of removed members, which can't clear them themselves."""
     context.alarms.forget(members.former_members(context.table))
-    context.state.full_members = tuple([each for each in context.state.full_members if each in everyone])
+    context.state.full_members = tuple([member for member in context.state.full_members if member in everyone])
 
 
 def update_bucket(context: Context, command: commands.UpdateBucket) -> Reply:

@@ -65,7 +65,9 @@ def list_all(context: Context) -> Reply:
         for voter, until, subject in context.consent.listed()
         if context.now <= until
     ]
-    agreed = [ListedConsent(id_of(each), 0, each, 0) for each in map(encode, member_changes.agreed(context.table))]
+    agreed = [
+        ListedConsent(id_of(encoded), 0, encoded, 0) for encoded in map(encode, member_changes.agreed(context.table))
+    ]
     return commands.ConsentList((*agreed, *listed))
 
 

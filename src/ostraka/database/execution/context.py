@@ -111,8 +111,8 @@ class Context:
         counts, total = self.current_indexes().keys, 0
         start, stop = mvcc.current_row_bounds(query.key, query.range_end)
         while start and total <= most:
-            found, start = counts.count(self.table, start, stop, self.state.revision)
-            total += found
+            counted, start = counts.count(self.table, start, stop, self.state.revision)
+            total += counted
         return total
 
     def supports(self, feature: Feature) -> bool:

@@ -77,11 +77,11 @@ def execute_txn(context: Context, command: Txn, budget: ResultBudget) -> Reply:
         state.revision += 1
         context.changes += changes
     if len(changes) >= MIN_KEYS_FOR_EVENT or len(deletions.begun) > earlier:
-        count = len([each for each in changes if each.new is None])
+        count = len([change for change in changes if change.new is None])
         if count:
             context.notices.append(KeysDeleted(state.revision, count, context.user if context.auth.enabled else ""))
     if len(deletions.begun) > earlier and isinstance(done, TxnDone):
-        return Deleting(done.revision, done, tuple([each.number for each in deletions.begun[earlier:]]))
+        return Deleting(done.revision, done, tuple([deletion.number for deletion in deletions.begun[earlier:]]))
     return done
 
 

@@ -35,27 +35,27 @@ def revoke(context: Context, command: commands.LeaseRevoke) -> Reply:
 def expire(context: Context, command: commands.LeaseExpire) -> Reply:
     """End leases that are due. That can't be refused, so too many long keys are deleted in several entries."""
     expired = []
-    for each in () if context.keeps_leases() else command.ids:
-        if not _is_due(context, each):
+    for lease_id in () if context.keeps_leases() else command.ids:
+        if not _is_due(context, lease_id):
             continue
-        keys, rest, cost = _first_keys_of(context, each)
+        keys, rest, cost = _first_keys_of(context, lease_id)
         is_complete = cost.refusal is None
         cost.deleted_bytes = min(cost.deleted_bytes, results.MAX_DELETED_BYTES)
         if isinstance(context.budget.admit(cost), Failure):
             break
-        _delete_keys(context, each, keys, rest)
+        _delete_keys(context, lease_id, keys, rest)
         if not is_complete:
-            context.leases.begin_expiry(each)
+            context.leases.begin_expiry(lease_id)
             break
-        _remove(context, each)
-        expired.append(each)
+        _remove(context, lease_id)
+        expired.append(lease_id)
     return commands.LeaseExpired(context.state.revision, tuple(expired))
 
 
 def count_reports(context: Context, command: commands.LeasesOver) -> Reply:
     """Count the submitter's reports, and end the leases that have enough of them."""
-    for each in command.ids if context.submitter in context.consent.members.voters else ():
-        context.expiry_reports.add(each, context.submitter, command.applied)
+    for lease_id in command.ids if context.submitter in context.consent.members.voters else ():
+        context.expiry_reports.add(lease_id, context.submitter, command.applied)
     return expire(context, commands.LeaseExpire(command.ids))
 
 
@@ -102,13 +102,13 @@ def _delete_keys(context: Context, ended: LeaseId, keys: list[bytes], rest: byte
 
 
 def renew(context: Context, command: commands.LeaseRenew) -> Reply:
-    for each in command.ids if context.needs_consent() else ():
-        if context.leases.get(each) is not None:
-            context.expiry_reports.note_renewal(each, context.index)
+    for lease_id in command.ids if context.needs_consent() else ():
+        if context.leases.get(lease_id) is not None:
+            context.expiry_reports.note_renewal(lease_id, context.index)
     if FINISHED_FENCE in context.mirror.fences and context.state.knows(Feature.FINISHED_SOURCES):
         return commands.LeaseRenewed(context.state.revision, (0,) * len(command.ids))
     renew, now = context.leases.renew, context.now
-    return commands.LeaseRenewed(context.state.revision, tuple([renew(each, now) for each in command.ids]))
+    return commands.LeaseRenewed(context.state.revision, tuple([renew(lease_id, now) for lease_id in command.ids]))
 
 
 def time_to_live(context: Context, command: commands.LeaseTimeToLive) -> Reply:

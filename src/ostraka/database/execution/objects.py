@@ -100,7 +100,7 @@ def _call_with_pbft(context: Context, calls: bytes) -> Reply:
         return commands.CallsDone(context.application.execute(calls))
     except methods.UnknownMethods as error:
         members, max_faulty = methods.announced(context.table), context.consent.max_faulty()
-        if error.signatures and all(methods.owners(members, each) > max_faulty for each in error.signatures):
+        if error.signatures and all(methods.owners(members, signature) > max_faulty for signature in error.signatures):
             raise  # Correct members execute them. A refusal would change this member's certified state for ever.
         return error_messages.UNKNOWN_COMMAND
 

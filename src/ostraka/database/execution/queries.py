@@ -112,7 +112,7 @@ def _status(context: Context) -> commands.DatabaseStatus:
         context.is_sweeping(),
         state.full_members,
         context.is_full(),
-        tuple(sorted({*context.alarms.raised, *((AlarmKind.NOSPACE, each) for each in state.full_members)})),
+        tuple(sorted({*context.alarms.raised, *((AlarmKind.NOSPACE, member) for member in state.full_members)})),
     )
 
 
@@ -126,7 +126,7 @@ def _indexes_for(context: Context, query: Range, revision: int, is_cached: bool 
     if not is_cached and not needs_indexes(query, revision, context.state.revision):
         return None
     stop = None if query.range_end == mvcc.OPEN_END else query.range_end
-    if any(each.overlaps(query.key, stop) for each in context.deletions.pending):
+    if any(deletion.overlaps(query.key, stop) for deletion in context.deletions.pending):
         return None  # They include the hidden keys.
     return context.current_indexes()
 

@@ -63,7 +63,9 @@ def decode_signed(payload: bytes) -> Command | None:
 
 def commands_in(command: Command | None) -> list[Command | None]:
     """The commands of a batch, or this single one."""
-    return [_decode_ordinary(each) for each in command.payloads] if isinstance(command, CommandBatch) else [command]
+    return (
+        [_decode_ordinary(payload) for payload in command.payloads] if isinstance(command, CommandBatch) else [command]
+    )
 
 
 def _decode_ordinary(payload: bytes) -> Command | None:
@@ -92,7 +94,7 @@ def execute_once(context: Context, request: Request) -> bytes:
     replies = _execute_all(context, key, batch)
     reply = _encode(commands.BatchDone(tuple(replies))) if isinstance(command, CommandBatch) else replies[0]
     is_too_large = len(reply) > MAX_MEMBER_REPLY_BYTES and _is_only_a_member(context, key)
-    context.sessions.keep_signed_reply(request, None if is_too_large or all(is_read(each) for each in batch) else reply)
+    context.sessions.keep_signed_reply(request, None if is_too_large or all(is_read(part) for part in batch) else reply)
     return reply
 
 
@@ -178,7 +180,7 @@ def _renew(context: Context, caller: Caller, command: commands.LeaseRenew) -> Re
 
 def _voter_with(context: Context, key: bytes) -> NodeId:
     members = context.consent.members
-    return next((node for node, known in members.keys if known == key and node in members.voters), 0)
+    return next((node for node, voter_key in members.keys if voter_key == key and node in members.voters), 0)
 
 
 def _change_users(context: Context, voter: NodeId, command: Command) -> Reply:
@@ -194,11 +196,11 @@ def _change_users(context: Context, voter: NodeId, command: Command) -> Reply:
     if isinstance(command, (commands.UserAdd, commands.UserChangePassword)) and command.password:
         if not is_stored_key(command.password):
             return error_messages.NO_PASSWORDS_WITH_PBFT
-        if any(each.password == command.password and each.name != command.name for each in context.auth.users()):
+        if any(user.password == command.password and user.name != command.name for user in context.auth.users()):
             return error_messages.KEY_OF_ANOTHER_USER
     if consent.is_late(voter, subject, context.now, USER_CONSENT_LIFETIME):
         return error_messages.CONSENT_NOT_NEEDED
-    absent = [each for each in consent.without_statement(subject) if each != voter]
+    absent = [other for other in consent.without_statement(subject) if other != voter]
     if not consents.give(context, voter, subject, USER_CONSENT_LIFETIME):
         return error_messages.CONSENT_RECORDED
     if isinstance(command, commands.AuthEnable):  # etcd's rules need this user. Without a key, nobody can act as it.

@@ -100,8 +100,8 @@ class DefaultMirror(MirrorSteps):
 
     def _has_only_root(self, or_revocations: bool = False) -> bool:
         """True if there are no other users and roles than those that `--require-users` creates at the start."""
-        has_users = any(each.name != ROOT or each.password for each in self._auth.users())
-        roles = [each.name for each in self._auth.roles() if each.name != ROOT]
+        has_users = any(user.name != ROOT or user.password for user in self._auth.users())
+        roles = [role.name for role in self._auth.roles() if role.name != ROOT]
         return not has_users and len(roles) == (len(revocations.in_roles(roles)) if or_revocations else 0)
 
     def _set_users(self, action: actions.SetUsers) -> None:
@@ -207,9 +207,12 @@ class DefaultMirror(MirrorSteps):
         return changes
 
     def _set_leases(self, action: actions.SetLeases) -> None:
-        for each, ttl in action.ttls:
-            if each:
-                self._leases.hold(each, ttl)
-        for each in action.ended:
-            if self._leases.get(each) is not None and lease.next_attached_key(self._table.table, each, b"") is None:
-                self._leases.remove(each)
+        for lease_id, ttl in action.ttls:
+            if lease_id:
+                self._leases.hold(lease_id, ttl)
+        for lease_id in action.ended:
+            if (
+                self._leases.get(lease_id) is not None
+                and lease.next_attached_key(self._table.table, lease_id, b"") is None
+            ):
+                self._leases.remove(lease_id)

@@ -55,8 +55,8 @@ def edited_parts(
     A new member may replace an old one, so it leaves the values of a majority. `members` includes it.
     """
     own, earlier = new.fingerprint.parts, announced.get(new.member)
-    others = [each.fingerprint.parts for each in announced.values() if each.member != new.member]
-    owners = Counter([item for each in others for item in each.items()])
+    others = [other.fingerprint.parts for other in announced.values() if other.member != new.member]
+    owners = Counter([item for parts in others for item in parts.items()])
     if earlier is None:
         shared = [item for item, count in owners.items() if 2 * count > members]
     else:
@@ -64,7 +64,7 @@ def edited_parts(
     edited = {part for part, value in shared if own.get(part) != value}.union(earlier.edited if earlier else ())
     for part in own.keys() - earlier.fingerprint.parts.keys() if earlier else ():
         # A deploy may begin to use a member's name. But new logic with three values was corrected twice on its way.
-        if own[part].startswith(LOGIC) and len([each for each in others if part not in each]) > max_faulty:
+        if own[part].startswith(LOGIC) and len([parts for parts in others if part not in parts]) > max_faulty:
             edited.add(part)
     # This member may get a removed part back with another value, so a part is forgotten only when no member has it.
     return tuple(sorted(edited & set(own).union(*others)))
@@ -76,9 +76,9 @@ class CodeChoice:
     def __init__(self, announced: Mapping[int, AnnounceCode], members: int, max_faulty: int) -> None:
         self._members: Final = members
         self._max_faulty: Final = max_faulty
-        self._announced: Final = [each for each in announced.values() if each.fingerprint.name]
-        self._running: Final = [each for each in self._announced if not each.is_leaving]
-        self._edited: Final = {part for each in self._announced for part in each.edited}
+        self._announced: Final = [member for member in announced.values() if member.fingerprint.name]
+        self._running: Final = [member for member in self._announced if not member.is_leaving]
+        self._edited: Final = {part for member in self._announced for part in member.edited}
 
     def has_objects(self) -> bool:
         """True if the program of a correct member has replicated objects."""
@@ -109,37 +109,39 @@ class CodeChoice:
         return 2 * len(_with_code(code, self._running)) > self._members
 
     def _is_refused(self, code: CodeVersion) -> bool:
-        return len([each for each in _with_code(code, self._announced) if each.objection]) > self._max_faulty
+        return len([member for member in _with_code(code, self._announced) if member.objection]) > self._max_faulty
 
     def _is_halfway(self, code: CodeVersion, former: Collection[int]) -> bool:
         """True if a deploy has reached two of PBFT's four members. After the third, only one would have the state."""
         runners = _with_code(code, self._running)
         is_last_chance = self._max_faulty > 0 and self._members - len(runners) <= self._max_faulty + 1
-        return is_last_chance and any(each.member in former for each in runners)
+        return is_last_chance and any(runner.member in former for runner in runners)
 
     def _candidates(self, current_excluded: tuple[str, ...]) -> list[CodeVersion]:
         """The codes that could become active, the most frequent first."""
         excluded = self._excluded(set(current_excluded))
-        running = [each.fingerprint for each in self._running]
-        if len([each for each in self._announced if each.fingerprint.former_name]) > self._max_faulty:
+        running = [member.fingerprint for member in self._running]
+        if len([member for member in self._announced if member.fingerprint.former_name]) > self._max_faulty:
             # The upgrade has ended. A former fingerprint must not return, since members with any values match it.
             # A name from the user has no hashes, and no former form.
-            running = [each for each in running if each.former_name or not any(each.parts.values())]
-        counts = Counter([version_of(each, excluded) for each in running])
+            running = [
+                fingerprint for fingerprint in running if fingerprint.former_name or not any(fingerprint.parts.values())
+            ]
+        counts = Counter([version_of(fingerprint, excluded) for fingerprint in running])
         return [code for code, count in counts.most_common() if count > self._max_faulty and not self._is_refused(code)]
 
     def _excluded(self, current: set[str]) -> tuple[str, ...]:
-        fingerprints = [each.fingerprint for each in self._announced]
-        parts = current.union(*[each.parts for each in fingerprints])
+        fingerprints = [member.fingerprint for member in self._announced]
+        parts = current.union(*[fingerprint.parts for fingerprint in fingerprints])
         excluded = tuple([part for part in sorted(parts) if self._is_excluded(part, part in current)])
         programs: dict[tuple[tuple[str, str], ...], list[Fingerprint]] = {}
-        for each in fingerprints:
-            programs.setdefault(counted_parts(Fingerprint("", each.parts), excluded), []).append(each)
+        for fingerprint in fingerprints:
+            programs.setdefault(counted_parts(Fingerprint("", fingerprint.parts), excluded), []).append(fingerprint)
         own = own_values(list(programs.values()), current, self._members, self._max_faulty)
         return tuple(sorted({*excluded, *own}))
 
     def _is_excluded(self, part: str, was_excluded: bool) -> bool:
-        values = Counter([each.fingerprint.parts.get(part) for each in self._announced])
+        values = Counter([member.fingerprint.parts.get(part) for member in self._announced])
         agreeing = max(values.values(), default=0)
         if was_excluded and self._max_faulty:  # A liar could agree with some members only to exclude the others.
             return agreeing < self._members
@@ -150,4 +152,4 @@ class CodeChoice:
 
 
 def _with_code(code: CodeVersion, announced: list[AnnounceCode]) -> list[AnnounceCode]:
-    return [each for each in announced if code.matches(each.fingerprint)]
+    return [member for member in announced if code.matches(member.fingerprint)]

@@ -70,7 +70,7 @@ _decode_announcement: Final[Callable[[bytes], AnnounceCode]] = lru_cache(16)(
 
 
 def member_ids(table: Table) -> list[int]:
-    return [member for member, each in known_members(table).addresses if each.status is MembershipStatus.MEMBER]
+    return [member for member, address in known_members(table).addresses if address.status is MembershipStatus.MEMBER]
 
 
 def _key_of(member: int) -> bytes:
@@ -100,8 +100,8 @@ class Codes:
 
     def announcements(self) -> dict[int, AnnounceCode]:
         """The last announcement of each member. Removed members stay until the next announcement."""
-        found = [_decode_announcement(row) for _, row in self._tracked.scan(*_ANNOUNCEMENTS)]
-        return {each.member: each for each in found}
+        announced = [_decode_announcement(row) for _, row in self._tracked.scan(*_ANNOUNCEMENTS)]
+        return {announcement.member: announcement for announcement in announced}
 
     def voters(self) -> list[int]:
         """The members whose word counts. PBFT does not limit the number of faulty learners."""
@@ -134,10 +134,14 @@ class Codes:
     def counted(self) -> dict[int, AnnounceCode]:
         """The announcements of the voters."""
         voters = self.voters()
-        return {member: each for member, each in self.announcements().items() if member in voters}
+        return {member: announcement for member, announcement in self.announcements().items() if member in voters}
 
     def _runs_with(self, code: CodeVersion) -> dict[int, int]:
-        return {member: each.run for member, each in self.announcements().items() if code.matches(each.fingerprint)}
+        return {
+            member: announcement.run
+            for member, announcement in self.announcements().items()
+            if code.matches(announcement.fingerprint)
+        }
 
     # Changes.
 
@@ -153,11 +157,11 @@ class Codes:
 
     def _record_parts(self, code: CodeVersion) -> None:
         """After a crash, the next code compares itself with these parts. By then, no announcement has them."""
-        fingerprints = [each.fingerprint for each in self.counted().values() if each.fingerprint.former_name]
-        matching = [each for each in fingerprints if version_of(each, code.excluded) == code]
-        found = Counter([counted_parts(each, code.excluded) for each in matching]).most_common(1)
-        if found and found[0][1] > self.max_faulty():
-            self.rows.put(_ACTIVE_PARTS, encode(dict(found[0][0])))
+        fingerprints = [member.fingerprint for member in self.counted().values() if member.fingerprint.former_name]
+        matching = [fingerprint for fingerprint in fingerprints if version_of(fingerprint, code.excluded) == code]
+        commonest = Counter([counted_parts(fingerprint, code.excluded) for fingerprint in matching]).most_common(1)
+        if commonest and commonest[0][1] > self.max_faulty():
+            self.rows.put(_ACTIVE_PARTS, encode(dict(commonest[0][0])))
         elif self.rows.get(_ACTIVE_PARTS) is not None:
             self.rows.delete(_ACTIVE_PARTS)
 
@@ -212,7 +216,7 @@ class Codes:
             active.former.append(command.member)
 
     def _note_stops(self, active: ActiveCode, command: AnnounceCode) -> None:
-        if not any(each.is_leaving for each in self.counted().values()):
+        if not any(member.is_leaving for member in self.counted().values()):
             active.staying = None
         elif command.is_leaving:
             active.stops += 1
@@ -225,7 +229,7 @@ class Codes:
 
         Otherwise their calls would depend on a minority, or on no member at all.
         """
-        reporters = [each for each in self.counted().values() if each.is_unstorable]
+        reporters = [member for member in self.counted().values() if member.is_unstorable]
         if active.next_code in (None, active.code) or len(reporters) <= self.max_faulty():
             return False
         is_deploy = any(member not in active.runs for member in active.former)
@@ -270,5 +274,5 @@ class Codes:
         active.runs = self._runs_with(active.code)
         active.seen = active.position
         # If a stopping member has caused this change, its return with the same code takes the change back.
-        active.former = [member for member, each in self.announcements().items() if each.is_leaving]
+        active.former = [member for member, announcement in self.announcements().items() if announcement.is_leaving]
         self._begin_step(active, None, False)

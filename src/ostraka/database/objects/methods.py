@@ -55,35 +55,35 @@ def announced(table: Table) -> dict[int, Methods]:
 
 def announce(table: Table, command: AnnounceMethods) -> None:
     members = member_ids(table)
-    found = {member: each for member, each in announced(table).items() if member in members}
-    before = found[command.member].lasting if command.member in found else command.methods
+    by_member = {member: methods for member, methods in announced(table).items() if member in members}
+    before = by_member[command.member].lasting if command.member in by_member else command.methods
     lasting = {key: count for key, count in command.methods.items() if before.get(key) == count}
-    found[command.member] = Methods(command.methods, lasting)
-    if are_same(found):
-        for methods in found.values():
+    by_member[command.member] = Methods(command.methods, lasting)
+    if are_same(by_member):
+        for methods in by_member.values():
             methods.lasting = methods.present
-    table.put(_ROW, encode(found))
+    table.put(_ROW, encode(by_member))
 
 
 def are_same(members: dict[int, Methods]) -> bool:
-    lists = [each.present for each in members.values()]
-    return all(each == lists[0] for each in lists)
+    lists = [member.present for member in members.values()]
+    return all(methods == lists[0] for methods in lists)
 
 
 def owners(members: dict[int, Methods], signature: Signature) -> int:
     """The number of members that have a method."""
-    return len([each for each in members.values() if each.present.get(signature[0]) == signature[1]])
+    return len([member for member in members.values() if member.present.get(signature[0]) == signature[1]])
 
 
 def is_missing(members: dict[int, Methods], signature: Signature, max_faulty: int) -> bool:
     """True if calls of a method must be refused. Liars can delay a new method, but can't withdraw an old one."""
-    reporters = [each for each in members.values() if each.lasting.get(signature[0]) != signature[1]]
+    reporters = [member for member in members.values() if member.lasting.get(signature[0]) != signature[1]]
     return len(reporters) > max_faulty and owners(members, signature) < len(members)
 
 
 def signatures_in(calls: bytes) -> frozenset[Signature]:
     """The methods in a list of calls; none if it is malformed."""
     try:
-        return frozenset([(each.key, len(each.arguments)) for each in _decode_calls(calls.removeprefix(EXACT))])
+        return frozenset([(call.key, len(call.arguments)) for call in _decode_calls(calls.removeprefix(EXACT))])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return frozenset()

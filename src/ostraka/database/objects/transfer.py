@@ -45,22 +45,22 @@ class ObjectTransfer:
 
     def offers(self) -> list[OfferObjects]:
         offers = self._progress.offers.values()
-        return [each for each in offers if each.member in self._voters and each.position >= self._position]
+        return [offer for offer in offers if offer.member in self._voters and offer.position >= self._position]
 
     def is_confirmed(self, offer: OfferObjects) -> bool:
-        equal = [each for each in self.offers() if each.hashes == offer.hashes and each.position == offer.position]
+        equal = [other for other in self.offers() if other.hashes == offer.hashes and other.position == offer.position]
         return len(equal) > self._max_faulty
 
     def missing(self, offer: OfferObjects) -> list[int]:
         """The numbers of the parts that have not arrived."""
         received = set(self._progress.received)
-        return [number for number, each in enumerate(offer.hashes) if each not in received]
+        return [number for number, digest in enumerate(offer.hashes) if digest not in received]
 
     def complete_offer(self) -> OfferObjects | None:
-        return next((each for each in self.offers() if self.is_confirmed(each) and not self.missing(each)), None)
+        return next((offer for offer in self.offers() if self.is_confirmed(offer) and not self.missing(offer)), None)
 
     def parts(self, offer: OfferObjects) -> list[bytes]:
-        return [self._rows.get(_PARTS + each) or b"" for each in offer.hashes]
+        return [self._rows.get(_PARTS + digest) or b"" for digest in offer.hashes]
 
     def has_voted(self, member: int) -> bool:
         return member in self._progress.votes
@@ -76,7 +76,7 @@ class ObjectTransfer:
 
     def add_part(self, part: bytes) -> None:
         digest = hash_of(part)
-        is_wanted = any(digest in each.hashes and self.is_confirmed(each) for each in self.offers())
+        is_wanted = any(digest in offer.hashes and self.is_confirmed(offer) for offer in self.offers())
         if is_wanted and digest not in self._progress.received:
             self._rows.put(_PARTS + digest, part)
             self._progress.received.append(digest)
@@ -87,7 +87,7 @@ class ObjectTransfer:
         if not self.has_voted(member):
             self._progress.votes.append(member)
             self._save()
-        return len([each for each in self._progress.votes if each in self._voters]) > self._max_faulty
+        return len([voter for voter in self._progress.votes if voter in self._voters]) > self._max_faulty
 
     def delete(self) -> None:
         self._rows.delete_all(_PROGRESS)

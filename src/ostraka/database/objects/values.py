@@ -22,10 +22,10 @@ def agreed_values(
     new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, max_faulty: int
 ) -> list[Agreement]:
     """The agreements after an announcement. Each announcement repeats them, so they outlast a member."""
-    others = [each.fingerprint for each in announced.values() if each.member != new.member]
+    others = [other.fingerprint for other in announced.values() if other.member != new.member]
     current = [new.fingerprint, *others]
-    owners = Counter([item for each in current for item in each.values.items()])
-    agreed = {item for each in announced.values() for item in each.fingerprint.agreed}
+    owners = Counter([item for fingerprint in current for item in fingerprint.values.items()])
+    agreed = {item for member in announced.values() for item in member.fingerprint.agreed}
     agreed.update([item for item, count in owners.items() if count >= max(2, members // 2 + 1)])
     if new.member in announced:
         agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, max_faulty))
@@ -35,13 +35,13 @@ def agreed_values(
 
 def agreed_names(members: list[Fingerprint]) -> set[str]:
     """The values with an agreement that has not ended."""
-    agreed = {item for each in members for item in each.agreed}
+    agreed = {item for fingerprint in members for item in fingerprint.agreed}
     return {name for name, digest in agreed if _is_held((name, digest), members)}
 
 
 def _is_held(agreement: Agreement, members: list[Fingerprint]) -> bool:
     name, digest = agreement
-    return any(each.values.get(name, "") == digest for each in members)
+    return any(fingerprint.values.get(name, "") == digest for fingerprint in members)
 
 
 def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], max_faulty: int) -> list[Agreement]:
@@ -53,14 +53,14 @@ def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprin
 
     `earlier` and `new` are this member's announcements. `max_faulty` is f with PBFT, and otherwise 0.
     """
-    peers = [each for each in others if each.parts == earlier.parts]  # They have this member's earlier source.
+    peers = [other for other in others if other.parts == earlier.parts]  # They have this member's earlier source.
     has_same_source = new.parts == earlier.parts
     left = []
     for name, digest in new.values.items():
         before = earlier.values.get(name, "")
         if digest == before:
             continue
-        agreeing = len([each for each in peers if each.values.get(name, "") == before])
+        agreeing = len([peer for peer in peers if peer.values.get(name, "") == before])
         differing = len(peers) - agreeing
         if before:
             # Faulty peers could repeat this member's name, to make it look common. So a correct one must have it, too.
@@ -81,15 +81,17 @@ def own_values(
 ) -> list[str]:
     """The values that are excluded. `programs`: the members, grouped by their source. `excluded`: the present ones."""
     everyone = [member for program in programs for member in program]
-    names = sorted({name for each in everyone for name in each.values} - agreed_names(everyone))
+    names = sorted({name for fingerprint in everyone for name in fingerprint.values} - agreed_names(everyone))
     return [
-        name for name in names if name in excluded or any(_differs(name, it, members, max_faulty) for it in programs)
+        name
+        for name in names
+        if name in excluded or any(_differs(name, program, members, max_faulty) for program in programs)
     ]
 
 
 def _differs(name: str, program: list[Fingerprint], members: int, max_faulty: int) -> bool:
     """Two forms may be a canary's value and its correction, until the last member shows that none has a majority."""
-    forms = Counter([each.values.get(name) for each in program])
+    forms = Counter([fingerprint.values.get(name) for fingerprint in program])
     if len(program) < members:
         return len(forms) > max(2, max_faulty + 1)
     return len(program) - max(forms.values()) > max_faulty

@@ -168,8 +168,8 @@ class KeyCounts:
                 return total, start
             block = bisect_right(self._starts, start) - 1
             if self._starts[block] == start:
-                known, block = self._sum_known(block, bisect_right(self._starts, stop) - 1, revision)
-                total, start = total + known, self._starts[block]
+                counted, block = self._sum_known(block, bisect_right(self._starts, stop) - 1, revision)
+                total, start = total + counted, self._starts[block]
             if start < stop:
                 scan = self._read_block(table, block, start, stop, revision)
                 total, rows, start = total + scan.found, rows + scan.rows, scan.end

@@ -21,7 +21,7 @@ def read_page(table: TableView, query: ReadHistory, state: DatabaseState, pendin
     first, compacted = query.first_revision, state.compact_revision
     if first < compacted:
         return HistoryPage([], first - 1, compacted)
-    incomplete = {each.revision for each in pending}
+    incomplete = {deletion.revision for deletion in pending}
     changes: list[Change] = []
     revision = size = key_bytes = 0
     start = first_row = 0  # The place where `revision` begins: in `changes`, and among all rows.
@@ -36,7 +36,9 @@ def read_page(table: TableView, query: ReadHistory, state: DatabaseState, pendin
             if revision > first:
                 return HistoryPage(changes[:start], revision - 1, compacted)
             parts = _parts(mvcc.history(table, first), query)
-            return RevisionInParts([], first, compacted, parts, [each for each in pending if each.revision == first])
+            return RevisionInParts(
+                [], first, compacted, parts, [deletion for deletion in pending if deletion.revision == first]
+            )
         if wants(key := mvcc.key_of(row)):
             changes.append(_change(mvcc.decode_pair(row)))
         size, key_bytes = size + len(row), key_bytes + len(key)

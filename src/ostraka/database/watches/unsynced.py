@@ -76,7 +76,7 @@ class UnsyncedWatchers:
     def take(self, first: int, last: int, changes: Sequence[Change] | None = None) -> list[Watcher]:
         """Remove and return the watchers between two revisions. With `changes`, those that get none may stay."""
         cohorts = self.between(first, last)
-        if changes is None or sum(len(each.watchers) for each in cohorts) <= len(changes):
+        if changes is None or sum(len(cohort.watchers) for cohort in cohorts) <= len(changes):
             taken = [watcher for cohort in cohorts for watcher in cohort.watchers]
         else:
             ranges = dict.fromkeys(watched for change in changes for watched in self.index.containing(change.key))
@@ -92,13 +92,13 @@ class UnsyncedWatchers:
         if not self.between(first, last):
             return
         cohorts = self.between(first, last + 1)
-        largest = max(cohorts, key=lambda each: len(each.watchers))
+        largest = max(cohorts, key=lambda cohort: len(cohort.watchers))
         for cohort in cohorts:
             del self.cohorts[cohort.start]
             if cohort is not largest:
                 largest.watchers.update(cohort.watchers)
                 self._cohort_of.update(dict.fromkeys(cohort.watchers, largest))
-        largest.is_new = any(each.is_new and each.start > last for each in cohorts)
+        largest.is_new = any(cohort.is_new and cohort.start > last for cohort in cohorts)
         largest.start = last + 1
         self.cohorts[largest.start] = largest
 

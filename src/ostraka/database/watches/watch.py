@@ -344,15 +344,15 @@ class Watchers:
     def hold(self, is_unreadable: Callable[[Interval], bool], first: int, last: int) -> bool:
         """Hold the unsynced watchers between two revisions whose keys can't be read. True if there are any."""
         cohorts = self._unsynced.between(first, last)
-        found = [watcher for cohort in cohorts for watcher in cohort.watchers if is_unreadable(watcher.interval)]
-        for watcher in found:
+        unreadable = [watcher for cohort in cohorts for watcher in cohort.watchers if is_unreadable(watcher.interval)]
+        for watcher in unreadable:
             self._unsynced.discard(watcher)
             self.held.setdefault(watcher.next_revision, {})[watcher] = None
-        return bool(found)
+        return bool(unreadable)
 
     def release_held(self, pending: Sequence[Deletion]) -> None:
         """Continue with the held watchers, except those of these unfinished deletions."""
-        for revision in sorted(self.held.keys() - {each.revision for each in pending}):
+        for revision in sorted(self.held.keys() - {deletion.revision for deletion in pending}):
             for watcher in self.held.pop(revision):
                 self._assign(watcher)
 
@@ -547,10 +547,10 @@ class Watchers:
         is_last = page.upto >= self.revision  # Then watchers without changes become synced, too.
         for watcher in self._take_unsynced(first, page.upto, None if is_last else page.changes):
             index.add_watcher(watcher)
-        found, upto = self._changes_by_range(index, page, self._limits.previous_bytes)
+        by_range, upto = self._changes_by_range(index, page, self._limits.previous_bytes)
         self._unsynced.skip(first, upto)
         for watched in index:
-            self._assign_batch(list(watched.watchers), found.get(watched, ()), upto)
+            self._assign_batch(list(watched.watchers), by_range.get(watched, ()), upto)
         if is_last or isinstance(page, FetchedPage):
             return len(page.changes)
         return max(len(page.changes), self._limits.history_changes)  # Unwanted ones were read, too.
@@ -562,11 +562,13 @@ class Watchers:
         for part in page.parts:
             if all(watcher.ended for watched in ranges for watcher in watched.watchers):
                 return
-            found, _ = self._changes_by_range(index, HistoryPage(part, page.upto, page.compact_revision), budget)
-            previous = {each.key: len(each.old.value) for changes in found.values() for each in changes if each.old}
+            by_range, _ = self._changes_by_range(index, HistoryPage(part, page.upto, page.compact_revision), budget)
+            previous = {
+                change.key: len(change.old.value) for changes in by_range.values() for change in changes if change.old
+            }
             budget -= sum(previous.values())
             packed = 0
-            for watched, changes in found.items():
+            for watched, changes in by_range.items():
                 if packed >= len(part):  # Ranges overlap, and each packs the same changes.
                     yield packed
                     packed = 0
@@ -615,12 +617,12 @@ class Watchers:
         This revision may be before the end of the page: `batch_bytes` also limits the previous values, which are read
         for the watchers that want them.
         """
-        found: dict[WatchedRange, list[Change]] = {}
+        by_range: dict[WatchedRange, list[Change]] = {}
         latest: dict[bytes, KeyValue | None] = {}  # The value of each key after the changes read so far.
         bytes_left, revision = self._limits.batch_bytes, 0
         for change in page.changes:
             if bytes_left <= 0 and change.revision != revision:
-                return found, revision
+                return by_range, revision
             revision = change.revision
             ranges = index.containing(change.key)
             if any(watched.prev_kv for watched in ranges):
@@ -631,8 +633,8 @@ class Watchers:
             if ranges:
                 latest[change.key] = change.new
             for watched in ranges:
-                found.setdefault(watched, []).append(change)
-        return found, page.upto
+                by_range.setdefault(watched, []).append(change)
+        return by_range, page.upto
 
     def _previous_value(self, change: Change, latest: dict[bytes, KeyValue | None]) -> KeyValue | None:
         new: KeyValue | None = change.new
@@ -665,7 +667,7 @@ class Watchers:
 
 
 def _may_hide(deletions: Sequence[Deletion], interval: Interval) -> bool:
-    return any(each.overlaps(*interval) for each in deletions)
+    return any(deletion.overlaps(*interval) for deletion in deletions)
 
 
 def _has_sent_exactly(watcher: Watcher, revision: int) -> bool:

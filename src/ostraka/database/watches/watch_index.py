@@ -143,14 +143,14 @@ class RangeIndex:
 
     def containing(self, key: bytes) -> list[WatchedRange]:
         """The ranges that contain this key."""
-        found = self._unbounded.ranges[: bisect_right(self._unbounded.starts, key)]
+        ranges = self._unbounded.ranges[: bisect_right(self._unbounded.starts, key)]
         for block in self._blocks:
             if block.starts[0] > key:
                 break
             if block.max_stop > key:
                 candidates = block.ranges[: bisect_right(block.starts, key)]
-                found += [watched for watched in candidates if stop_of(watched) > key]
-        return found
+                ranges += [watched for watched in candidates if stop_of(watched) > key]
+        return ranges
 
 
 class WatchIndex:
@@ -199,7 +199,7 @@ class WatchIndex:
         one = self._single_keys.get(key)
         if not self._has_ranges:
             return () if one is None else (one,)
-        found = self._ranges.containing(key)
+        ranges = self._ranges.containing(key)
         if one is not None:
-            found.append(one)
-        return found
+            ranges.append(one)
+        return ranges

@@ -15,9 +15,9 @@ def __getattr__(name: str) -> Any:
 
         for package in schema.PACKAGES:
             try:
-                found = schema.message(f"{package}.{name}")
+                message_class = schema.message(f"{package}.{name}")
             except KeyError:
                 continue
-            globals()[name] = found
-            return found
+            globals()[name] = message_class
+            return message_class
     raise AttributeError(f"module 'ostraka.api.etcd' has no message {name!r}")

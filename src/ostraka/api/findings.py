@@ -95,25 +95,25 @@ _ALARMS: Final = {
 
 def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     """All findings, outages first. Equal findings of several nodes are one."""
-    heard = {peer for each in nodes if each.health for peer, works in each.health.links.items() if works}
-    running = [each for each in nodes if each.health or each.id in heard]
-    waiting = {each.id for each in nodes for finding in each.findings if finding.kind == "waiting"}
-    down = [each for each in nodes if not each.health and each.id not in heard | waiting]
-    reported = [finding for each in nodes for finding in each.findings]
-    is_pbft = any(each.health and each.health.tolerated_faults for each in nodes)
-    down_findings = [_down(each, is_pbft) for each in down]
+    heard = {peer for node in nodes if node.health for peer, works in node.health.links.items() if works}
+    running = [node for node in nodes if node.health or node.id in heard]
+    waiting = {node.id for node in nodes for finding in node.findings if finding.kind == "waiting"}
+    down = [node for node in nodes if not node.health and node.id not in heard | waiting]
+    reported = [finding for node in nodes for finding in node.findings]
+    is_pbft = any(node.health and node.health.tolerated_faults for node in nodes)
+    down_findings = [_down(node, is_pbft) for node in down]
     locations: dict[Finding, set[str]] = {}
-    for each in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):
-        locations.setdefault(replace(each, where=()), set()).update(each.where)
-    found = [replace(each, where=tuple(sorted(where))) for each, where in locations.items()]
-    return sorted(found, key=lambda each: not each.outage)
+    for finding in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):
+        locations.setdefault(replace(finding, where=()), set()).update(finding.where)
+    findings = [replace(finding, where=tuple(sorted(where))) for finding, where in locations.items()]
+    return sorted(findings, key=lambda finding: not finding.outage)
 
 
 def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     """The findings that don't depend on the links."""
-    known = [((each.name or each.id,), each.health) for each in nodes if each.health]
-    for where, health in known:
-        yield from [Finding("alarm", *_ALARMS[each], outage=True) for each in health.alarms if each in _ALARMS]
+    healths = [((node.name or node.id,), node.health) for node in nodes if node.health]
+    for where, health in healths:
+        yield from [Finding("alarm", *_ALARMS[alarm], outage=True) for alarm in health.alarms if alarm in _ALARMS]
         degradation = _CONDITIONS.get(health.condition, ("", "", ""))
         if degradation[0]:
             yield Finding(*degradation, where=where)
@@ -127,7 +127,7 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         if health.sample and health.sample.lag > MAX_LAG:
             advice = "reduce the load, or use a faster disk or processor"
             yield Finding("lag", f"it lags behind by over {MAX_LAG} log entries", advice, where=where)
-    versions = sorted({health.version or "an earlier release" for _, health in known})
+    versions = sorted({health.version or "an earlier release" for _, health in healths})
     if versions[1:]:
         yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
 
@@ -150,14 +150,14 @@ def _down(node: NodeStatus, is_pbft: bool) -> Finding:
 
 
 def _leader(nodes: Sequence[NodeStatus], running: Sequence[NodeStatus]) -> Iterator[Finding]:
-    voters, left = sum(each.votes for each in nodes), [each for each in running if each.votes]
+    voters, left = sum(node.votes for node in nodes), [node for node in running if node.votes]
     advice = _FOR_PARTITION if len(left) == voters else _FOR_NO_LEADER
     if reason := _why_writes_wait(voters, left):
         if len(left) < _quorum(voters, left):  # Then no member can be removed or added.
             advice = f"{advice}; {_FOR_LOST_QUORUM}"
         advice = f"solve this first, since backups and removals of nodes need a quorum: {advice}"
         yield Finding("leader", f"writes wait: {reason}", advice, outage=True)
-    elif alone := tuple([each.name or each.id for each in running if each.is_member and _lacks_leader(each)]):
+    elif alone := tuple([node.name or node.id for node in running if node.is_member and _lacks_leader(node)]):
         yield Finding("leader", "it knows no leader, so clients must use other members", advice, where=alone)
 
 
@@ -166,7 +166,7 @@ def _lacks_leader(node: NodeStatus) -> bool:
 
 
 def _tolerated_faults(voters: int, left: Sequence[NodeStatus]) -> int:
-    faults = max([each.health.tolerated_faults for each in left if each.health], default=0)
+    faults = max([node.health.tolerated_faults for node in left if node.health], default=0)
     return min(faults, faulty(voters))  # A faulty member may report any number.
 
 
@@ -181,7 +181,7 @@ def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
         return ""
     if len(left) < quorum:
         return f"only {len(left)} of {voters} voting members answer; {quorum} are needed, so there is no quorum"
-    are_steady = all(each.health and each.health.links and not each.health.has_new_links for each in left)
+    are_steady = all(node.health and node.health.links and not node.health.has_new_links for node in left)
     if are_steady and len(_sides(left)[0]) < quorum:
         return f"{quorum} of {voters} voting members must reach each other"
     return "" if is_led else "the members have no leader"
@@ -189,13 +189,13 @@ def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
 
 def _network(running: Sequence[NodeStatus]) -> Iterator[Finding]:
     """The findings about a partition, or about broken links between running nodes."""
-    steady = {each.id: each.name for each in running if not (each.health and each.health.has_new_links)}
-    links = [(each.id, *link) for each in running if each.health for link in each.health.links.items()]
+    steady = {node.id: node.name for node in running if not (node.health and node.health.has_new_links)}
+    links = [(node.id, *link) for node in running if node.health for link in node.health.links.items()]
     broken = [(one, other) for one, other, works in links if not works and one in steady and other in steady]
-    if not broken or any(each.health and each.health.is_suspended for each in running):  # Then links are refused.
+    if not broken or any(node.health and node.health.is_suspended for node in running):  # Then links are refused.
         return
     affected = {node for pair in broken for node in pair}
-    parts = [side for side in _sides(running) if any(each.id in affected for each in side)]
+    parts = [side for side in _sides(running) if any(node.id in affected for node in side)]
     if parts[1:]:
         what = f"network partition: {' | '.join(map(_names, parts))}; these sides run, but don't reach each other"
     else:
@@ -207,18 +207,18 @@ def _network(running: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _link_works(one: NodeStatus, other: NodeStatus) -> bool | None:
     """False if one of two nodes does not hear the other. None if neither reports such a link."""
-    said = [a.health.links[b.id] for a, b in ((one, other), (other, one)) if a.health and b.id in a.health.links]
-    return all(said) if said else None
+    reports = [a.health.links[b.id] for a, b in ((one, other), (other, one)) if a.health and b.id in a.health.links]
+    return all(reports) if reports else None
 
 
 def _sides(nodes: Sequence[NodeStatus]) -> list[list[NodeStatus]]:
     """The sets of these nodes that working links connect, the largest first."""
-    found: list[list[NodeStatus]] = []
+    sides: list[list[NodeStatus]] = []
     for node in nodes:
-        joined = [side for side in found if any(_link_works(node, each) for each in side)]
-        found = [side for side in found if side not in joined] + [[*(each for side in joined for each in side), node]]
-    return sorted(found, key=len, reverse=True)
+        joined = [side for side in sides if any(_link_works(node, other) for other in side)]
+        sides = [side for side in sides if side not in joined] + [[*(other for side in joined for other in side), node]]
+    return sorted(sides, key=len, reverse=True)
 
 
 def _names(nodes: Iterable[NodeStatus]) -> str:
-    return ", ".join(each.name or each.id for each in nodes)
+    return ", ".join(node.name or node.id for node in nodes)

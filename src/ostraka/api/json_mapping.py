@@ -238,16 +238,16 @@ def chunks(message: Any, plain: bool = False) -> Iterator[str]:
 
 def _in_chunks(messages: Any, plain: bool) -> Iterator[str]:
     separator, parts, size = "[", [], 0
-    for each in messages:
+    for message in messages:
         parts.append(separator)
         separator = ","
-        own = each.ByteSize()
+        own = message.ByteSize()
         if own > CHUNK_BYTES:
             yield "".join(parts)
-            yield from chunks(each, plain)
+            yield from chunks(message, plain)
             parts, size = [], 0
             continue
-        parts += _object(each, plain)
+        parts += _object(message, plain)
         size += own
         if size > CHUNK_BYTES:
             yield "".join(parts)
@@ -268,10 +268,10 @@ def _object(message: Any, plain: bool) -> list[str]:
             parts += _object(value, plain)
         else:
             separator = "["
-            for each in value:
+            for item in value:
                 parts.append(separator)
                 separator = ","
-                parts += _object(each, plain)
+                parts += _object(item, plain)
             parts.append("]")
     parts.append("}")
     return parts
@@ -338,8 +338,8 @@ class ObjectReader:
         start = 0
         while True:
             if not self._depth and (first := self._NOT_BLANK.search(self._data, self._scanned)) and first[0] != b"{":
-                found = bytes(self._data[first.start() : first.start() + 20])
-                raise ValueError(f"an object must begin where the body says {found!r}")
+                excerpt = bytes(self._data[first.start() : first.start() + 20])
+                raise ValueError(f"an object must begin where the body says {excerpt!r}")
             match = self._TOKEN.search(self._data, self._scanned)
             if match is None:
                 self._scanned = max(self._scanned, len(self._data))

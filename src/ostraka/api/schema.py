@@ -81,8 +81,8 @@ class Parser:
 
     def expect(self, *wanted: str) -> None:
         for word in wanted:
-            if (found := self.next()) != word:
-                raise ValueError(f"{self.file.name}: {word!r} expected, {found!r} found")
+            if (token := self.next()) != word:
+                raise ValueError(f"{self.file.name}: {word!r} expected, {token!r} found")
 
     def read(self) -> None:
         while True:

@@ -53,11 +53,11 @@ def operation_of(request: etcd.BucketOperation) -> AnyOperation:
             return ChangeMap(
                 tuple(
                     [
-                        (each.field.name, type_named(each.field.type), operation_of(each.operation))
-                        for each in change.update
+                        (update.field.name, type_named(update.field.type), operation_of(update.operation))
+                        for update in change.update
                     ]
                 ),
-                tuple([(each.name, type_named(each.type)) for each in change.remove]),
+                tuple([(field.name, type_named(field.type)) for field in change.remove]),
             )
         case "delete" if request.delete:
             return Delete()
@@ -92,7 +92,7 @@ def pack_found(kind: ValueType, value: Any, context: bytes, session: bytes, owne
         return tokens
     if kind not in REGISTERS:
         return _field(2, value_message(kind, value).SerializeToString()) + tokens
-    siblings = [_field(5, each) for each in ([value] if isinstance(value, bytes) else value)]
+    siblings = [_field(5, sibling) for sibling in ([value] if isinstance(value, bytes) else value)]
     return _field(2, _field(1, kind.encode()) + b"".join(siblings)) + tokens
 
 

@@ -79,11 +79,11 @@ def count_operations(request: etcd.TxnRequest, limit: int) -> int:
     """The number of comparisons and operations in a `TxnRequest`, with nested ones; at most `limit` + 1."""
     number, waiting = 0, [request]
     while waiting:
-        each = waiting.pop()
-        number += len(each.compare) + len(each.success) + len(each.failure)
+        txn = waiting.pop()
+        number += len(txn.compare) + len(txn.success) + len(txn.failure)
         if number > limit:
             return limit + 1
-        for operations in (each.success, each.failure):
+        for operations in (txn.success, txn.failure):
             waiting += [operation.request_txn for operation in operations if operation.HasField("request_txn")]
     return number
 
@@ -94,7 +94,7 @@ def is_serializable(request: etcd.TxnRequest) -> bool:
     A transaction without operations is linearizable, unlike in etcd.
     """
     operations = (*request.success, *request.failure)
-    return bool(operations) and all(each.request_range.serializable for each in operations)
+    return bool(operations) and all(operation.request_range.serializable for operation in operations)
 
 
 def _compare_of(request: etcd.Compare) -> Compare:
@@ -128,7 +128,7 @@ def delete_response(packer: Packer, done: DeleteDone) -> bytes:
 
 def txn_response(packer: Packer, done: TxnDone) -> bytes:
     """The encoded `etcdserverpb.TxnResponse`."""
-    return packer.txn_response(done.revision, done.succeeded, [_response_op(each) for each in done.responses])
+    return packer.txn_response(done.revision, done.succeeded, [_response_op(response) for response in done.responses])
 
 
 def response_in_steps(packer: Packer, done: DeleteDone | TxnDone, pause: object) -> Generator[Any, Any, bytes]:
@@ -140,18 +140,18 @@ def response_in_steps(packer: Packer, done: DeleteDone | TxnDone, pause: object)
             parts.append(pack_more_keys(done.previous[first : first + PAIRS_PER_STEP], b"\x1a"))
         return b"".join(parts)
     responses = []
-    for each in done.responses:
-        if isinstance(each, DeleteDone):
-            packed = yield from response_in_steps(_NESTED, each, pause)
+    for response in done.responses:
+        if isinstance(response, DeleteDone):
+            packed = yield from response_in_steps(_NESTED, response, pause)
             responses.append((b"\x1a", packed))
-        elif isinstance(each, RangeDone) and len(each.kvs) > PAIRS_PER_STEP:
-            parts = [_NESTED.header(each.revision)]
-            for first in range(0, len(each.kvs), PAIRS_PER_STEP):
+        elif isinstance(response, RangeDone) and len(response.kvs) > PAIRS_PER_STEP:
+            parts = [_NESTED.header(response.revision)]
+            for first in range(0, len(response.kvs), PAIRS_PER_STEP):
                 yield pause
-                parts.append(pack_more_keys(each.kvs[first : first + PAIRS_PER_STEP]))
-            responses.append((b"\x0a", b"".join([*parts, pack_range_end(each.more, each.count)])))
+                parts.append(pack_more_keys(response.kvs[first : first + PAIRS_PER_STEP]))
+            responses.append((b"\x0a", b"".join([*parts, pack_range_end(response.more, response.count)])))
         else:
-            responses.append(_response_op(each))
+            responses.append(_response_op(response))
     return packer.txn_response(done.revision, done.succeeded, responses)
 
 
@@ -171,4 +171,4 @@ def _response_op(done: Response) -> tuple[bytes, bytes]:
     if type(done) is DeleteDone:
         return b"\x1a", delete_response(_NESTED, done)
     assert type(done) is TxnDone, "no other operation has a response"
-    return b"\x22", _NESTED.txn_response(0, done.succeeded, [_response_op(each) for each in done.responses])
+    return b"\x22", _NESTED.txn_response(0, done.succeeded, [_response_op(response) for response in done.responses])

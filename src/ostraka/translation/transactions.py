@@ -15,7 +15,7 @@ MAX_GRANTED_BYTES: Final = 4 << 10  # Size of each of these keys with its value.
 
 def commit_of(request: etcd.CommitRequest) -> CommitTransaction:
     """The command for a `CommitRequest`."""
-    writes = tuple([_write_of(each) for each in request.writes])
+    writes = tuple([_write_of(write) for write in request.writes])
     return CommitTransaction(
         request.revision, _reads_of(request), writes, request.request if request.reservation else b""
     )
@@ -38,7 +38,7 @@ def reserve_response(packer: Packer, revision: int = 0, reservation: int = 1, pa
 
 
 def _reads_of(request: etcd.CommitRequest | etcd.ReserveRequest) -> tuple[tuple[bytes, bytes], ...]:
-    return tuple([(each.key, each.range_end) for each in request.reads])
+    return tuple([(read.key, read.range_end) for read in request.reads])
 
 
 def _write_of(request: etcd.Write) -> Put | DeleteRange | Add:

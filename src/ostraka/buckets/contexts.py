@@ -19,7 +19,7 @@ def includes(newer: Context, older: Context) -> bool:
 
 def common(contexts: Sequence[Context]) -> Context:
     """The largest context that all of these contain."""
-    return {actor: min([each.get(actor, 0) for each in contexts]) for actor in contexts[0]}
+    return {actor: min([context.get(actor, 0) for context in contexts]) for actor in contexts[0]}
 
 
 def joined(first: Context, second: Context) -> Context:

@@ -108,7 +108,7 @@ class BucketEngine(BucketReplica):
             siblings=self.siblings if self.now < self.siblings_until else 0,
             tombstones=self.data.tombstones,
             repair_lag=self._repair_lag(),
-            unreachable=tuple([each for each in self.ring_members() if not self.is_reachable(each)]),
+            unreachable=tuple([member for member in self.ring_members() if not self.is_reachable(member)]),
         )
 
     def has_whole_copy(self, number: Count) -> bool:
@@ -116,8 +116,8 @@ class BucketEngine(BucketReplica):
         bucket = self.buckets.get(number)
         if bucket is None:
             return False
-        owned = [each for each in range(PARTITIONS) if self.id in self.owners(bucket, each).coordinators]
-        return all(self.knowledge(number, each).whole for each in owned)
+        owned = [partition for partition in range(PARTITIONS) if self.id in self.owners(bucket, partition).coordinators]
+        return all(self.knowledge(number, partition).whole for partition in owned)
 
     def has_seen(self, session: Session) -> bool:
         """True if this replica has all writes of a session, which may be invented, and name unknown buckets."""
@@ -189,8 +189,8 @@ class BucketEngine(BucketReplica):
     def _receive(self, sender: NodeId, message: Message) -> None:
         """Handle a request, or pass an answer to its task. Requests are only handled if both have the same ring."""
         if type(message) is messages.Bundle:  # Faster than `isinstance`, which asks the metaclass.
-            for each in message.messages:
-                self._receive(sender, each)
+            for bundled in message.messages:
+                self._receive(sender, bundled)
             return
         if type(message) is messages.NewerRing:
             adopt_ring(self, message.ring, message.buckets)
@@ -244,7 +244,7 @@ class BucketEngine(BucketReplica):
     def _is_outside_ring(self) -> bool:
         """True if this replica stores nothing. Two such replicas would answer each other's heartbeats for ever."""
         ring = None if self.placement is None else self.placement.ring
-        return ring is not None and self.id not in [each.member for each in (*ring.members, *ring.before)]
+        return ring is not None and self.id not in [member.member for member in (*ring.members, *ring.before)]
 
 
 def _on_write(replica: BucketReplica, sender: NodeId, message: messages.Write) -> None:

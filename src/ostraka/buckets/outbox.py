@@ -29,7 +29,7 @@ class Outbox:
         """Empty the outbox. `bundles`: all members know `Bundle`."""
         effects: list[Effect] = []
         for (to, after), queue in self._queues.items():
-            effects += [Send((to,), each, after) for each in (_bundled(queue) if bundles else queue)]
+            effects += [Send((to,), message, after) for message in (_bundled(queue) if bundles else queue)]
         self._queues = {}
         return effects
 
@@ -38,7 +38,7 @@ def _bundled(queue: list[Any]) -> list[Message]:
     """The same messages in the same order, in few frames."""
     if len(queue) < 2:
         return queue
-    if all(type(each) in _BUNDLED for each in queue) and len(_encode(queue)) <= MAX_BUNDLE_BYTES:
+    if all(type(message) in _BUNDLED for message in queue) and len(_encode(queue)) <= MAX_BUNDLE_BYTES:
         return [Bundle(tuple(queue))]
     middle = len(queue) // 2
     return _bundled(queue[:middle]) + _bundled(queue[middle:])

@@ -73,7 +73,7 @@ class Owners:
 
 
 def _has_enough(nodes: set[NodeId], owners: tuple[NodeId, ...], count: int) -> bool:
-    return len(owners) > 0 and sum(each in nodes for each in owners) >= count
+    return len(owners) > 0 and sum(owner in nodes for owner in owners) >= count
 
 
 def preference(members: Iterable[RingMember], partition: int) -> list[NodeId]:
@@ -81,12 +81,12 @@ def preference(members: Iterable[RingMember], partition: int) -> list[NodeId]:
 
     A member without a domain is a domain of its own.
     """
-    ranked = sorted(members, key=lambda each: _weight(partition, each.member), reverse=True)
+    ranked = sorted(members, key=lambda member: _weight(partition, member.member), reverse=True)
     first: dict[str | int, RingMember] = {}
-    for each in ranked:
-        first.setdefault(each.domain or each.member, each)
-    chosen = [each.member for each in first.values()]
-    return chosen + [each.member for each in ranked if each.member not in chosen]
+    for candidate in ranked:
+        first.setdefault(candidate.domain or candidate.member, candidate)
+    chosen = [member.member for member in first.values()]
+    return chosen + [member.member for member in ranked if member.member not in chosen]
 
 
 def _weight(partition: int, member: NodeId) -> bytes:
@@ -100,8 +100,8 @@ def preferences(members: tuple[RingMember, ...], replicas: int, even: bool) -> S
     Random weights give uneven shares. With `even`, partitions then move from the fullest members to the emptiest ones,
     until the shares differ by at most one, or the failure domains allow no further move.
     """
-    lists = [preference(members, each) for each in range(PARTITIONS)]
-    domains = {each.member: each.domain or each.member for each in members}
+    lists = [preference(members, partition) for partition in range(PARTITIONS)]
+    domains = {member.member: member.domain or member.member for member in members}
     while even and _move_one(lists, replicas, domains):
         pass
     return lists
@@ -149,7 +149,7 @@ class Placement:
         for partition, order in enumerate(preferences(self.ring.members, replicas, even)):
             now = tuple(order[:replicas])
             before = tuple(earlier_orders[partition][:replicas_before])
-            fallbacks = tuple([each for each in order[replicas:] if each not in before])
+            fallbacks = tuple([node for node in order[replicas:] if node not in before])
             layout.append(Owners(now, before, tuple(sorted({*now, *before})), fallbacks, replicas, replicas_before))
         return layout
 
@@ -157,12 +157,12 @@ class Placement:
         """The members that may have the last copy of an acknowledged write: all its other disks may be lost."""
         if bucket.has_stand_ins:
             return self.ring.holders
-        found: set[NodeId] = set()
+        holders: set[NodeId] = set()
         for owners in self.layout(bucket):
-            lost = [each for each in owners.coordinators if each in self.ring.lost]
+            lost = [coordinator for coordinator in owners.coordinators if coordinator in self.ring.lost]
             if bucket.fewest_copies - len(lost) <= 1:
-                found.update(owners.coordinators)
-        return found.difference(self.ring.lost)
+                holders.update(owners.coordinators)
+        return holders.difference(self.ring.lost)
 
     def sole_holders(self, bucket: Bucket) -> set[NodeId]:
         """The members that have the last copy of a partition. New owners don't count before the handover has ended."""

@@ -123,7 +123,7 @@ class BucketReplica:
 
     def is_in_ring(self, node: NodeId) -> bool:
         """True if the node is a member of the ring, and not leaving it."""
-        return self.placement is not None and any(each.member == node for each in self.placement.ring.members)
+        return self.placement is not None and any(member.member == node for member in self.placement.ring.members)
 
     def may_stand_in(self, bucket: Bucket) -> bool:
         """True if this replica may accept durable hints. Otherwise `has_handed_over` could become false again."""
@@ -133,7 +133,11 @@ class BucketReplica:
 
     def has_handed_over(self) -> bool:
         """True if this replica has all data that it owns, and has delivered the hints that nobody will ask for."""
-        undelivered = [each for each in self.durable_hints.counts if each not in self.durable_hints.delivered]
+        undelivered = [
+            partition_id
+            for partition_id in self.durable_hints.counts
+            if partition_id not in self.durable_hints.delivered
+        ]
         hinted = [self.buckets[number] for number, _ in undelivered if number in self.buckets]
         knows_all = all(number in self.buckets or number in self.data.deleted for number in self.settings)
         return knows_all and self.handover.is_complete() and all(map(self.may_stand_in, hinted))
@@ -143,13 +147,15 @@ class BucketReplica:
         if self.placement is None:
             return []
         ring = self.placement.ring
-        return sorted({each.member for each in (*ring.members, *ring.before)} - {self.id} - self.handover.gone)
+        return sorted({member.member for member in (*ring.members, *ring.before)} - {self.id} - self.handover.gone)
 
     def shared_partitions(self, bucket: Bucket, peer: NodeId) -> tuple[int, ...]:
         """The partitions of a bucket that both this replica and the peer store."""
         if (bucket.number, peer) not in self._shared:
             layout = enumerate(self._layout(bucket))
-            shared = [each for each, owners in layout if self.id in owners.everyone and peer in owners.everyone]
+            shared = [
+                partition for partition, owners in layout if self.id in owners.everyone and peer in owners.everyone
+            ]
             self._shared[bucket.number, peer] = tuple(shared)
         return self._shared[bucket.number, peer]
 

@@ -143,15 +143,15 @@ def _typed(value: Any) -> Value:
 
 
 _BY_NAME: Final = {
-    name: each
-    for name, each in vars(errors).items()
-    if isinstance(each, type) and issubclass(each, errors.OstrakaError) and each is not errors.EventsLost
+    name: kind
+    for name, kind in vars(errors).items()
+    if isinstance(kind, type) and issubclass(kind, errors.OstrakaError) and kind is not errors.EventsLost
 }
 
 
 def failed(error: errors.OstrakaError) -> Failed:
     """The message for an error. An error of a subclass without its own entry in `ostraka.errors` becomes its base."""
-    kind = next(each.__name__ for each in type(error).__mro__ if _BY_NAME.get(each.__name__) is each)
+    kind = next(base.__name__ for base in type(error).__mro__ if _BY_NAME.get(base.__name__) is base)
     return Failed(kind, str(error))
 
 

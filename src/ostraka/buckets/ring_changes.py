@@ -17,15 +17,15 @@ from ostraka.model.ids import NodeId
 
 def join(ring: Ring, member: RingMember) -> Ring:
     """Add a member, or move it to another failure domain. Raises Refused."""
-    others = tuple([each for each in ring.members if each.member != member.member])
-    left = tuple([each for each in ring.left if each != member.member])
-    lost = tuple([each for each in ring.lost if each != member.member])
+    others = tuple([other for other in ring.members if other.member != member.member])
+    left = tuple([node for node in ring.left if node != member.member])
+    lost = tuple([node for node in ring.lost if node != member.member])
     return _changed(ring, members=(*others, member), left=left, lost=lost)
 
 
 def leave(ring: Ring, member: NodeId) -> Ring:
     """Let a member hand over its data, and leave. Raises Refused."""
-    members = tuple([each for each in ring.members if each.member != member])
+    members = tuple([other for other in ring.members if other.member != member])
     return _changed(ring, members=members, left=(*ring.left, member))
 
 
@@ -39,11 +39,11 @@ def drop(ring: Ring, member: NodeId, candidates: Sequence[RingMember] = ()) -> R
 
     No node can join during a handover. If it loses its last member, the earlier ones take over, or else `candidates`.
     """
-    members = tuple([each for each in ring.members if each.member != member])
+    members = tuple([other for other in ring.members if other.member != member])
     lost = tuple(sorted({*ring.lost, member}))
     for others in (ring.before, candidates) if ring.before else ():
-        members = members or tuple([each for each in others if each.member not in lost])
-    left = tuple(sorted({*ring.left, member} - {each.member for each in members}))
+        members = members or tuple([other for other in others if other.member not in lost])
+    left = tuple(sorted({*ring.left, member} - {other.member for other in members}))
     return _checked(Ring(ring.epoch + 1, members, ring.before or ring.members, left, lost))
 
 
@@ -55,14 +55,14 @@ def followed(
     A candidate's zone replaces its domain. `everyone`: all nodes of the cluster. The others have been removed, and
     never come back. `draining`: nodes that leave the ring, but may come back.
     """
-    zoned = {each.member: each for each in candidates if each.domain}
+    zoned = {candidate.member: candidate for candidate in candidates if candidate.domain}
     staying = {*everyone} - {*draining}
-    current = tuple([zoned.get(each.member, each) for each in ring.members if each.member in staying])
-    known = {each.member for each in ring.members}.union(ring.left)
-    joining = tuple([each for each in candidates if each.member not in known])
+    current = tuple([zoned.get(member.member, member) for member in ring.members if member.member in staying])
+    known = {member.member for member in ring.members}.union(ring.left)
+    joining = tuple([candidate for candidate in candidates if candidate.member not in known])
     if ring.before or not current or (current == ring.members and not joining):
         return None
-    left, lost = (tuple([each for each in part if each in everyone]) for part in (ring.left, ring.lost))
+    left, lost = (tuple([node for node in part if node in everyone]) for part in (ring.left, ring.lost))
     return _changed(ring, members=(*current, *joining), left=left, lost=lost)
 
 

@@ -27,11 +27,11 @@ _Contexts = dict[tuple[Count, int], Context]
 
 def join(*sessions: Session | None) -> Session:
     """Merge sessions. The result has seen all writes that any of them has seen."""
-    found: _Contexts = {}
+    contexts: _Contexts = {}
     for session in sessions:
         for partition_id, context in contexts_of(session).items():
-            found[partition_id] = joined(found.get(partition_id, {}), context)
-    return _session(found)
+            contexts[partition_id] = joined(contexts.get(partition_id, {}), context)
+    return _session(contexts)
 
 
 def dependencies(session: Session | None) -> Session:
@@ -49,16 +49,16 @@ def after_seeing(
     """The session after it has read or written a row. It forgets the buckets in `deleted`."""
     if session is None and not row.after.seen:
         return Session(((bucket, partition, row.cell.context),))
-    found = contexts_of(session)
-    found[bucket, partition] = joined(found.get((bucket, partition), {}), row.cell.context)
-    if (bucket, ~partition) in found:
-        found[bucket, ~partition] = joined(found[bucket, ~partition], row.cell.context)
+    contexts = contexts_of(session)
+    contexts[bucket, partition] = joined(contexts.get((bucket, partition), {}), row.cell.context)
+    if (bucket, ~partition) in contexts:
+        contexts[bucket, ~partition] = joined(contexts[bucket, ~partition], row.cell.context)
     for number, part, inherited in row.after.seen:
-        if part >= 0 and not includes(current := found.get((number, part), {}), inherited):
-            found.setdefault((number, ~part), current)
-            found[number, part] = joined(current, inherited)
+        if part >= 0 and not includes(current := contexts.get((number, part), {}), inherited):
+            contexts.setdefault((number, ~part), current)
+            contexts[number, part] = joined(current, inherited)
     return _session(
-        {partition_id: context for partition_id, context in found.items() if partition_id[0] not in deleted}
+        {partition_id: context for partition_id, context in contexts.items() if partition_id[0] not in deleted}
     )
 
 

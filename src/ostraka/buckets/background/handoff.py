@@ -57,7 +57,7 @@ class Handoff:
             hints.remove(page(hints.scan(number, partition), BATCH_ROWS)[0])
         if (bucket := replica.buckets.get(number)) is None:
             return
-        owners = [each for each in replica.owners(bucket, partition).everyone if replica.is_reachable(each)]
+        owners = [owner for owner in replica.owners(bucket, partition).everyone if replica.is_reachable(owner)]
         is_news = bool(hints.clock(number, partition)) or owners != self._reached.get((number, partition))
         is_useful = (number, partition) not in hints.delivered or _keep_rows(replica, bucket, partition, owners)
         if owners and (is_news or (is_useful and _are_enough(replica, bucket, partition, owners))):
@@ -79,7 +79,7 @@ def _are_enough(replica: BucketReplica, bucket: Bucket, partition: int, reached:
 
 def _keep_rows(replica: BucketReplica, bucket: Bucket, partition: int, reached: list[NodeId]) -> bool:
     """False if all these owners are joining."""
-    return any(each in reached for each in replica.owners(bucket, partition).coordinators)
+    return any(coordinator in reached for coordinator in replica.owners(bucket, partition).coordinators)
 
 
 class _Round:
@@ -100,17 +100,17 @@ class _Round:
     def send_batch(self) -> None:
         replica, bucket = self._replica, self._bucket.number
         hints = replica.durable_hints.scan(bucket, self._partition, self._batch[-1][0] if self._batch else b"")
-        max_bytes = min([replica.peers.message_bytes(each) for each in self._owners]) // MAX_ROUNDS
+        max_bytes = min([replica.peers.message_bytes(owner) for owner in self._owners]) // MAX_ROUNDS
         self._batch, self._is_last = page(hints, BATCH_ROWS, max_bytes)
         self._sent_at = replica.now
         rows = tuple([(key_in(stored_key), decoded(value)) for stored_key, value in self._batch])
         seen = self._clock if self._is_last else {}
 
-        def question(number: Count, owner: NodeId) -> HandOff:
+        def make_request(number: Count, owner: NodeId) -> HandOff:
             return HandOff(number, replica.epoch, bucket, self._partition, self._incarnations.get(owner, 0), rows, seen)
 
-        transfer = max([replica.peers.windows[each].time_for(self._size()) for each in self._owners])
-        poll(replica, self._owners, question, self._on_responses, POLL_TIMEOUT + MAX_ROUNDS * transfer)
+        transfer = max([replica.peers.windows[owner].time_for(self._size()) for owner in self._owners])
+        poll(replica, self._owners, make_request, self._on_responses, POLL_TIMEOUT + MAX_ROUNDS * transfer)
 
     def _size(self) -> int:
         return sum([len(stored_key) + len(value) for stored_key, value in self._batch])
@@ -147,11 +147,11 @@ def on_keep_hint(replica: BucketReplica, sender: NodeId, message: KeepHint) -> N
 
 def on_hand_off(replica: BucketReplica, sender: NodeId, message: HandOff) -> None:
     """Merge hints. Without its data, an owner could not tell which of their entries were deleted."""
-    known = replica.knowledge(message.bucket, message.partition)
-    if message.bucket not in replica.buckets or not known.whole or message.life != replica.incarnation:
+    knowledge = replica.knowledge(message.bucket, message.partition)
+    if message.bucket not in replica.buckets or not knowledge.whole or message.life != replica.incarnation:
         return
     for key, row in message.rows:
         replica.data.absorb_hint(message.bucket, key, row)
-    known.adopt(message.seen, {})
+    knowledge.adopt(message.seen, {})
     replica.data.changed(message.bucket, message.partition)
     replica.send(sender, Stored(message.number))

@@ -31,7 +31,7 @@ _DROP_INTERVAL: Final = 10 * MILLISECOND
 
 def on_configure(replica: BucketReplica, event: Configure) -> None:
     """Adopt the newest ring and buckets."""
-    ring_members = {each.member for each in (*event.ring.members, *event.ring.before)}
+    ring_members = {member.member for member in (*event.ring.members, *event.ring.before)}
     if ring_members - set(event.members) - replica.handover.gone:
         replica.requests.lose(replica.now)
     replica.handover.set_members(ring_members, set(event.members))
@@ -57,10 +57,10 @@ def adopt_buckets(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
         data.open(bucket.number, is_new)
         if replica.has_empty_disk:  # The bucket may be older than the disk.
             _mark_incomplete(replica, bucket.number)
-    for number in sorted(replica.buckets.keys() - {each.number for each in buckets}):
+    for number in sorted(replica.buckets.keys() - {kept.number for kept in buckets}):
         delete_bucket(replica, number)
     replica.has_empty_disk = False
-    numbers.bucket = max([numbers.bucket, *(each.number for each in buckets)])
+    numbers.bucket = max([numbers.bucket, *(kept.number for kept in buckets)])
     data.store.save_numbers()
 
 
@@ -95,8 +95,8 @@ def continue_deletions(replica: BucketReplica) -> None:
 
 
 def _adopt_settings(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
-    replica.settings = {each.number: each for each in buckets}
-    replica.buckets.update({each.number: each for each in buckets if each.number in replica.buckets})
+    replica.settings = {bucket.number: bucket for bucket in buckets}
+    replica.buckets.update({bucket.number: bucket for bucket in buckets if bucket.number in replica.buckets})
 
 
 def adopt_ring(replica: BucketReplica, ring: Ring, buckets: tuple[Bucket, ...]) -> None:
@@ -132,13 +132,15 @@ def adopt_ring(replica: BucketReplica, ring: Ring, buckets: tuple[Bucket, ...]) 
 def _continue_dropping(replica: BucketReplica) -> None:
     """After a start, remove the remaining rows of partitions that have moved away."""
     for bucket in replica.buckets.values():
-        left = [each for each in range(PARTITIONS) if replica.id not in replica.owners(bucket, each).everyone]
+        left = [
+            partition for partition in range(PARTITIONS) if replica.id not in replica.owners(bucket, partition).everyone
+        ]
         if _has_rows(replica, bucket.number, left):
             replica.tasks.begin(_Dropping(replica, bucket.number, left), replica.now)
 
 
 def _has_rows(replica: BucketReplica, bucket: Count, partitions: Sequence[int]) -> bool:
-    return any(next(replica.data.below(bucket, root_of(each)), None) for each in partitions)
+    return any(next(replica.data.below(bucket, root_of(partition)), None) for partition in partitions)
 
 
 def begin_without_data(replica: BucketReplica, bucket: Bucket, partition: int) -> None:
@@ -157,11 +159,11 @@ def begin_without_data(replica: BucketReplica, bucket: Bucket, partition: int) -
 
 def _forget(replica: BucketReplica, bucket: Count, partition: int) -> None:
     """Reset the knowledge of a partition without rows. If it had seen writes, the replica takes a new actor id."""
-    known = replica.data.knowledge(bucket, partition)
-    if known.seen or known.beyond:
+    knowledge = replica.data.knowledge(bucket, partition)
+    if knowledge.seen or knowledge.beyond:
         replica.data.forget(bucket, partition, replica.new_actor())
-    elif known.whole:
-        known.whole = False
+    elif knowledge.whole:
+        knowledge.whole = False
         replica.data.changed(bucket, partition)
 
 

@@ -57,9 +57,10 @@ class ReplicaMaintenance(Task):
         """Suspect the loss of missing writes that are in no hint. A closed gap would make such a hint look deleted."""
         replica = self._replica
         clocks = {
-            each: replica.knowledge(bucket.number, each) for each in replica.shared_partitions(bucket, replica.id)
+            partition: replica.knowledge(bucket.number, partition)
+            for partition in replica.shared_partitions(bucket, replica.id)
         }
-        gaps = {partition: known.gaps() for partition, known in clocks.items() if known.beyond}
+        gaps = {partition: knowledge.gaps() for partition, knowledge in clocks.items() if knowledge.beyond}
 
         def suspect(unhinted: Collection[int]) -> None:
             for partition in sorted(gaps.keys() & unhinted):
@@ -101,7 +102,7 @@ class TreeBuilding(Task):
         self._replica: Final = replica
 
     def on_due(self) -> None:
-        tree = next((each for each in self._replica.data.trees.values() if not each.is_ready), None)
+        tree = next((candidate for candidate in self._replica.data.trees.values() if not candidate.is_ready), None)
         if tree is None:
             self._replica.tasks.end(self)
             return

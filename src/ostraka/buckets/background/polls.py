@@ -86,8 +86,12 @@ def find_unhinted(
     nodes = [replica.id, *replica.ring_members()]
 
     def conclude(responses: Responses) -> None:
-        hinted = {partition for each in responses.values() for partition in each.partitions}
-        free = [each for each in range(PARTITIONS) if each not in hinted] if len(responses) == len(nodes) else []
+        hinted = {partition for response in responses.values() for partition in response.partitions}
+        free = (
+            [candidate for candidate in range(PARTITIONS) if candidate not in hinted]
+            if len(responses) == len(nodes)
+            else []
+        )
         for partition in free:
             replica.first_unhinted.setdefault((bucket.number, partition), replica.now)
         then(free)

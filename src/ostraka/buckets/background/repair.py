@@ -94,7 +94,7 @@ class Comparison(OpenComparison):
         self.is_regular = partitions is None
         self.began: Final[Instant] = replica.now
         self._epoch: Final = replica.epoch
-        self._waiting = [root_of(each) for each in self._partitions]  # Nodes that must be compared.
+        self._waiting = [root_of(partition) for partition in self._partitions]  # Nodes that must be compared.
         self._asked: list[int] | None = None  # The nodes in the request that was sent; None: it was answered.
         self._listed: Final[dict[bytes, tuple[bytes, int]]] = {}  # The rows in it: the key and size of each digest.
         self._missing: Final[dict[bytes, int]] = {}  # Keys of rows that the peer lacks, with their sizes.
@@ -135,13 +135,13 @@ class Comparison(OpenComparison):
             else:
                 nodes.append(NodeSummary(node, tree.sum(node)))
             partition = partition_of_node(node)
-            known = data.knowledge(self._bucket, partition)
-            self._purges.setdefault(partition, known.purges)
+            knowledge = data.knowledge(self._bucket, partition)
+            self._purges.setdefault(partition, knowledge.purges)
             if node == root_of(partition) and partition not in self._clocks:
                 clocks.append((partition, data.clocks_digest(self._bucket, partition)))
         self._ask(Compare(self.number, self._epoch, self._bucket, self._step, tuple(nodes), tuple(clocks)))
 
-    def _ask(self, question: Compare) -> None:
+    def _ask(self, request: Compare) -> None:
         replica, size = self._replica, self._sent_bytes + self._most_received_bytes
         window = replica.peers.windows[self._peer]
         if self._attempts:
@@ -149,7 +149,7 @@ class Comparison(OpenComparison):
         else:
             self._asked_at = replica.now
         self._attempts += 1
-        replica.send(self._peer, question)
+        replica.send(self._peer, request)
         replica.tasks.wake(self, replica.now + RESEND_INTERVAL + window.time_for(size))
 
     def _measure(self, response: Compared) -> None:
@@ -184,9 +184,9 @@ class Comparison(OpenComparison):
             if key in self._missing and data.row(self._bucket, key) == row:
                 del self._missing[key]  # The peer's row was newer.
         self._asked, self._attempts = None, 0
-        for each in message.nodes:
-            if partition_of_node(each.node) not in self._refused:
-                self._check(each.node, tree.sum(each.node), each.sum)
+        for summary in message.nodes:
+            if partition_of_node(summary.node) not in self._refused:
+                self._check(summary.node, tree.sum(summary.node), summary.sum)
         for parent, sums in message.children:
             for index, (child, own) in enumerate(zip(children(parent), tree.sums_below(parent), strict=True)):
                 theirs = sums[index * _DIGEST_BYTES : (index + 1) * _DIGEST_BYTES]
@@ -213,22 +213,22 @@ class Comparison(OpenComparison):
 
     def _find_wanted(self, digests: bytes) -> None:
         """Find the keys of listed rows that the peer lacks, or has in another state."""
-        for each in sorted(_split(digests)):
-            if (found := self._listed.get(each)) is not None:
-                self._missing[found[0]] = found[1]
+        for row_digest in sorted(_split(digests)):
+            if (listed := self._listed.get(row_digest)) is not None:
+                self._missing[listed[0]] = listed[1]
 
     def _send_missing(self) -> None:
         """Send rows that the peer lacks. If they are large, the others follow after the next answer."""
-        found, self._sent_bytes = list[tuple[bytes, Row]](), 0
+        rows, self._sent_bytes = list[tuple[bytes, Row]](), 0
         while self._missing and not _is_full(
-            len(found), self._sent_bytes, self._replica.peers.message_bytes(self._peer)
+            len(rows), self._sent_bytes, self._replica.peers.message_bytes(self._peer)
         ):
             key, length = self._missing.popitem()
             if (row := self._replica.data.row(self._bucket, key)) is not None:
-                found.append((key, row))
+                rows.append((key, row))
                 self._sent_bytes += len(key) + length
-        if found:
-            self._replica.send(self._peer, Store(0, self._epoch, self._bucket, tuple(found)))
+        if rows:
+            self._replica.send(self._peer, Store(0, self._epoch, self._bucket, tuple(rows)))
 
     def _finish(self) -> None:
         """Adopt the peer's clocks: the replica has all that the peer had at the beginning."""
@@ -236,7 +236,7 @@ class Comparison(OpenComparison):
         replica.tasks.end(self)
         if (visit := replica.visits.get((self._bucket, self._peer))) is not None:
             visit.given_way = 0
-        done = [each for each in self._partitions if each not in self._refused]
+        done = [compared for compared in self._partitions if compared not in self._refused]
         for partition in done:
             if (clocks := self._clocks.get(partition)) is not None:
                 replica.data.knowledge(self._bucket, partition).adopt(clocks.seen, clocks.purged)
@@ -264,10 +264,12 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
     clocks = []
     for partition, theirs in message.clocks:
         if replica.is_ring_changing() or data.clocks_digest(message.bucket, partition) != theirs:
-            known = data.knowledge(message.bucket, partition)
+            knowledge = data.knowledge(message.bucket, partition)
             requests = replica.requests.executed(message.bucket, partition) if replica.is_ring_changing() else ()
-            seen = known.seen if known.whole else {}  # After damage, the clock may contain writes whose rows are lost.
-            clocks.append(Clocks(partition, dict(seen), dict(known.purged), requests))
+            seen = (
+                knowledge.seen if knowledge.whole else {}
+            )  # After damage, the clock may contain writes whose rows are lost.
+            clocks.append(Clocks(partition, dict(seen), dict(knowledge.purged), requests))
     response, visit.sent_bytes = _differences(data, tree, message, tuple(clocks), replica.peers.message_bytes(sender))
     replica.send(sender, response)
 
@@ -307,7 +309,7 @@ def _differences(
             theirs = _split(node.rows)
             current = {_digest(*row): row for row in data.below(message.bucket, node.node)}
             wanted |= theirs - current.keys()
-            for stored_key, value in (row for each, row in current.items() if each not in theirs):
+            for stored_key, value in (row for row_digest, row in current.items() if row_digest not in theirs):
                 if _is_full(len(rows), size, max_bytes):
                     nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next answer has the other rows.
                     break
@@ -318,7 +320,7 @@ def _differences(
             size += len(stored_key) + len(value)
             rows.append((key_in(stored_key), decoded(value)))
         else:
-            sums = [each.to_bytes(_DIGEST_BYTES, "big") for each in tree.sums_below(node.node)]
+            sums = [total.to_bytes(_DIGEST_BYTES, "big") for total in tree.sums_below(node.node)]
             parents.append((node.node, b"".join(sums)))
     lacking = b"".join(sorted(wanted))
     return Compared(message.number, message.step, tuple(nodes), tuple(parents), tuple(rows), lacking, clocks), size

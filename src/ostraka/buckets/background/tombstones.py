@@ -79,10 +79,10 @@ class Purging(Task):
             self._continue()
             return
 
-        def question(number: Count, owner: NodeId) -> TombstonesRequest:
+        def make_request(number: Count, owner: NodeId) -> TombstonesRequest:
             return TombstonesRequest(number, replica.epoch, self._bucket, rows)
 
-        poll(replica, owners, question, partial(self._purge, owners, rows))
+        poll(replica, owners, make_request, partial(self._purge, owners, rows))
 
     def _purge(self, owners: tuple[NodeId, ...], rows: Digests, responses: Responses) -> None:
         """Of the rows that all owners have confirmed, remove the empty ones, and clear the others."""
@@ -107,8 +107,8 @@ class Purging(Task):
 
 def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, responses: Responses) -> Digests:
     """The rows that all owners have confirmed in their answers to `TombstonesRequest`."""
-    confirmed = [set(responses[each].keys if each in responses else ()) for each in owners]
-    return tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
+    confirmed = [set(responses[owner].keys if owner in responses else ()) for owner in owners]
+    return tuple([row for row in rows if all(row[0] in keys for keys in confirmed)])
 
 
 def on_tombstones_request(replica: BucketReplica, sender: NodeId, message: TombstonesRequest) -> None:
@@ -121,8 +121,8 @@ def on_tombstones_request(replica: BucketReplica, sender: NodeId, message: Tombs
         row = replica.data.row(message.bucket, key)
         if row is not None and row.cell.entries and is_deleted(row.cell):
             # Its marks go next, even if the key is then written again and never removed. `counters.add` must know.
-            known = replica.data.knowledge(message.bucket, partition_of(key))
-            known.purged = joined(known.purged, row.cell.context)
+            knowledge = replica.data.knowledge(message.bucket, partition_of(key))
+            knowledge.purged = joined(knowledge.purged, row.cell.context)
             replica.data.changed(message.bucket, partition_of(key))
     replica.send(sender, TombstonesResponse(message.number, tuple(keys)))
 
@@ -130,10 +130,10 @@ def on_tombstones_request(replica: BucketReplica, sender: NodeId, message: Tombs
 def _may_purge(replica: BucketReplica, bucket: Bucket, key: bytes, digest: int) -> bool:
     """True if the replica has this tombstone or expired row, and all data of its partition."""
     row = replica.data.row(bucket.number, key)
-    known = replica.knowledge(bucket.number, partition_of(key))
-    if row is None or not has_garbage(bucket, row, replica.peers.agreed_time(replica.now)) or not known.whole:
+    knowledge = replica.knowledge(bucket.number, partition_of(key))
+    if row is None or not has_garbage(bucket, row, replica.peers.agreed_time(replica.now)) or not knowledge.whole:
         return False
-    if (bucket.has_stand_ins or known.beyond) and not includes(known.seen, row.cell.context):
+    if (bucket.has_stand_ins or knowledge.beyond) and not includes(knowledge.seen, row.cell.context):
         return False  # A late hint with these writes would look new. It may outlast the sloppy quorums.
     return digest_of(bucket.number, key, row) == digest
 
@@ -144,8 +144,8 @@ def on_purge(replica: BucketReplica, sender: NodeId, message: Purge) -> None:
     for key, digest in message.rows if bucket in replica.buckets else ():
         row = data.row(bucket, key)
         if row is not None and is_deleted(row.cell) and digest_of(bucket, key, row) == digest:
-            known = data.knowledge(bucket, partition_of(key))
-            known.purged = joined(known.purged, row.cell.context)
-            known.purges += 1
+            knowledge = data.knowledge(bucket, partition_of(key))
+            knowledge.purged = joined(knowledge.purged, row.cell.context)
+            knowledge.purges += 1
             data.put(bucket, key, None)
             data.changed(bucket, partition_of(key))

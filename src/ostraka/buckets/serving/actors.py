@@ -43,12 +43,12 @@ def when_confirmed(replica: BucketReplica, bucket: Bucket, key: bytes, then: Cal
     number, partition = bucket.number, partition_of(key)
 
     def decide(responses: list[ReadDone] | None) -> None:
-        known, actor = replica.knowledge(number, partition), replica.actor(number, partition)
-        last = known.seen.get(actor, 0)
-        newest = [known.newest(), *(each.newest for each in responses or ())]
-        has_all = responses is not None and all(each is not None and each.get(actor, 0) <= last for each in newest)
+        knowledge, actor = replica.knowledge(number, partition), replica.actor(number, partition)
+        last = knowledge.seen.get(actor, 0)
+        newest = [knowledge.newest(), *(response.newest for response in responses or ())]
+        has_all = responses is not None and all(clock is not None and clock.get(actor, 0) <= last for clock in newest)
         if not has_all and not is_confirmed(replica, bucket, partition):
-            known.actor = replica.new_actor()
+            knowledge.actor = replica.new_actor()
             replica.data.changed(number, partition)
             replica.confirmed.add((number, partition))
         then()

@@ -34,7 +34,7 @@ Then = Callable[[OstrakaError | None], None]
 def when_caught_up(replica: BucketReplica, bucket: Bucket, partition: int, session: Session | None, then: Then) -> None:
     """Call `then` once the replica has the session's writes in this partition."""
     contexts, partition_id = contexts_of(session), (bucket.number, partition)
-    used = (each[1] >= 0 and bool(seen_itself(contexts, *each)) for each in contexts)
+    used = (part[1] >= 0 and bool(seen_itself(contexts, *part)) for part in contexts)
     if len(contexts) > MAX_PARTITIONS and sum(used) > MAX_PARTITIONS:
         text = f"the session has seen more than {MAX_PARTITIONS} partitions; nothing was done"
         then(Refused(f"{text}; begin a new session"))
@@ -86,14 +86,14 @@ class _CatchingUp(Task):
 
     def on_due(self) -> None:
         replica, bucket, partition = self._replica, self._bucket, self._partition
-        known = replica.knowledge(bucket.number, partition)
+        knowledge = replica.knowledge(bucket.number, partition)
         error: OstrakaError | None = None
         # While the ring changes, a later owner may have writes that the earlier ones lack.
         is_settled = self._is_unhinted and not replica.is_ring_changing()
         has_all = is_settled and replica.handover.has_all(bucket, partition, self._unhinted_at)
-        if includes(known.seen, self._needed) and honours_receipt(replica, bucket, partition, self._receipt):
+        if includes(knowledge.seen, self._needed) and honours_receipt(replica, bucket, partition, self._receipt):
             pass
-        elif has_all and includes(known.newest(), self._own):
+        elif has_all and includes(knowledge.newest(), self._own):
             replica.lost[bucket.number, partition] = self._needed
         elif has_all:
             error = Refused(

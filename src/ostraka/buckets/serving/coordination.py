@@ -116,8 +116,8 @@ def handle(
 
 def _hints_for(replica: BucketReplica, request: Get | Change, forwarded: Forward | None) -> list[Row]:
     """The durable hints that a request must see: this member's, and that of the member which has received it."""
-    found = [replica.durable_hints.row(request.bucket, request.key), forwarded.hint if forwarded else None]
-    return [hint for hint in found if hint is not None]
+    hints = [replica.durable_hints.row(request.bucket, request.key), forwarded.hint if forwarded else None]
+    return [hint for hint in hints if hint is not None]
 
 
 def _needs_strict_quorum(bucket: Bucket, request: BucketRequest) -> bool:
@@ -215,8 +215,8 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
         return
 
     def reply(result: BucketReply | OstrakaError) -> None:
-        answer = failed(result) if isinstance(result, OstrakaError) else result
-        replica.send(sender, Forwarded(message.number, answer))
+        response = failed(result) if isinstance(result, OstrakaError) else result
+        replica.send(sender, Forwarded(message.number, response))
         replica.when_saved(count_as_answered)
 
     def count_as_answered() -> None:
@@ -228,8 +228,8 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
 
 def _was_executed(replica: BucketReplica, request: Change) -> bool:
     """True if this member knows the request's write, as a former stand-in does. The owner must then ask it."""
-    found = replica.requests.find(request_key_of(request.bucket, request.key, request.request))
-    return found is not None and found.dot is not None
+    remembered = replica.requests.find(request_key_of(request.bucket, request.key, request.request))
+    return remembered is not None and remembered.dot is not None
 
 
 class _Forwarding(Task):
@@ -260,7 +260,9 @@ class _Forwarding(Task):
         self._needs_owner: Final = request.session is not None or isinstance(request, Scan)
         self._allows_stand_in: Final = bucket.works_without_owners and not self._needs_owner and not request.min_owners
         self._owners: Final = replica.owners(bucket, partition)
-        self._candidates = sorted([each for each in self._owners.coordinators if each != replica.id], key=self._rank)
+        self._candidates = sorted(
+            [coordinator for coordinator in self._owners.coordinators if coordinator != replica.id], key=self._rank
+        )
         self._seeks_stand_in = False  # True once the candidates are stand-ins.
         self._sent = 0
         self._asked: NodeId = 0
@@ -292,7 +294,7 @@ class _Forwarding(Task):
             StandIn(replica, self._bucket, request, self._wall_clock, self._reply, self._token).begin()
             return
         self._seeks_stand_in = True
-        self._candidates = [each for each in (*self._owners.fallbacks, *self._owners.now) if each != replica.id]
+        self._candidates = [node for node in (*self._owners.fallbacks, *self._owners.now) if node != replica.id]
         replica.tasks.end(self)  # It needs a new number, since owners ignore a request that arrives again.
         replica.tasks.begin(self, replica.now)
 

@@ -34,7 +34,7 @@ class _Announcement(Task):
         self._bucket: Final = bucket
         self._then: Final = then
         self._deadline: Final[Instant] = replica.now + ANNOUNCEMENT_TIMEOUT
-        self._missing: Final = {each for each in replica.ring_members() if replica.is_reachable(each)}
+        self._missing: Final = {member for member in replica.ring_members() if replica.is_reachable(member)}
 
     def on_due(self) -> None:
         replica = self._replica

@@ -80,7 +80,7 @@ class _Fetching(Survey):
 
     def _missing(self) -> list[NodeId]:
         """With sloppy quorums, a change defers the removal of writes that it can't get: see `values.deferred`."""
-        return [each for each in super()._missing() if not self._bucket.available or self._replica.is_reachable(each)]
+        return [node for node in super()._missing() if not self._bucket.available or self._replica.is_reachable(node)]
 
     def is_complete(self) -> bool:
         """True if the replica has the client's writes, or if no owner has them: then they are deleted or lost."""

@@ -45,18 +45,18 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     """Change the replica's own row, under a new number. Raises a subclass of NotExecuted if that is not possible."""
     current = replica.buckets.get(bucket.number, bucket)  # The TTL may have changed since the request began.
     data, partition = replica.data, partition_of(request.key)
-    known, old = data.knowledge(bucket.number, partition), data.row(bucket.number, request.key)
+    knowledge, old = data.knowledge(bucket.number, partition), data.row(bucket.number, request.key)
     actor, count = _next_dot(replica, current, partition, wall_clock)
     cell = None if old is None else old.cell
     time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
     lifetimes = next_lifetimes(replica, current, old, request, count)
-    has_purged = actor in known.purged
+    has_purged = actor in knowledge.purged
     delta = change(
         bucket.type, cell, request.operation, (actor, count), request.seen, time, factor, has_purged, lifetimes
     )
     if cell is not None:
         delta = without_stable_marks(replica, bucket, request.key, cell, delta)
-    deferred = deferred_by(bucket, request, actor, joined(known.seen, delta.before)) if bucket.has_stand_ins else []
+    deferred = deferred_by(bucket, request, actor, joined(knowledge.seen, delta.before)) if bucket.has_stand_ins else []
     after = unstable_part(replica, dependencies(request.session))
     row = changed_by(old, delta, after, lifetimes)
     assert row is not None, f"write {count} of {actor} does not follow from its own state"
@@ -71,8 +71,8 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
         data.put(bucket.number, request.key, row)
     data.store.numbers.write = max(data.store.numbers.write, count)
     replica.recent_writes.add(bucket.number, request.key, replica.now)
-    origin = Origin(actor, count, known.seen.get(actor, 0), request.request)
-    known.add(actor, count, origin.previous)
+    origin = Origin(actor, count, knowledge.seen.get(actor, 0), request.request)
+    knowledge.add(actor, count, origin.previous)
     data.changed(bucket.number, partition)
     if request.request:
         replica.requests.remember(
@@ -127,24 +127,26 @@ def _next_dot(replica: BucketReplica, bucket: Bucket, partition: int, wall_clock
     An older copy of the disk may lack writes that no owner has either, but clients and hints have their numbers.
     Numbers that follow the time of day are above them.
     """
-    known = replica.knowledge(bucket.number, partition)
-    actor = known.actor or replica.disk
-    last = known.seen.get(actor, 0)
+    knowledge = replica.knowledge(bucket.number, partition)
+    actor = knowledge.actor or replica.disk
+    last = knowledge.seen.get(actor, 0)
     if not bucket.has_expiry:
         return actor, max(replica.data.store.numbers.write, last, wall_clock // NUMBER_INTERVAL) + 1
     time = replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL
     if last > time + MAX_SKEW // NUMBER_INTERVAL:  # The clock was ahead. This actor's next writes would expire late.
-        known.actor = replica.new_actor()
+        knowledge.actor = replica.new_actor()
         replica.data.changed(bucket.number, partition)
-        return known.actor, time + 1
+        return knowledge.actor, time + 1
     return actor, max(last, time) + 1
 
 
 def deferred_by(bucket: Bucket, request: Change, actor: Actor, known: Context) -> list[Removal]:
     """The removals of a change that must wait, since its coordinator has only the writes in `known`."""
     seen = request.seen or request.observed
-    found = [] if seen is None else removals(bucket.type, request.operation, seen, known, request.seen is not None)
-    return [each for each in found if each[1] != actor]  # An actor has all its own writes, whatever a client claims.
+    deferred = [] if seen is None else removals(bucket.type, request.operation, seen, known, request.seen is not None)
+    return [
+        removal for removal in deferred if removal[1] != actor
+    ]  # An actor has all its own writes, whatever a client claims.
 
 
 def expired_row(replica: BucketReplica, bucket: Bucket, key: bytes) -> Row | None:

@@ -57,8 +57,11 @@ def unstable_part(replica: BucketReplica, after: Session) -> Session:
 
 def _request_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> None:
     """Find the stable writes of those partitions whose owners can all be reached."""
-    owners = {each: replica.owners(replica.buckets[each[0]], each[1]).everyone for each in partitions}
-    asked = tuple([each for each in partitions if all(map(replica.is_reachable, owners[each]))])
+    owners = {
+        partition_id: replica.owners(replica.buckets[partition_id[0]], partition_id[1]).everyone
+        for partition_id in partitions
+    }
+    asked = tuple([partition_id for partition_id in partitions if all(map(replica.is_reachable, owners[partition_id]))])
 
     def note(responses: Responses) -> None:
         replica.asks_clocks = False
@@ -74,21 +77,21 @@ def _request_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]])
                 replica.receipts[bucket] = joined(replica.receipts.get(bucket, {}), receipts)
 
     replica.asks_clocks = True
-    nodes = {node for each in asked for node in owners[each]}
+    nodes = {node for partition_id in asked for node in owners[partition_id]}
     poll(replica, nodes, lambda number, _: ClocksRequest(number, replica.epoch, asked), note)
 
 
 def on_clocks_request(replica: BucketReplica, sender: NodeId, message: ClocksRequest) -> None:
-    known = [replica.knowledge(bucket, partition) for bucket, partition in message.partitions]
-    clocks = tuple([dict(each.seen) if each.whole else {} for each in known])
+    knowledges = [replica.knowledge(bucket, partition) for bucket, partition in message.partitions]
+    clocks = tuple([dict(knowledge.seen) if knowledge.whole else {} for knowledge in knowledges])
     buckets = sorted({bucket for bucket, _ in message.partitions if bucket in replica.buckets})
-    receipts = {each: issue_receipt(replica, replica.buckets[each]) for each in buckets}
+    receipts = {bucket: issue_receipt(replica, replica.buckets[bucket]) for bucket in buckets}
     replica.send(sender, ClocksResponse(message.number, clocks, receipts))
 
 
 def without_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell, delta: Delta) -> Delta:
     """Extend a write by the removal of needless marks, if it leaves one in a value with many, or clears a tombstone."""
-    adds_to_many = len(cell.entries) > MAX_MARKS and any(each[1] is None for each in delta.added)
+    adds_to_many = len(cell.entries) > MAX_MARKS and any(addition[1] is None for addition in delta.added)
     clears_tombstone = not delta.added and is_deleted(cell)
     if not replica.is_upgraded or not (adds_to_many or clears_tombstone):
         return delta
@@ -104,14 +107,16 @@ def without_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, cel
 
 def _find_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, own: Context) -> None:
     """Get the rows of all owners. These have all writes that the owners made before they saw the marks."""
-    found, epoch = replica.stable_marks, replica.epoch
+    stable_marks, epoch = replica.stable_marks, replica.epoch
 
     def note(responses: list[ReadDone] | None) -> None:
         if responses is None or replica.epoch != epoch:
-            found.pop((bucket.number, key), None)
+            stable_marks.pop((bucket.number, key), None)
         else:
-            others = [{} if each.row is None else each.row.cell.context for each in responses if not each.same]
-            found[bucket.number, key] = common([own, *others])
+            others = [
+                {} if response.row is None else response.row.cell.context for response in responses if not response.same
+            ]
+            stable_marks[bucket.number, key] = common([own, *others])
 
     def ask_owners(unhinted: Collection[int]) -> None:
         if partition_of(key) in unhinted:
@@ -119,7 +124,7 @@ def _find_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, own: 
         else:
             note(None)
 
-    if len(found) >= MAX_MARKED_KEYS:
-        del found[next(iter(found))]
-    found[bucket.number, key] = {}  # Nothing is stable until the answers arrive.
+    if len(stable_marks) >= MAX_MARKED_KEYS:
+        del stable_marks[next(iter(stable_marks))]
+    stable_marks[bucket.number, key] = {}  # Nothing is stable until the answers arrive.
     find_unhinted(replica, bucket, ask_owners)

@@ -64,7 +64,7 @@ class QuorumRead(Task):
     def begin(self) -> None:
         """Refuse the request if R can't be reached. Otherwise read, and ask the other owners if necessary."""
         replica, owners = self._replica, self._owners()
-        reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+        reachable = {owner for owner in owners.everyone if replica.is_reachable(owner)}
         has_quorum = self._bucket.available or self._are_enough(owners, reachable, reachable)
         if not has_quorum or len(reachable) < self._min_owners:
             self._reply(self._too_few(len(reachable)))
@@ -122,10 +122,10 @@ class QuorumRead(Task):
         return node in self._whole or node in self._partial
 
     def _ask(self, only: set[NodeId] | None = None) -> None:
-        question = self.question()
+        message = self.question()
         for owner in self._owners().everyone:
             if not self.has_answered(owner) and (only is None or owner in only):
-                self._replica.send(owner, question)
+                self._replica.send(owner, message)
 
     def _owners(self) -> Owners:
         return self._replica.owners(self._bucket, self._partition)
@@ -150,7 +150,9 @@ class QuorumRead(Task):
         return owners.have_data(self._count_before, whole) and owners.are_quorum(self._count, answering)
 
     def _expects_responses(self) -> bool:
-        return any(self._replica.is_reachable(each) for each in self._owners().everyone if not self.has_answered(each))
+        return any(
+            self._replica.is_reachable(owner) for owner in self._owners().everyone if not self.has_answered(owner)
+        )
 
     def _too_few(self, answered: int) -> TooFewReplicas:
         if self._replica.id not in self._owners().everyone:

@@ -65,7 +65,7 @@ class _Reading(QuorumRead):
     def _repair(self) -> None:
         """Send the merged row to those that have another one. (DeCandia et al., §5, "read repair")"""
         replica, bucket, key, row = self._replica, self._bucket.number, self._request.key, self._row
-        if row is None or all(each is row or each == row for each in self._rows.values()):
+        if row is None or all(other is row or other == row for other in self._rows.values()):
             return
         if not replica.data.absorb(bucket, key, row, self._purges):
             return  # The key's tombstone was removed meanwhile.
@@ -79,10 +79,10 @@ class _Reading(QuorumRead):
         if row is None:
             return Found(None, Seen({}), session or Session(), len(self._whole))
         session = after_seeing(session, self._bucket.number, self._partition, row, self._replica.data.deleted)
-        found = self._replica.value(self._bucket, row)
-        if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(found, tuple):
-            self._note_siblings(len(found))
-        return Found(found, Seen(row.cell.context), session, len(self._whole))
+        current = self._replica.value(self._bucket, row)
+        if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(current, tuple):
+            self._note_siblings(len(current))
+        return Found(current, Seen(row.cell.context), session, len(self._whole))
 
     def _note_siblings(self, count: int) -> None:
         replica = self._replica
@@ -92,11 +92,11 @@ class _Reading(QuorumRead):
 
 def on_read(replica: BucketReplica, sender: NodeId, message: Read) -> None:
     """Send the row of a key, unless the sender has the same one."""
-    known = replica.data.knowledge(message.bucket, partition_of(message.key))
+    knowledge = replica.data.knowledge(message.bucket, partition_of(message.key))
     is_same = replica.data.digest(message.bucket, message.key) == message.digest
     row = None if is_same else replica.data.row(message.bucket, message.key)
-    newest, actor = (known.newest(), known.actor or replica.disk) if message.is_survey else (None, 0)
-    replica.send(sender, ReadDone(message.number, known.whole, is_same, row, newest, actor))
+    newest, actor = (knowledge.newest(), knowledge.actor or replica.disk) if message.is_survey else (None, 0)
+    replica.send(sender, ReadDone(message.number, knowledge.whole, is_same, row, newest, actor))
 
 
 def on_store(replica: BucketReplica, sender: NodeId, message: Store) -> None:

@@ -17,7 +17,9 @@ from ostraka.model.ids import Count
 def issue_receipt(replica: BucketReplica, bucket: Bucket) -> Count:
     """A receipt for all writes that this replica has in a bucket; 0: it can't give one yet."""
     # A receipt includes all earlier ones, also those that this disk has forgotten.
-    if not all(_has_compared(replica, bucket, each) for each in replica.shared_partitions(bucket, replica.id)):
+    if not all(
+        _has_compared(replica, bucket, partition) for partition in replica.shared_partitions(bucket, replica.id)
+    ):
         return 0
     receipt = max(_last_receipt(replica, bucket), replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL) + 1
     replica.data.store.put(_receipt_key(bucket), receipt.to_bytes(8, "big"))

@@ -45,14 +45,14 @@ def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then
         then(None)
         return
     request_key = request_key_of(bucket.number, request.key, request.request)
-    found = replica.requests.find(request_key)
-    is_forgotten = found is None and replica.requests.was_retried(request_key)
-    if found is not None and found.dot is not None:
-        then(found.dot)
+    remembered = replica.requests.find(request_key)
+    is_forgotten = remembered is None and replica.requests.was_retried(request_key)
+    if remembered is not None and remembered.dot is not None:
+        then(remembered.dot)
     elif request.age:
         replica.requests.note_retry(request_key)
         replica.tasks.begin(_Inquiry(replica, bucket, request, then), replica.now)
-    elif is_forgotten or (found is not None and not request.may_be_retry):
+    elif is_forgotten or (remembered is not None and not request.may_be_retry):
         then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))
     elif request.may_be_retry:
         replica.requests.note_ageless(request_key)
@@ -92,12 +92,12 @@ class _Inquiry(Task):
             return
         request, number = self._request, self._bucket.number
         age = request.age + replica.now - self._began if request.age else 0
-        question = RetryCheckRequest(
+        message = RetryCheckRequest(
             self.number, replica.epoch, number, request.key, request.request, self._attempt, age
         )
         for owner in self._owners():
             if owner not in self._unaware:
-                replica.send(owner, question)
+                replica.send(owner, message)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
         self._check()
 
@@ -142,10 +142,10 @@ class _Inquiry(Task):
 
     def _conclude(self, is_certain: bool) -> None:
         """Execute the request if no earlier attempt has, and no other attempt can."""
-        found = self._replica.requests.find(self._request_key)
-        if found is not None and found.dot is not None:
-            self._end(found.dot)
-        elif found is not None and found.attempt != self._attempt:
+        remembered = self._replica.requests.find(self._request_key)
+        if remembered is not None and remembered.dot is not None:
+            self._end(remembered.dot)
+        elif remembered is not None and remembered.attempt != self._attempt:
             text = "another attempt of this request is in progress: repeat it later with the same request id"
             self._end(OutcomeUnknown(text))
         elif is_certain:
@@ -179,12 +179,14 @@ class _Claim(_Inquiry):
     def _owners(self) -> tuple[NodeId, ...]:
         """Stand-ins are asked only on a side that lacks a majority of the owners."""
         nodes = self._replica.owners(self._bucket, partition_of(self._request.key)).everyone
-        if not self._are_majority({each for each in nodes if self._replica.is_reachable(each)}):
+        if not self._are_majority({node for node in nodes if self._replica.is_reachable(node)}):
             nodes = super()._owners()
         return tuple(sorted(self._claimants.union(nodes)))
 
     def _check(self) -> None:
-        awaited = [each for each in self._owners() if each not in self._unaware and self._replica.is_reachable(each)]
+        awaited = [
+            owner for owner in self._owners() if owner not in self._unaware and self._replica.is_reachable(owner)
+        ]
         is_decided = self._claimants <= self._unaware and self._are_majority(self._unaware)
         if is_decided or not awaited:
             self._stop_waiting()
@@ -214,13 +216,13 @@ class _Claim(_Inquiry):
 def on_retry_check_request(replica: BucketReplica, sender: NodeId, message: RetryCheckRequest) -> None:
     """Tell another owner if this one knows a request. If not, refuse all earlier attempts."""
     request_key = request_key_of(message.bucket, message.key, message.request)
-    found = replica.requests.find(request_key)
+    remembered = replica.requests.find(request_key)
     if not message.age:
         replica.requests.note_ageless(request_key)
-    if found is not None and found.dot is not None:
+    if remembered is not None and remembered.dot is not None:
         bucket = replica.buckets.get(message.bucket)
         row = None if bucket is None else replica.row_with_hint(bucket, message.key)
-        replica.send(sender, RetryCheckResponse(message.number, found.dot, row, forgotten=False))
+        replica.send(sender, RetryCheckResponse(message.number, remembered.dot, row, forgotten=False))
         return
     forgotten = _may_have_forgotten(replica, request_key, message.age)
     if message.age:

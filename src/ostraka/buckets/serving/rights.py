@@ -81,8 +81,12 @@ class Rights:
         holders = {actor for actor, held in self._holders().items() if held > 0}
 
         def decide(responses: list[ReadDone] | None) -> None:
-            if responses is not None and replica.epoch == epoch and all(each.newest is not None for each in responses):
-                ended = holders - {self.actor(), *(each.actor for each in responses)}
+            if (
+                responses is not None
+                and replica.epoch == epoch
+                and all(response.newest is not None for response in responses)
+            ):
+                ended = holders - {self.actor(), *(response.actor for response in responses)}
                 if ended:
                     self._write(TakeOver(tuple(sorted(ended))))
             then()
@@ -127,14 +131,14 @@ class _Gathering(Task):
         """Ask the next owner."""
         own, replica = self._own, self._own.replica
         owners = replica.owners(own.bucket, own.partition).everyone
-        others = [each for each in owners if each not in self._answered and replica.is_reachable(each)]
+        others = [owner for owner in owners if owner not in self._answered and replica.is_reachable(owner)]
         needed = self._amount - own.held()
         if needed <= 0 or not others or replica.now >= self._deadline:
             replica.tasks.end(self)
             self._then()
             return
-        question = RightsRequest(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.path)
-        replica.send(others[0], question)
+        message = RightsRequest(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.path)
+        replica.send(others[0], message)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 
     def on_response(self, sender: NodeId, message: Message) -> None:

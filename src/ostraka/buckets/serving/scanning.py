@@ -77,10 +77,10 @@ class _Scanning(QuorumRead):
         """The merged rows, up to the first place where an owner has stopped."""
         number, end = self._bucket.number, min(self._ends, default=None)
         stored_keys = sorted((row_key(number, key), key) for key in self._rows)
-        found = [key for stored_key, key in stored_keys if end is None or stored_key <= end]
-        values = [(key, self._replica.value(self._bucket, self._rows[key])) for key in found]
-        exist = [(key, each, Seen(self._rows[key].cell.context)) for key, each in values if each is not None]
-        return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found), len(self._whole))
+        keys = [key for stored_key, key in stored_keys if end is None or stored_key <= end]
+        values = [(key, self._replica.value(self._bucket, self._rows[key])) for key in keys]
+        exist = [(key, value, Seen(self._rows[key].cell.context)) for key, value in values if value is not None]
+        return Scanned(tuple(exist), None if end is None else keys[-1], self._session_after(keys), len(self._whole))
 
     def _session_after(self, keys: list[bytes]) -> Session | None:
         """The client's session after it has read these rows."""

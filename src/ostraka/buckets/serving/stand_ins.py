@@ -65,9 +65,9 @@ class StandIn:
         self._epoch: Final = replica.epoch
         owners = replica.owners(bucket, self._partition)
         # Owners may answer, though none could coordinate the request: for example, while they fetch their data.
-        fallbacks = [each for each in owners.fallbacks if replica.is_reachable(each)][: bucket.replicas]
+        fallbacks = [fallback for fallback in owners.fallbacks if replica.is_reachable(fallback)][: bucket.replicas]
         self._peers = [
-            each for each in (*owners.everyone, *fallbacks) if each != replica.id and replica.is_reachable(each)
+            node for node in (*owners.everyone, *fallbacks) if node != replica.id and replica.is_reachable(node)
         ]
 
     def begin(self) -> None:
@@ -80,11 +80,11 @@ class StandIn:
         return KeepHint(number, self._replica.epoch, self._bucket.number, self._request.key, self._row)
 
     def _on_rows(self, replies: Responses) -> None:
-        def proceed(found: OstrakaError | Dot | None) -> None:
-            if isinstance(found, OstrakaError):
-                self._reply(found)
+        def proceed(outcome: OstrakaError | Dot | None) -> None:
+            if isinstance(outcome, OstrakaError):
+                self._reply(outcome)
             else:
-                self._serve(replies, has_claim=found is None)
+                self._serve(replies, has_claim=outcome is None)
 
         request = self._request
         if isinstance(request, Change) and request.may_be_retry and not request.age:
@@ -98,13 +98,13 @@ class StandIn:
         if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.
             StandIn(replica, bucket, request, self._wall_clock, self._reply, self._token).begin()
             return
-        for row in (replica.row_with_hint(bucket, request.key), *[each.row for each in replies.values()]):
+        for row in (replica.row_with_hint(bucket, request.key), *[reply.row for reply in replies.values()]):
             if row is not None:
                 self._row = merged(self._row, row)
         if isinstance(request, Get):
             cell = self._row.cell
-            found = replica.value(bucket, self._row)
-            replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session(), 0)))
+            current = replica.value(bucket, self._row)
+            replica.when_saved(partial(self._reply, Found(current, Seen(cell.context), self._session(), 0)))
             return
         if replica.client_requests.is_withdrawn(self._token):
             return
@@ -114,12 +114,12 @@ class StandIn:
         except OstrakaError as error:
             self._reply(error)
             return
-        found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, self._row))
-        changed = Changed(found, seen_after(request, dot, delta, self._row), self._session(), 0)
+        current = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, self._row))
+        changed = Changed(current, seen_after(request, dot, delta, self._row), self._session(), 0)
         acknowledge = partial(self._reply, changed)
         # Even with W = 1, the first peer gets a copy: the other members of this side read there.
         copies = max(1, quorum_sizes(bucket, request)[0] - 1)
-        keepers = [each for each in self._peers if each in replies and replica.is_in_ring(each)][:copies]
+        keepers = [peer for peer in self._peers if peer in replies and replica.is_in_ring(peer)][:copies]
         poll(replica, keepers, self._write_question, lambda _: replica.when_saved(acknowledge), SLOPPY_TIMEOUT)
 
     def _session(self) -> Session:

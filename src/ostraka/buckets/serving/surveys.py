@@ -23,7 +23,7 @@ Then = Callable[[list[ReadDone] | None], None]
 
 def survey(replica: BucketReplica, bucket: Bucket, key: bytes, then: Then) -> None:
     """Ask all other owners, unless it is known that one can't answer."""
-    if all(replica.is_reachable(each) for each in _others(replica, bucket, key)):
+    if all(replica.is_reachable(owner) for owner in _others(replica, bucket, key)):
         replica.tasks.begin(Survey(replica, bucket, key, SURVEY_TIMEOUT, then), replica.now)
     else:
         then(None)
@@ -31,7 +31,7 @@ def survey(replica: BucketReplica, bucket: Bucket, key: bytes, then: Then) -> No
 
 def _others(replica: BucketReplica, bucket: Bucket, key: bytes) -> list[NodeId]:
     owners = replica.owners(bucket, partition_of(key)).everyone
-    return [each for each in owners if each != replica.id and each not in replica.handover.gone]
+    return [owner for owner in owners if owner != replica.id and owner not in replica.handover.gone]
 
 
 class Survey(Task):
@@ -51,7 +51,7 @@ class Survey(Task):
         return not self._missing()
 
     def _missing(self) -> list[NodeId]:
-        return [each for each in _others(self._replica, self._bucket, self._key) if each not in self._responses]
+        return [owner for owner in _others(self._replica, self._bucket, self._key) if owner not in self._responses]
 
     def on_due(self) -> None:
         """Ask those that have not answered."""

@@ -94,18 +94,18 @@ def _proceed(
     reply: Reply,
     has_actor: bool,
     token: Token,
-    found: OstrakaError | Dot | None,
+    outcome: OstrakaError | Dot | None,
 ) -> None:
     """Continue `begin` with the result of `when_new`."""
     if replica.client_requests.is_withdrawn(token):
         return
     again = partial(begin, replica, bucket, request, wall_clock, reply, True, token)
-    if isinstance(found, OstrakaError):
-        reply(found)
-    elif found is not None:
+    if isinstance(outcome, OstrakaError):
+        reply(outcome)
+    elif outcome is not None:
         replica.client_requests.note_sent(token)
         row = replica.data.row(bucket.number, request.key)
-        origin = Origin(*found, previous=found[1] - 1, request=request.request)
+        origin = Origin(*outcome, previous=outcome[1] - 1, request=request.request)
         made = OwnWrite(origin, row or Row(Cell({})), None, dependencies(request.session), needs_row=True)
         _replicate(replica, bucket, request, made, reply)
     elif (refusal := _refusal(replica, bucket, request)) is not None:
@@ -122,7 +122,7 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
         return TooFewReplicas("the key has moved meanwhile, or its bucket was deleted; nothing was written; try again")
     if request.min_owners:
         owners = replica.owners(bucket, partition_of(request.key))
-        reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+        reachable = {owner for owner in owners.everyone if replica.is_reachable(owner)}
         if not owners.are_quorum(request.min_owners, reachable):
             text = f"min_owners = {request.min_owners} can't be reached"
             return TooFewReplicas(f"{text}: {_reached(reachable, owners)}; nothing was written")
@@ -132,7 +132,7 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
 
 def _quorum_refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> OstrakaError | None:
     owners = replica.owners(bucket, partition_of(request.key))
-    reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+    reachable = {owner for owner in owners.everyone if replica.is_reachable(owner)}
     write, durable = quorum_sizes(bucket, request)
     if not _suits_earlier_readers(bucket, request, owners, reachable):
         text = "the earlier durable W holds until all members know the bucket's new settings"
@@ -143,8 +143,8 @@ def _quorum_refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> 
         return TooFewReplicas(
             f"durable W = {durable} can't be reached: {_reached(reachable, owners)}; nothing was written"
         )
-    helpers = [each for each in _fallbacks(replica, bucket, owners) if replica.is_reachable(each)]
-    missing = [each for each in owners.everyone if each not in reachable]
+    helpers = [fallback for fallback in _fallbacks(replica, bucket, owners) if replica.is_reachable(fallback)]
+    missing = [owner for owner in owners.everyone if owner not in reachable]
     if not owners.are_quorum(write, reachable.union(missing[: len(helpers)])):
         return TooFewReplicas(f"W = {write} can't be reached: {_reached(reachable, owners)}; nothing was written")
     return None
@@ -245,9 +245,9 @@ class Writing(Task):
         self._dot: Final[Dot] = made.origin.actor, made.origin.count
         self._reply: Final = reply
         self._write, self._durable_write = quorum_sizes(bucket, request)
-        found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, row))
+        new_value = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, row))
         session = after_seeing(request.session, bucket.number, self._partition, row, replica.data.deleted)
-        self._result: Final = Changed(found, seen_after(request, self._dot, made.delta, row), session)
+        self._result: Final = Changed(new_value, seen_after(request, self._dot, made.delta, row), session)
         self._began: Final[Instant] = replica.now
         self._accepted: Final[set[NodeId]] = set()  # Owners that have the write.
         self._durable: Final[set[NodeId]] = set()  # Owners that have it on disk.
@@ -369,7 +369,9 @@ class Writing(Task):
         helper = self._helpers.get(owner, 0)
         if not helper or not self._replica.is_reachable(helper):
             free = [
-                each for each in fallbacks if each not in self._helpers.values() and self._replica.is_reachable(each)
+                fallback
+                for fallback in fallbacks
+                if fallback not in self._helpers.values() and self._replica.is_reachable(fallback)
             ]
             if not free:
                 return
@@ -420,12 +422,12 @@ class SloppyWriting(Writing):
         if not replica.tasks.is_open(self) or replica.id not in self._durable or not replica.may_stand_in(self._bucket):
             return
         owners = replica.owners(self._bucket, self._partition)
-        reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+        reachable = {owner for owner in owners.everyone if replica.is_reachable(owner)}
         if not owners.are_quorum(self.request.min_owners, self._durable):
             return
         if waited < HINT_DELAY and owners.are_quorum(self._write, reachable):
             return
-        stand_ins = [each for each in owners.fallbacks if replica.is_reachable(each)]
+        stand_ins = [fallback for fallback in owners.fallbacks if replica.is_reachable(fallback)]
         if waited < HINT_DELAY:  # Later, some of the first ones may be silent, too.
             del stand_ins[max(0, self._write - len(reachable)) :]
         copies = self._durable | self._keepers
@@ -453,15 +455,15 @@ def on_write(replica: BucketReplica, sender: NodeId, message: Write) -> None:
         replica.discard(sender, "a write for a partition that this member does not own")
         return
     data, origin = replica.data, message.origin
-    known = data.knowledge(message.bucket, partition)
+    knowledge = data.knowledge(message.bucket, partition)
     if message.row is not None:
         done = data.absorb(message.bucket, message.key, message.row, message.purges)
     else:
-        done = message.delta is not None and _apply(replica, message, message.delta, known)
+        done = message.delta is not None and _apply(replica, message, message.delta, knowledge)
     if not done:
-        replica.send_now(sender, NeedRow(message.number, known.purges))
+        replica.send_now(sender, NeedRow(message.number, knowledge.purges))
         return
-    known.add(origin.actor, origin.count, origin.previous)
+    knowledge.add(origin.actor, origin.count, origin.previous)
     data.changed(message.bucket, partition)
     if origin.request:
         request_key = request_key_of(message.bucket, message.key, origin.request)
@@ -471,10 +473,10 @@ def on_write(replica: BucketReplica, sender: NodeId, message: Write) -> None:
     replica.send(sender, Written(message.number, durable=True))
 
 
-def _apply(replica: BucketReplica, message: Write, delta: Delta, known: Knowledge) -> bool:
+def _apply(replica: BucketReplica, message: Write, delta: Delta, knowledge: Knowledge) -> bool:
     """Apply a delta. Returns False if the replica needs the whole row."""
     old = replica.data.row(message.bucket, message.key)
-    if known.purged and known.may_be_purged([delta.dot], {} if old is None else old.cell.context):
+    if knowledge.purged and knowledge.may_be_purged([delta.dot], {} if old is None else old.cell.context):
         return False
     row = changed_by(old, delta, message.after, message.lifetimes)
     stored = StoredDelta(message.bucket, message.key, delta, message.after, message.lifetimes)

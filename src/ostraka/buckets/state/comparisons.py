@@ -73,12 +73,12 @@ class Handover:
             del self._missing[number]
         self._compared.setdefault((number, peer), {}).update(dict.fromkeys(partitions, began))
         for partition in partitions:
-            known = data.knowledge(number, partition)
-            if not known.whole and self.has_all(bucket, partition, self._epoch_began):
-                known.whole = True
+            knowledge = data.knowledge(number, partition)
+            if not knowledge.whole and self.has_all(bucket, partition, self._epoch_began):
+                knowledge.whole = True
                 data.changed(number, partition)
-            if known.beyond and not bucket.has_stand_ins:
-                self.suspect_loss(number, partition, known.gaps(), now)
+            if knowledge.beyond and not bucket.has_stand_ins:
+                self.suspect_loss(number, partition, knowledge.gaps(), now)
             self.close_gaps(bucket, partition)
 
     def suspect_loss(self, bucket: Count, partition: int, gaps: Context, now: Instant) -> None:
@@ -97,16 +97,16 @@ class Handover:
         """Mark the partitions as complete that no other member could complete."""
         for bucket in self._buckets.values():
             for partition in range(PARTITIONS):
-                owners, known = self._owners(bucket, partition), self._data.knowledge(bucket.number, partition)
-                if not known.whole and owners.everyone and not self._needed(owners):
-                    known.whole = True
+                owners, knowledge = self._owners(bucket, partition), self._data.knowledge(bucket.number, partition)
+                if not knowledge.whole and owners.everyone and not self._needed(owners):
+                    knowledge.whole = True
                     self._data.changed(bucket.number, partition)
 
     def missing(self, bucket: Bucket) -> dict[NodeId, list[int]]:
         """For each peer, the partitions whose data this replica must still fetch."""
         if bucket.number in self._missing:
             return self._missing[bucket.number]
-        found: dict[NodeId, list[int]] = {}
+        partitions_by_peer: dict[NodeId, list[int]] = {}
         for partition in range(PARTITIONS):
             owners = self._owners(bucket, partition)
             # New quorums need not overlap with the earlier ones. So after an update, all owners get all writes.
@@ -116,9 +116,9 @@ class Handover:
             if self._id in owners.everyone and (is_joining or not is_whole):
                 for peer in sorted(self._needed(owners)):
                     if self.compared_at(bucket, peer, partition) < self._epoch_began:
-                        found.setdefault(peer, []).append(partition)
-        self._missing[bucket.number] = found
-        return found
+                        partitions_by_peer.setdefault(peer, []).append(partition)
+        self._missing[bucket.number] = partitions_by_peer
+        return partitions_by_peer
 
     def is_complete(self) -> bool:
         """True if this replica has all data that it owns in this epoch."""

@@ -118,7 +118,9 @@ def _counted_size(row: Row, size: int) -> int:
     Whether a counter has one depends on the deletions of other keys. Each is about as large as its entry.
     """
     starts = {(*path, dot[0]) for path, dot, content in row.cell.entries if content is not None}
-    return size - sum([len(_encode(each)) for each in row.cell.entries if each[2] is None and each[0][:-2] in starts])
+    return size - sum(
+        [len(_encode(entry)) for entry in row.cell.entries if entry[2] is None and entry[0][:-2] in starts]
+    )
 
 
 class Data:
@@ -159,8 +161,8 @@ class Data:
         """The row of a key. Raises Corruption if it can't be read: damaged data are never reported as missing."""
         if (opened := self._open.get((bucket, key))) is not None:
             return opened.row
-        found = self.store.get(row_key(bucket, key))
-        return None if found is None else decoded(found)
+        stored = self.store.get(row_key(bucket, key))
+        return None if stored is None else decoded(stored)
 
     def is_saved(self, bucket: Count, key: bytes) -> bool:
         """True if the row, as `row` returns it, is durable."""
@@ -174,8 +176,8 @@ class Data:
         if (opened := self._open.get((bucket, key))) is not None:
             return digest_of(bucket, key, opened.row)
         stored_key = row_key(bucket, key)
-        found = self.store.get(stored_key)
-        return 0 if found is None else digest(stored_key, found)
+        stored = self.store.get(stored_key)
+        return 0 if stored is None else digest(stored_key, stored)
 
     def write(self, change: StoredDelta, row: Row, factor: int | None = None) -> bool:
         """Store a change, which results in this row.
@@ -228,18 +230,22 @@ class Data:
         if bucket not in self.trees:
             return False
         partition = partition_of(key)
-        old, known = self.row(bucket, key), self.knowledge(bucket, partition)
+        old, knowledge = self.row(bucket, key), self.knowledge(bucket, partition)
         current, entries = {} if old is None else old.cell.context, row.cell.entries
-        if known.purged and known.may_be_purged((dot for _, dot, _ in entries), current):
-            if purges != known.purges:
+        if knowledge.purged and knowledge.may_be_purged((dot for _, dot, _ in entries), current):
+            if purges != knowledge.purges:
                 return False
             keeps_marks = self.keeps_purged_marks
             entries = tuple(
-                [each for each in entries if (keeps_marks and each[2] is None) or not known.is_purged(each[1], current)]
+                [
+                    entry
+                    for entry in entries
+                    if (keeps_marks and entry[2] is None) or not knowledge.is_purged(entry[1], current)
+                ]
             )
             row = Row(Cell(row.cell.context, entries), row.after, row.deferred, row.lifetimes)
         self.put(bucket, key, merged(old, row))
-        known.note_row(row.cell.context)
+        knowledge.note_row(row.cell.context)
         self.changed(bucket, partition)
         return True
 
@@ -258,8 +264,8 @@ class Data:
         start, stop = rows_of(bucket, root_of(partition))
         if after is not None:
             start = row_key(bucket, after) + b"\0"
-        found, is_last = page(self.store.scan(start, stop), limit)
-        return [(key_in(stored_key), decoded(value)) for stored_key, value in found], is_last
+        pairs, is_last = page(self.store.scan(start, stop), limit)
+        return [(key_in(stored_key), decoded(value)) for stored_key, value in pairs], is_last
 
     def below(self, bucket: Count, node: int) -> Iterator[tuple[bytes, bytes]]:
         """The encoded rows below a node of the bucket's tree, with their places."""
@@ -282,15 +288,15 @@ class Data:
         start, stop = (TOMBSTONE + stored_key[1:] for stored_key in rows_of(bucket, root_of(partition)))
         if after is not None:
             start = TOMBSTONE + row_key(bucket, after)[1:] + b"\0"
-        found, is_last = page(self.store.scan(start, stop), limit)
+        pairs, is_last = page(self.store.scan(start, stop), limit)
         return [
-            (key_in(stored_key), decoded(self.store.get(ROW + stored_key[1:]) or b"")) for stored_key, _ in found
+            (key_in(stored_key), decoded(self.store.get(ROW + stored_key[1:]) or b"")) for stored_key, _ in pairs
         ], is_last
 
     def drop(self, bucket: Count, partition: int, limit: int) -> bool:
         """Remove rows of a partition, at most `limit`. Returns whether all are removed."""
-        found, ended = self.rows(bucket, partition, None, limit)
-        for key, _ in found:
+        rows, ended = self.rows(bucket, partition, None, limit)
+        for key, _ in rows:
             self.put(bucket, key, None)
         return ended
 
@@ -343,12 +349,12 @@ class Data:
 
     def knowledge(self, bucket: Count, partition: int) -> Knowledge:
         """The knowledge of a partition. Call `changed` after each change of it."""
-        found = self._knowledge.get((bucket, partition))
-        if found is None:
+        knowledge = self._knowledge.get((bucket, partition))
+        if knowledge is None:
             stored = self.store.get(_knowledge_key(bucket, partition))
-            found = Knowledge() if stored is None else _decode_knowledge(stored)
-            self._knowledge[bucket, partition] = found
-        return found
+            knowledge = Knowledge() if stored is None else _decode_knowledge(stored)
+            self._knowledge[bucket, partition] = knowledge
+        return knowledge
 
     def changed(self, bucket: Count, partition: int) -> None:
         """Save the knowledge of this partition at the end of the turn."""
@@ -362,20 +368,20 @@ class Data:
 
     def clocks_digest(self, bucket: Count, partition: int) -> int:
         """The digest of a partition's clocks: see `messages.Clocks`."""
-        found = self._clocks.get((bucket, partition))
-        if found is None:
-            known = self.knowledge(bucket, partition)
-            found = digest(b"clocks", _encode((sorted(known.seen.items()), sorted(known.purged.items()))))
-            self._clocks[bucket, partition] = found
-        return found
+        cached = self._clocks.get((bucket, partition))
+        if cached is None:
+            knowledge = self.knowledge(bucket, partition)
+            cached = digest(b"clocks", _encode((sorted(knowledge.seen.items()), sorted(knowledge.purged.items()))))
+            self._clocks[bucket, partition] = cached
+        return cached
 
     def summary(self, bucket: Count, partitions: tuple[int, ...]) -> int:
         """The digest of all rows and clocks of these partitions."""
         digests = self._digests.setdefault(bucket, [None] * PARTITIONS)
-        for each in partitions:
-            if digests[each] is None:
-                digests[each] = self.trees[bucket].sum(root_of(each)) ^ self.clocks_digest(bucket, each)
-        return digest(b"summary", _encode([digests[each] for each in partitions]))
+        for partition in partitions:
+            if digests[partition] is None:
+                digests[partition] = self.trees[bucket].sum(root_of(partition)) ^ self.clocks_digest(bucket, partition)
+        return digest(b"summary", _encode([digests[part] for part in partitions]))
 
     def forget(self, bucket: Count, partition: int, actor: Actor) -> None:
         """Reset the knowledge of a partition whose rows were removed.
@@ -402,14 +408,14 @@ def page(
     rows: Iterator[tuple[bytes, bytes]], limit: int, max_bytes: int = MAX_READ_BYTES
 ) -> tuple[list[tuple[bytes, bytes]], bool]:
     """The first rows that fit into one message, and whether they are all."""
-    found: list[tuple[bytes, bytes]] = []
+    pairs: list[tuple[bytes, bytes]] = []
     size = 0
     for stored_key, value in rows:
-        if len(found) >= limit or size >= max_bytes:
-            return found, False
-        found.append((stored_key, value))
+        if len(pairs) >= limit or size >= max_bytes:
+            return pairs, False
+        pairs.append((stored_key, value))
         size += len(stored_key) + len(value)
-    return found, True
+    return pairs, True
 
 
 def _knowledge_key(bucket: Count, partition: int) -> bytes:

@@ -49,8 +49,8 @@ class DurableHints:
         self._store.put(HINTS_REFUSED, epoch.to_bytes(8, "big"))
 
     def row(self, bucket: Count, key: bytes) -> Row | None:
-        found = self._store.get(_hint_key(bucket, key)) if self.counts else None
-        return None if found is None else decoded(found)
+        stored = self._store.get(_hint_key(bucket, key)) if self.counts else None
+        return None if stored is None else decoded(stored)
 
     def keep(self, bucket: Count, key: bytes, row: Row) -> None:
         """Merge a row into the hint for its key."""
@@ -74,8 +74,8 @@ class DurableHints:
 
     def clock(self, bucket: Count, partition: int) -> Context:
         """The writes that this replica has made as a stand-in, and that no owner's clock has yet."""
-        found = self._store.get(_clock_key(bucket, partition))
-        return {} if found is None else _decode_clock(found)
+        stored = self._store.get(_clock_key(bucket, partition))
+        return {} if stored is None else _decode_clock(stored)
 
     def note_write(self, bucket: Count, partition: int, actor: Actor, count: Count) -> None:
         self.last_writes[bucket, partition] = actor, count

@@ -103,7 +103,7 @@ class Tree:
         self.bucket: Final = bucket
         self._store: Final = store
         self._changes: Final = changes
-        self._nodes: Final = {root_of(each): _Totals() for each in range(PARTITIONS)}
+        self._nodes: Final = {root_of(partition): _Totals() for partition in range(PARTITIONS)}
         # The tree has all rows before this place. None: it has all rows.
         self._built: bytes | None = None if is_empty else span(bucket, 0, 0)[0]
 
@@ -116,11 +116,11 @@ class Tree:
         """Add some of the rows that were stored before the start."""
         if self._built is None:
             return
-        found = list(islice(self._store.scan(self._built, span(self.bucket, 0, 0)[1]), rows))
-        for stored_key, value in found:
+        pairs = list(islice(self._store.scan(self._built, span(self.bucket, 0, 0)[1]), rows))
+        for stored_key, value in pairs:
             self._built = stored_key + b"\0"
             self._add(stored_key, digest(stored_key, value), 1)
-        if len(found) < rows:
+        if len(pairs) < rows:
             self._built = None
 
     def update(self, stored_key: bytes, old: bytes | None, new: bytes | None) -> None:
@@ -141,8 +141,8 @@ class Tree:
 
     def sums_below(self, node: TreeNode) -> list[int]:
         """The digests of a node's children."""
-        known = None if self.is_below_leaf(node) else self._nodes[node].children
-        return [each.sum & _MASK for each in known or self._children(node, *rows_of(self.bucket, node))]
+        cached = None if self.is_below_leaf(node) else self._nodes[node].children
+        return [totals.sum & _MASK for totals in cached or self._children(node, *rows_of(self.bucket, node))]
 
     def count(self, node: TreeNode) -> int:
         """The number of rows below a node. Below a leaf, it is the leaf's number."""
@@ -156,12 +156,12 @@ class Tree:
 
     def _children(self, node: TreeNode, start: bytes, stop: bytes) -> list[_Totals]:
         """The totals of each child of a node, for the rows in this part of the table."""
-        found = [_Totals() for _ in children(node)]
+        totals = [_Totals() for _ in children(node)]
         for stored_key, value in self._store.scan(start, stop):
-            child = found[_child_of(stored_key, node.bit_length() - 1)]
+            child = totals[_child_of(stored_key, node.bit_length() - 1)]
             child.sum += digest(stored_key, value)
             child.rows += 1
-        return found
+        return totals
 
     def _add(self, stored_key: bytes, change: int, rows: int) -> None:
         bits = PARTITION_BITS
@@ -185,6 +185,6 @@ class Tree:
         start, stop = rows_of(self.bucket, node)
         if self._built is not None:
             stop = min(stop, self._built)
-        found = self._children(node, start, stop)
-        self._nodes[node].children = found
-        self._nodes.update(zip(children(node), found, strict=True))
+        totals = self._children(node, start, stop)
+        self._nodes[node].children = totals
+        self._nodes.update(zip(children(node), totals, strict=True))

@@ -100,7 +100,7 @@ class Peers:
 
     def skew(self, now: Instant) -> Duration:
         """The difference between this clock and the median of all reachable members; 0 up to `MAX_SKEW`."""
-        if all(-MAX_SKEW <= each <= MAX_SKEW for each in self._skews.values()):
+        if all(-MAX_SKEW <= skew <= MAX_SKEW for skew in self._skews.values()):
             return 0
         skews = sorted([0, *[skew for node, skew in self._skews.items() if self.is_reachable(node, now)]])
         median: Duration = min(skews[len(skews) // 2], skews[(len(skews) - 1) // 2], key=abs)

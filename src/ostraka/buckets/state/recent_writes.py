@@ -35,7 +35,7 @@ class RecentWrites:
 
     def since(self, time: Instant) -> dict[Count, list[tuple[bytes, Instant]]]:
         """By bucket: the places of the rows that were changed since this time, and when. The last change is first."""
-        found: dict[Count, list[tuple[bytes, Instant]]] = {}
-        for stored_key, changed in takewhile(lambda each: each[1] >= time, reversed(self._times.items())):
-            found.setdefault(int.from_bytes(stored_key[1:5], "big"), []).append((stored_key, changed))
-        return found
+        writes: dict[Count, list[tuple[bytes, Instant]]] = {}
+        for stored_key, changed in takewhile(lambda item: item[1] >= time, reversed(self._times.items())):
+            writes.setdefault(int.from_bytes(stored_key[1:5], "big"), []).append((stored_key, changed))
+        return writes

@@ -65,20 +65,20 @@ class RememberedRequests:
     def _convert_older_rows(self, now: Instant) -> None:
         """Adopt the requests that a release before 0.6.0 has stored. After a rollback, it takes them for forgotten."""
         for key, request_key in list(self._store.scan(b"q", b"r")):
-            if (found := self._store.get(request_key)) is not None:
-                self._put(request_key, _decode(found), now)
+            if (stored := self._store.get(request_key)) is not None:
+                self._put(request_key, _decode(stored), now)
             self._store.put(request_key, None)
             self._store.put(key, None)
 
     def find(self, request_key: bytes) -> Remembered | None:
         """The request with this key, which `request_key_of` returns; None: it is unknown."""
-        found = self._partitions.get(request_key[:_PREFIX_BYTES])
-        return None if found is None else found.get(request_key)
+        requests = self._partitions.get(request_key[:_PREFIX_BYTES])
+        return None if requests is None else requests.get(request_key)
 
     def executed(self, bucket: Count, partition: int) -> tuple[tuple[bytes, Dot], ...]:
         """The places and writes of all remembered requests of a partition, for its new owners."""
         rows = self._partitions.get(_partition_prefix(bucket, partition), {}).items()
-        return tuple((request_key, found.dot) for request_key, found in rows if found.dot is not None)
+        return tuple((request_key, remembered.dot) for request_key, remembered in rows if remembered.dot is not None)
 
     def lose(self, now: Instant) -> None:
         """Note that a member has left the cluster, or has handed its keys over. Perhaps only it knew some requests."""
@@ -113,9 +113,9 @@ class RememberedRequests:
 
     def claim(self, request_key: bytes, node: NodeId, attempt: Count, now: Instant) -> tuple[NodeId, ...]:
         """Note that a member may execute a request, and refuse other attempts here. Returns all such members."""
-        known = self.find(request_key) or Remembered(None)
-        claimants = tuple(sorted({*known.claimants, node}))
-        if known.dot is None:
+        remembered = self.find(request_key) or Remembered(None)
+        claimants = tuple(sorted({*remembered.claimants, node}))
+        if remembered.dot is None:
             self._put(request_key, Remembered(None, attempt, claimants), now)
         return claimants
 

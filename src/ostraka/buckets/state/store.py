@@ -77,8 +77,8 @@ def span(bucket: Count, bits: int, prefix: int) -> tuple[bytes, bytes]:
 
 def last_record(table: TableView) -> Count:
     """The number of the last record whose rows are in this table."""
-    found = table.get(_NUMBERS)
-    return 0 if found is None else _decode_numbers(found).record
+    stored = table.get(_NUMBERS)
+    return 0 if stored is None else _decode_numbers(stored).record
 
 
 class Store:
@@ -92,8 +92,8 @@ class Store:
         self._saves: Final[deque[tuple[SaveToken, Rows]]] = deque()
         for record in records:
             self._write(record)
-        found = table.get(_NUMBERS)
-        self.numbers: Final = Numbers() if found is None else _decode_numbers(found)
+        stored = table.get(_NUMBERS)
+        self.numbers: Final = Numbers() if stored is None else _decode_numbers(stored)
         self.written: Count = self.numbers.record  # The last record whose rows are in the table.
 
     def get(self, key: bytes) -> bytes | None:

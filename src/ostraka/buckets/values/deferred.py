@@ -41,8 +41,8 @@ def _overridden(path: EntryPath, kind: ValueType, operation: AnyOperation, repla
             return [(*path, element) for element in (*operation.add, *operation.remove)]
         case ChangeMap():
             fields = [*operation.update, *[(name, of, Delete()) for name, of in operation.remove]]
-            found = [_overridden((*path, name, of.encode()), of, change, replaces) for name, of, change in fields]
-            return [each for paths in found for each in paths]
+            nested = [_overridden((*path, name, of.encode()), of, change, replaces) for name, of, change in fields]
+            return [inner for paths in nested for inner in paths]
         case Delete() if BEHAVIOURS[kind].remove is not Write.remove_seen:
             # The mark of a removed counter has its total, which only the missing write knows.
             raise TooFewReplicas(
@@ -59,7 +59,7 @@ def apply_removals(cell: Cell, deferred: Iterable[Removal]) -> tuple[Cell, tuple
     removed: set[Entry] = set()
     waiting: set[Removal] = set()
     for path, actor, first, last in deferred:
-        removed.update(each for each in cell.below(path) if each[1][0] == actor and first <= each[1][1] <= last)
+        removed.update(entry for entry in cell.below(path) if entry[1][0] == actor and first <= entry[1][1] <= last)
         if cell.context.get(actor, 0) < last:
             waiting.add((path, actor, first, last))
-    return Cell(cell.context, tuple([each for each in cell.entries if each not in removed])), tuple(sorted(waiting))
+    return Cell(cell.context, tuple([entry for entry in cell.entries if entry not in removed])), tuple(sorted(waiting))

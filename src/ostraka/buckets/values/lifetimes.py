@@ -17,13 +17,13 @@ Lifetimes = tuple[tuple[Count, Count], ...]
 
 def united(first: Lifetimes, second: Lifetimes) -> Lifetimes:
     """The union of the periods."""
-    found: list[tuple[Count, Count]] = []
+    merged: list[tuple[Count, Count]] = []
     for start, end in sorted(first + second):
-        if found and start < found[-1][1]:
-            found[-1] = found[-1][0], max(found[-1][1], end)
+        if merged and start < merged[-1][1]:
+            merged[-1] = merged[-1][0], max(merged[-1][1], end)
         else:
-            found.append((start, end))
-    return tuple(found)
+            merged.append((start, end))
+    return tuple(merged)
 
 
 def unbroken(context: Context) -> Lifetimes:

@@ -9,7 +9,7 @@ from ostraka.buckets.values.cells import Cell, Entry, EntryPath
 
 
 def count_marks(cell: Cell) -> int:
-    return len([each for each in cell.entries if each[2] is None])
+    return len([entry for entry in cell.entries if entry[2] is None])
 
 
 def needless_marks(cell: Cell, stable: Context) -> list[tuple[EntryPath, Dot]]:
@@ -17,8 +17,8 @@ def needless_marks(cell: Cell, stable: Context) -> list[tuple[EntryPath, Dot]]:
 
     The marks of one element or counter go together, and only if it has no other entry.
     """
-    in_use = {_subject(each) for each in cell.entries if each[2] is not None or not seen(stable, each[1])}
-    return [(each[0], each[1]) for each in cell.entries if _subject(each) not in in_use]
+    in_use = {_subject(entry) for entry in cell.entries if entry[2] is not None or not seen(stable, entry[1])}
+    return [(entry[0], entry[1]) for entry in cell.entries if _subject(entry) not in in_use]
 
 
 def _subject(entry: Entry) -> EntryPath:

@@ -146,7 +146,7 @@ def _change(write: Write, path: EntryPath, value_type: ValueType, operation: Any
         behaviour.change(write, path, operation)
     else:
         what = f"The field {bytes(path[-2])[:80]!r}" if path else "The bucket"
-        fitting = " or ".join(VERBS[each] for each in behaviour.operations)
+        fitting = " or ".join(VERBS[kind] for kind in behaviour.operations)
         raise Refused(
             f"{what} has the type {value_type}. Its operation is to {fitting}, not to {VERBS[type(operation)]}."
         )

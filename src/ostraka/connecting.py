@@ -62,12 +62,12 @@ def connect(address: DatabaseAddress = None, **options: Unpack[ClientOptions]) -
     """
     from ostraka.client import Client
 
-    found = _resolve(address, options)
-    if isinstance(found, Path):
+    target = _resolve(address, options)
+    if isinstance(target, Path):
         from ostraka.embed.directory.clients import DirectoryClient
 
-        return DirectoryClient(found, options)
-    return Client(found, **options)
+        return DirectoryClient(target, options)
+    return Client(target, **options)
 
 
 def connect_async(address: DatabaseAddress = None, **options: Unpack[ClientOptions]) -> AsyncClient:
@@ -80,12 +80,12 @@ def connect_async(address: DatabaseAddress = None, **options: Unpack[ClientOptio
     """
     from ostraka.client import AsyncClient
 
-    found = _resolve(address, options)
-    if isinstance(found, Path):
+    target = _resolve(address, options)
+    if isinstance(target, Path):
         from ostraka.embed.directory.clients import AsyncDirectoryClient
 
-        return AsyncDirectoryClient(found, options)
-    return AsyncClient(found, **options)
+        return AsyncDirectoryClient(target, options)
+    return AsyncClient(target, **options)
 
 
 def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequence[str] | None:
@@ -104,15 +104,15 @@ def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequenc
     if not options.get("config") and (directory := _test_directory()):
         return directory
     given = environment.defaults(options.get("config"))
-    found = note_address(parse_address(str(given["endpoints"])))
-    if not isinstance(found, Path):
+    target = note_address(parse_address(str(given["endpoints"])))
+    if not isinstance(target, Path):
         return None
     options["cluster_keys"] = options.get("cluster_keys") or given["cluster_keys"]
     options["user_key"] = options.get("user_key") or given["user_key"]
     if not options.get("token") and not options["cluster_keys"]:
         login = environment.complete_login(given, options.get("user", ""), options.get("password", ""))
         options["user"], options["password"] = login
-    return found
+    return target
 
 
 def _test_directory() -> Path | None:

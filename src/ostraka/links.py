@@ -27,14 +27,14 @@ def open_checked(path: str | os.PathLike[str], flags: int, mode: int = 0o666, di
 def check_link(path: str | os.PathLike[str], dir_fd: int | None = None) -> bool:
     """True for a symbolic link of root. Raises PermissionError for a link that another user could have made."""
     try:
-        found = os.lstat(path, dir_fd=dir_fd)
+        status = os.lstat(path, dir_fd=dir_fd)
     except FileNotFoundError:
         return False
-    is_symbolic = stat.S_ISLNK(found.st_mode)
+    is_symbolic = stat.S_ISLNK(status.st_mode)
     if is_symbolic:
-        is_foreign = found.st_uid != ROOT
-    elif stat.S_ISREG(found.st_mode) and found.st_nlink > 1:
-        is_foreign = _is_foreign_hard_link(found, os.stat(os.path.dirname(path) or ".", dir_fd=dir_fd))
+        is_foreign = status.st_uid != ROOT
+    elif stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
+        is_foreign = _is_foreign_hard_link(status, os.stat(os.path.dirname(path) or ".", dir_fd=dir_fd))
     else:
         is_foreign = False
     if is_foreign:

@@ -58,7 +58,7 @@ def _encoding_of(data: bytes) -> str:
 
 def printable(text: str) -> str:
     r"""The text on one line, with escapes such as `\n` and `\x1b` in place of control characters."""
-    return _CONTROLS.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return _CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
 def _as_windows_1252(error: UnicodeError) -> tuple[str, int]:

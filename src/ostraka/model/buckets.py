@@ -42,7 +42,7 @@ class BucketBasics(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WantedCopies(msgspec.Struct, frozen=True, array_like=True):
-    """The numbers that the operator has asked for. `Bucket.fitted` derives the present ones."""
+    """The numbers that the operator has asked for. `Bucket.fitted` derives the current ones."""
 
     min_replicas: int  # N when it was last set. A smaller ring does not lower N below it.
     replicas: int = 0  # 0: the bucket is older than command version 15, and keeps its N.

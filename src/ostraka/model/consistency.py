@@ -30,7 +30,7 @@ class Consistency(StrEnum):
     LINEARIZABLE = "linearizable"  # The newest committed state.
     BOUNDED = "bounded"  # All writes that were answered a given time before the read, or earlier.
     SESSION = "session"  # All writes that the session has made or seen.
-    EVENTUAL = "eventual"  # The member's present state.
+    EVENTUAL = "eventual"  # The member's current state.
 
 
 class SessionToken(msgspec.Struct, frozen=True):

@@ -39,7 +39,7 @@ class Save(Effect, frozen=True, gc=False):
     """Make these records durable, in the order in which saves are issued.
 
     A `Send` names the save that it waits for, so that no promise is sent before it is on disk. A driver may combine
-    many saves, also of several groups, into one fsync. Its answer `Saved(token)` covers all saves up to that token.
+    many saves, also of several groups, into one fsync. Its response `Saved(token)` covers all saves up to that token.
     After `SaveFailed` the replica has stopped for good.
     """
 
@@ -50,7 +50,7 @@ class Save(Effect, frozen=True, gc=False):
 class Load(Effect, frozen=True, gc=False):
     """Read the entries from `first` to `last` back from the write-ahead log, and answer `Loaded`.
 
-    The answer may end after about `size` bytes. It has at least one entry, unless a `Compact` has released them. The
+    The response may end after about `size` bytes. It has at least one entry, unless a `Compact` has released them. The
     entries are durable, so if they can't be read, the replica stops.
     """
 
@@ -63,7 +63,7 @@ class Load(Effect, frozen=True, gc=False):
 class LoadRetained(Effect, frozen=True, gc=False):
     """Read the records of compacted entries for a lagging peer, and answer `RetainedLoaded`.
 
-    The answer may end after about `size` bytes. Only a driver that has set `Applied.retained` gets this effect.
+    The response may end after about `size` bytes. Only a driver that has set `Applied.retained` gets this effect.
     """
 
     peer: NodeId
@@ -159,8 +159,8 @@ class Lost(Effect, frozen=True, gc=False):
 class TakeSnapshot(Effect, frozen=True, gc=False):
     """Keep a snapshot of the applied state for peers to fetch, and answer `SnapshotTaken`.
 
-    The snapshot is that of `index` or of any later applied index. With `exactly` it is that of `index`, and the answer
-    has the digest of the whole state, which is the same on every replica.
+    The snapshot is that of `index` or of any later applied index. With `exactly` it is that of `index`, and the
+    response has the digest of the whole state, which is the same on every replica.
     """
 
     index: Index
@@ -201,7 +201,7 @@ Claim = tuple[bytes, bytes, bytes]
 
 
 class Verify(Effect, frozen=True, gc=False):
-    """Verify these signatures, and answer `Verified`. Answers may come in any order. Valid results may be cached."""
+    """Verify these signatures, and answer `Verified`. Responses may come in any order. Valid results may be cached."""
 
     token: Token
     claims: tuple[Claim, ...]
@@ -215,7 +215,7 @@ class Evidence(Effect, frozen=True, gc=False):
 
 
 class RoleChanged(Effect, frozen=True, gc=False):
-    """This replica's present role, epoch and leader. `leader`: 0 if it knows none."""
+    """This replica's current role, epoch and leader. `leader`: 0 if it knows none."""
 
     role: str
     epoch: Epoch

@@ -40,7 +40,7 @@ class Settings(msgspec.Struct, frozen=True):
     # 0: followers are never delayed.
     follower_delay: Duration = 4 * MILLISECOND
     send_to_all_every: Duration = 8 * MILLISECOND  # Raft: the interval between entries that go to all followers.
-    avoided: tuple[NodeId, ...] = ()  # Sick members. A leader ignores their priorities; PBFT replaces such a primary.
+    avoided: tuple[NodeId, ...] = ()  # Degraded members. Their priorities are ignored; PBFT replaces such a primary.
     # PBFT: the driver of each voter requests each agreed change of the members, so a replica accepts no other one.
     follows_consents: bool = False
 
@@ -72,7 +72,7 @@ class Status(msgspec.Struct, metaclass=RenamedFields, frozen=True):
 class Engine(Protocol):
     """One replica of one consensus group: a deterministic state machine without I/O.
 
-    The same events at the same instants, with the same dice, give the same effects.
+    The same events at the same instants, with the same rng, give the same effects.
     """
 
     settings: Settings  # The driver may change `priority`, `avoided`, `tail_bytes` and `follows_consents`.

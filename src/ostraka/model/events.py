@@ -68,7 +68,7 @@ class Read(Event, frozen=True, gc=False):
 class ChangeMembers(Event, frozen=True, gc=False):
     """Change to this configuration. The token is answered in `Done`, `Rejected` or `Lost`.
 
-    New voters first catch up as learners. `base`: refuse the change if this is not the present configuration.
+    New voters first catch up as learners. `base`: refuse the change if this is not the current configuration.
     """
 
     token: Token
@@ -108,14 +108,14 @@ class SaveFailed(Event, frozen=True, gc=False):
 
 
 class Loaded(Event, frozen=True, gc=False):
-    """The answer to `Load`: the first of the requested entries, or none if they are compacted."""
+    """The response to `Load`: the first of the requested entries, or none if they are compacted."""
 
     token: Token
     entries: tuple[Entry, ...]
 
 
 class RetainedLoaded(Event, frozen=True, gc=False):
-    """The answer to `LoadRetained`: the records of consecutive indexes from `first` on, or none if they are gone.
+    """The response to `LoadRetained`: the records of consecutive indexes from `first` on, or none if they are gone.
 
     Each index has its newest record, which is that of the decided entry. An engine that signs gets all its records.
     """
@@ -135,7 +135,7 @@ class Applied(Event, frozen=True, gc=False):
 
 
 class SnapshotTaken(Event, frozen=True, gc=False):
-    """The answer to `TakeSnapshot`: this snapshot is ready, and peers can fetch it."""
+    """The response to `TakeSnapshot`: this snapshot is ready, and peers can fetch it."""
 
     meta: SnapshotMeta
 
@@ -151,7 +151,7 @@ class SnapshotReleased(Event, frozen=True, gc=False):
 
 
 class SnapshotFetched(Event, frozen=True, gc=False):
-    """The answer to `FetchSnapshot`. `ok`: the snapshot is complete and verified; otherwise it could not be fetched.
+    """The response to `FetchSnapshot`. `ok`: the snapshot is complete and verified; otherwise it could not be fetched.
 
     `meta` is the requested one. A newer snapshot is no substitute: Raft and Multi-Paxos raise ValueError for it.
     """
@@ -161,13 +161,13 @@ class SnapshotFetched(Event, frozen=True, gc=False):
 
 
 class SnapshotInstalled(Event, frozen=True, gc=False):
-    """The answer to `InstallSnapshot`: the state machine now has this state, durably."""
+    """The response to `InstallSnapshot`: the state machine now has this state, durably."""
 
     meta: SnapshotMeta
 
 
 class Verified(Event, frozen=True, gc=False):
-    """The answer to `Verify`. `ok`: all signatures are valid."""
+    """The response to `Verify`. `ok`: all signatures are valid."""
 
     token: Token
     ok: bool

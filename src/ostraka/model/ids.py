@@ -40,7 +40,7 @@ ClusterTime = int
 """Nanoseconds during which the cluster has had a leader. Entries carry it. It never goes back, and is no wall clock."""
 
 Token = int
-"""The number of a request from the layer above, which its answer repeats. Never 0."""
+"""The number of a request from the layer above, which its response repeats. Never 0."""
 
 SaveToken = int
 """The number of a save, counted from 1 for each replica, in the order of issue. 0 means no save."""

@@ -8,6 +8,6 @@ import msgspec
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A catalog's lineage up to one change. Before command version 13, all fields are 0."""
 
-    identity: int = 0  # Random for each founding, restore and recovery.
+    identity: int = 0  # Random for each bootstrap, restore and recovery.
     changes: int = 0  # The number of changes so far.
     hash: int = 0  # A hash of all these changes.

@@ -14,7 +14,7 @@ QueryResult = TypeVar("QueryResult", covariant=True)
 
 
 class Query(Generic[QueryResult]):
-    """A read of a machine's applied state. `Query[int]` as a base class says that its answer is an int."""
+    """A read of a machine's applied state. `Query[int]` as a base class says that its response is an int."""
 
     __slots__ = ()
 
@@ -38,7 +38,7 @@ class Table(TableView, Protocol):
 
     def put(self, key: bytes, value: bytes) -> None: ...
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
-        """Put a row of the history, whose key never existed and was never read, and its present row `copy`.
+        """Put a row of the history, whose key never existed and was never read, and its current row `copy`.
 
         `summary`: the value's summary, if the caller knows it. This saves time in a table with an index.
         """
@@ -56,7 +56,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     key: bytes
     old: Any
     new: Any
-    sub: int = 0  # In a sharded keyspace: its place among the changes of its revision, in all groups.
+    sub: int = 0  # In a sharded keyspace: its position among the changes of its revision, in all groups.
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):
@@ -67,8 +67,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     members_changed: bool = False  # True if the members or their addresses may have changed.
     notices: Sequence[Any] = ()  # Commands that all members react to, beside their effect on the state.
     deletions: Sequence[Any] = ()  # New large deletions. `changes` lacks their hidden keys: see `database.deletions`.
-    removed_keys: Sequence[bytes] = ()  # Hidden keys whose present rows were removed.
-    # The estimated further work of costly requests, counted in puts, by their positions in the entry, from 1.
+    removed_keys: Sequence[bytes] = ()  # Hidden keys whose current rows were removed.
+    # The estimated additional work of costly requests, counted in puts, by their positions in the entry, from 1.
     efforts: dict[int, int] | None = None
 
 

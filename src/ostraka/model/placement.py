@@ -92,7 +92,7 @@ class KeyspaceSettings(msgspec.Struct, frozen=True, array_like=True, gc=False, f
     replicas: int
     first_groups: int  # The number of groups with which the keyspace began. Later groups begin without ranges.
     leader_zones: tuple[str, ...] = ()  # The zones that should have its leaders, the best one first.
-    spreads_on_demand: bool = False  # Its ranges move by themselves only while a group needs room.
+    spreads_on_demand: bool = False  # Its ranges move automatically only while a group needs space.
 
     def optional(self) -> dict[str, Any]:
         """The optional settings that differ from their defaults."""

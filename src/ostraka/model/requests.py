@@ -34,7 +34,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     origin: NodeId
     life: Count  # A new random number at each start of the member. It tells batches before and after a restart apart.
-    number: Count  # The number of the batch. Each life of a member has its own sequence of numbers.
+    number: Count  # The number of the batch. Each incarnation of a member has its own sequence of numbers.
     requests: bytes  # msgpack of tuple[Request, ...]: see `pack` and `unpack`.
 
 

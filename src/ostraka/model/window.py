@@ -15,7 +15,7 @@ SMALL_MESSAGE_BYTES: Final = 4 << 10
 """A message up to this size can be repeated at each heartbeat, and is not measured."""
 MIN_WINDOW_BYTES: Final = 256 << 10
 MAX_WINDOW_BYTES: Final = 16 << 20
-QUEUE_DELAY: Final[Duration] = 250 * MILLISECOND  # The time that a larger window may add to each answer.
+QUEUE_DELAY: Final[Duration] = 250 * MILLISECOND  # The time that a larger window may add to each response.
 FIRST_BYTE_TIME: Final[Duration] = 500  # The assumed time for one byte before any measurement: 2 MB/s.
 MIN_BYTE_TIME: Final[Duration] = 50
 TIMEOUT_FACTOR: Final = 4
@@ -28,17 +28,17 @@ class Window:
     __slots__ = ("_base", "_byte_time", "_queue_delay", "_queue_percent", "size")
 
     def __init__(self, queue_delay: Duration = QUEUE_DELAY, queue_percent: int = 0) -> None:
-        """A queue may add `queue_delay` to an answer, or `queue_percent` of its time without a queue, if more."""
+        """A queue may add `queue_delay` to a response, or `queue_percent` of its time without a queue, if more."""
         self.size = MIN_WINDOW_BYTES
         self._queue_delay: Final = queue_delay
         self._queue_percent: Final = queue_percent
-        self._base: Duration = 0  # The time of an answer without a queue.
+        self._base: Duration = 0  # The time of a response without a queue.
         self._byte_time = FIRST_BYTE_TIME
 
     def answered(self, size: int, took: Duration, in_flight: int = MAX_WINDOW_BYTES) -> None:
         """Learn from the time between sending this many bytes and their answer.
 
-        `in_flight`: all unanswered bytes. If they don't fill half of the window, the answer says nothing about it.
+        `in_flight`: all unanswered bytes. If they don't fill half of the window, the response says nothing about it.
         """
         if size <= SMALL_MESSAGE_BYTES or 2 * in_flight < self.size:
             return
@@ -47,7 +47,7 @@ class Window:
         if self.size == MIN_WINDOW_BYTES or took < self._base:  # The base can also rise, as on a disk that gets slow.
             self._base = took
         target = self._base + max(self._queue_delay, self._base * self._queue_percent // 100)
-        # The answers to one window at most double it, or halve it.
+        # The responses to one window at most double it, or halve it.
         change = min(max(size * (target - took) // took, -size // 2), size)
         self.size = min(max(self.size + change, MIN_WINDOW_BYTES), MAX_WINDOW_BYTES)
 

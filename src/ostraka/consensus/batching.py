@@ -1,7 +1,7 @@
 """Batching: a leader collects requests, and proposes several of them in one log entry.
 
 Follows:  Ongaro's thesis §10.2.2 (batching and pipelining), whose argument holds for any log.
-Departs:  most callers send the next request as soon as they have an answer. So after an entry with many callers the
+Departs:  most callers send the next request as soon as they have a response. So after an entry with many callers the
           next entry waits for their next requests. Otherwise callers that are a little late would get an entry of their
           own, again and again.
 Evidence: tests/consensus/test_batching.py, tests/consensus/raft/test_replication.py,
@@ -99,6 +99,6 @@ class BatchQueue:
         return tuple(batches)
 
     def on_idle(self, now: Instant) -> None:
-        """Record that all proposed entries are decided. Their callers have answers, and may send new requests."""
+        """Record that all proposed entries are decided. Their callers have responses, and may send new requests."""
         self.idle_since = now
         self.callers += self.count

@@ -1,4 +1,4 @@
-"""Pending requests: the callers at this replica that wait for an answer. Each caller gets exactly one answer.
+"""Pending requests: the callers at this replica that wait for a response. Each caller gets exactly one answer.
 
 Follows:  Ongaro's thesis §6.3, §6.4 (requests and reads), whose argument holds for any log.
 Departs:  clients send requests to any member, and a follower forwards them. The leader of one epoch accepts a forwarded
@@ -28,7 +28,7 @@ REPLY_TIMEOUTS: Final = 5
 """Maximum time that a batch waits for its decision after it was given to the leader, in election timeouts."""
 
 READ_TIMEOUTS: Final = 5
-"""Maximum time that a read waits for an answer, in election timeouts."""
+"""Maximum time that a read waits for a response, in election timeouts."""
 
 CHANGE_TIMEOUTS: Final = 60
 """Maximum time that a membership change waits, in election timeouts. A new voter may have to fetch a long log."""
@@ -324,7 +324,7 @@ class PendingRequests:
     # Methods for reads.
 
     def request_reads(self, now: Instant, ask: Callable[[int], None]) -> None:
-        """Request a read index from the leader. Repeat the request after a change of leader, or if no answer comes."""
+        """Request a read index from the leader. Repeat that after a change of leader, or if no response comes."""
         while self.reads and self.reads[0].expires <= now:
             self.effects.append(Rejected(self.reads.popleft().tokens, Why.NO_LEADER, self.leader))
         fresh = bool(self.new_reads)
@@ -338,7 +338,7 @@ class PendingRequests:
             return
         late = self.read_retry_at is None or now >= self.read_retry_at
         if late and not fresh:
-            self.last_read_number += 1  # With a new number, the answer covers all earlier reads.
+            self.last_read_number += 1  # With a new number, the response covers all earlier reads.
             self.reads[-1].number = self.last_read_number
         if late or fresh:
             self.read_retry_at = now + self.settings.election_timeout // 2

@@ -2,7 +2,7 @@
 
 Follows:  Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", §5.2, §5.3, and §6 (joint).
 Words:    a quorum is a set of members that can decide; any two quorums of one predicate share a member.
-Departs:  members are counted, not their answers, so a duplicated answer counts once.
+Departs:  members are counted, not their responses, so a duplicated answer counts once.
 Evidence: tests/consensus/test_quorum.py.
 """
 

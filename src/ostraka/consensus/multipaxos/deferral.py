@@ -40,7 +40,7 @@ def chooses(replica: Replica, role: Leader) -> bool:
 
 
 def is_late(replica: Replica, role: Leader, event: Receive) -> bool:
-    """Return whether this answer changes nothing: it is about chosen slots, and no request or read is in progress."""
+    """Return whether this response changes nothing: it is about chosen slots, and no request or read is in progress."""
     response, progress = cast(Accepted, event.message), role.progress.get(event.sender)
     busy = (
         role.open or role.waiting_reads or role.confirming_reads or role.priorities or role.change or replica.transfer

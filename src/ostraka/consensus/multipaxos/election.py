@@ -43,7 +43,7 @@ from ostraka.model.ids import Instant, NodeId, SaveToken
 def has_live_leader(replica: Replica) -> bool:
     """Return whether a leader was active within the minimum election timeout.
 
-    If this replica leads, the answer is True: a leader checks its quorum in `check_timeouts`.
+    If this replica leads, the response is True: a leader checks its quorum in `check_timeouts`.
     """
     role = replica.role
     if isinstance(role, Leader) or failover.expects_call(replica):
@@ -148,7 +148,7 @@ def lags_too_far(replica: Replica, message: Canvass) -> bool:
 
 
 def may_promise(replica: Replica, ballot: Ballot) -> bool:
-    """Return whether the ballot has a higher round than the promised one, or equals it: the answer may be lost."""
+    """Return whether the ballot has a higher round than the promised one, or equals it: the response may be lost."""
     return ballot.round > replica.promised.round or ballot == replica.promised
 
 
@@ -301,7 +301,7 @@ def on_forget_leader(replica: Replica, event: ForgetLeader) -> None:
 
 
 def on_stood_still(replica: Replica, event: StoodStill) -> None:
-    """Extend all timeouts by the time in which this process stood still, since it could receive nothing.
+    """Extend all timeouts by the time in which this process was paused, since it could receive nothing.
 
     Other members may be doing the same long work, and may take longer. So members that send nothing get extra time, but
     only once: otherwise a replica that stands still repeatedly would wait for ever.

@@ -137,7 +137,7 @@ def come_into_force(replica: Replica) -> None:
 
 
 def take_effect(replica: Replica) -> None:
-    """Make all members of present and scheduled configurations peers."""
+    """Make all members of current and scheduled configurations peers."""
     latest = replica.schedule[-1][1]
     others = {node for members in deciding(replica) for node in members.everyone()}
     others -= {*latest.voters, *latest.learners}

@@ -25,7 +25,7 @@ from ostraka.model.ids import Duration, Index, NodeId
 from ostraka.model.requests import Entry, Members, SnapshotMeta
 
 Slot = Index
-"""A place in the sequence of commands. (PMMC §2)"""
+"""A position in the sequence of commands. (PMMC §2)"""
 
 
 class Ballot(NamedTuple):
@@ -70,7 +70,7 @@ class Canvass(PaxosMessage, frozen=True, gc=False, tag=1):
 
 
 class Support(PaxosMessage, frozen=True, gc=False, tag=2):
-    """The positive answer to Canvass. It promises nothing. The negative answer is a Nack."""
+    """The positive response to Canvass. It promises nothing. The negative response is a Nack."""
 
 
 class Prepare(PaxosMessage, frozen=True, gc=False, tag=3):
@@ -96,7 +96,7 @@ class Accept(PaxosMessage, frozen=True, gc=False, tag=5):
 
     values: tuple[Entry, ...]
     chosen: Slot  # The end of the leader's chosen prefix. (PMMC's decisions)
-    round: int  # The leader's read round, echoed by the answer.
+    round: int  # The leader's read round, echoed by the response.
     lease: Duration = 0  # The length of the lease that the leader may derive from these values.
 
 
@@ -114,7 +114,7 @@ class Accepted(PaxosMessage, frozen=True, gc=False, tag=6):
 
 
 class Goal(PaxosMessage, frozen=True, gc=False, tag=19):
-    """The answer to a replica in log recovery: the last slot in which the leader has proposed.
+    """The response to a replica in log recovery: the last slot in which the leader has proposed.
 
     It is sent once the leader knows all values that were chosen under lower ballots.
     """
@@ -138,7 +138,7 @@ class Learn(PaxosMessage, frozen=True, gc=False, tag=8):
 
 
 class Learned(PaxosMessage, frozen=True, gc=False, tag=9):
-    """The answer to Learn: these values were chosen, under this ballot or lower ones."""
+    """The response to Learn: these values were chosen, under this ballot or lower ones."""
 
     values: tuple[Entry, ...]
 
@@ -169,12 +169,12 @@ class ForwardRefused(PaxosMessage, frozen=True, gc=False, tag=12):
 class ReadIndexRequest(PaxosMessage, frozen=True, gc=False, tag=13):
     """A follower asks for an index at which its reads up to this number are linearizable."""
 
-    life: int  # The answer repeats this number, so that after a restart the sender ignores answers to old requests.
+    life: int  # The response repeats this number, so that after a restart the sender ignores responses to old requests.
     number: int
 
 
 class ReadIndexResponse(PaxosMessage, frozen=True, gc=False, tag=14):
-    """The answer to ReadIndexRequest. It is valid for all reads with the same `life` up to this number."""
+    """The response to ReadIndexRequest. It is valid for all reads with the same `life` up to this number."""
 
     life: int
     number: int
@@ -206,7 +206,7 @@ class ForwardChange(PaxosMessage, frozen=True, gc=False, tag=16):
 
 
 class MembersChanged(PaxosMessage, frozen=True, gc=False, tag=17):
-    """The answer to ForwardChange: the new configuration is in force."""
+    """The response to ForwardChange: the new configuration is in force."""
 
     life: int
     number: int

@@ -91,9 +91,9 @@ def reply(replica: Replica, role: Leader, requests: Mapping[NodeId, tuple[int, i
 
 
 def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexResponse) -> None:
-    """Complete the reads that the answer covers.
+    """Complete the reads that the response covers.
 
-    The answer stays valid even if that leader has been replaced: it still led after the request was sent.
+    The response stays valid even if that leader has been replaced: it still led after the request was sent.
     """
     if message.life != replica.incarnation or not replica.pending.reads_answered(message.number, message.index):
         replica.discard(sender, "an answer to no pending read")

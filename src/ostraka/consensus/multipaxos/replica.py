@@ -86,8 +86,8 @@ class Replica(BaseReplica):
         self.learn_again_at: Instant = 0
         self.teaching: dict[NodeId, Transfer] = {}  # The chosen values on their way to each member that learns.
 
-        self.decides = False  # True if this replica is a voter of the present or a scheduled configuration.
-        self.members = applied.members  # All members of the present and the scheduled configurations.
+        self.decides = False  # True if this replica is a voter of the current or a scheduled configuration.
+        self.members = applied.members  # All members of the current and the scheduled configurations.
         self.quorums: dict[Members, tuple[Quorum, Quorum]] = {}
 
         # State of saves.

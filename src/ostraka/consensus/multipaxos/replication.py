@@ -322,7 +322,7 @@ def on_accept(replica: Replica, sender: NodeId, message: Accept) -> None:
         leader_lease.accepted(replica, message.lease)
     if (fresh and message.round > role.round) or (message.values and replica.has_slow_disk()):
         # Acknowledge the read round at once, since reads wait for it. The values are acknowledged when durable.
-        # A busy leader sends no heartbeats, so it also needs this answer to keep its quorum on slow disks.
+        # A busy leader sends no heartbeats, so it also needs this response to keep its quorum on slow disks.
         role.round = max(role.round, message.round)
         replica.send_now((sender,), Accepted(message.ballot, 1, 0, replica.chosen, message.round, incarnation(replica)))
     learn_from_ballot(replica, message)

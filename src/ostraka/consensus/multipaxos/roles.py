@@ -130,9 +130,9 @@ class Leader:
     called: bool = False  # True if the last leader transferred leadership to this one, and gave up its lease.
     leased: tuple[Slot, Instant] | None = None  # Slot and proposal time of this leader's last chosen value.
     round: int = 0  # The number of the last read round.
-    # (life, number) of each node's last read that waits for the next round.
+    # (incarnation, number) of each node's last read that waits for the next round.
     waiting_reads: dict[NodeId, tuple[int, int]] = field(default_factory=dict)
-    # (life, number) of each node's last read in the present round, which will be answered with `read_index`.
+    # (incarnation, number) of each node's last read in the current round, which will be answered with `read_index`.
     confirming_reads: dict[NodeId, tuple[int, int]] = field(default_factory=dict)
     read_index: Slot = 0
 

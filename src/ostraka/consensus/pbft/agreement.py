@@ -44,7 +44,7 @@ MAX_LAG_HEARTBEATS: Final = 6
 
 
 def stamp(replica: Replica, role: Primary) -> ClusterTime:
-    """The present cluster time. During a view it advances with the primary's clock."""
+    """The current cluster time. During a view it advances with the primary's clock."""
     return role.clock + replica.now - role.since
 
 

@@ -81,7 +81,7 @@ def seal_of(batch: Batch) -> bytes:
 
 
 def change_request_statement(members: Members, since: Index) -> bytes:
-    """The bytes that a member signs to request new members. `since`: the start of the present configuration."""
+    """The bytes that a member signs to request new members. `since`: the start of the current configuration."""
     return statement(Kind.CHANGE_REQUEST, 0, since, digest_of(members))
 
 

@@ -84,9 +84,9 @@ def with_keys(members: Members, known: Members) -> Members:
 
 
 def rejection_reason(members: Members, now: Members) -> Why | None:
-    """The reason why these members can't replace the present ones; None if they can.
+    """The reason why these members can't replace the current ones; None if they can.
 
-    A new voter must be a learner in the present configuration, unless it is the only one, and takes the place of
+    A new voter must be a learner in the current configuration, unless it is the only one, and takes the place of
     another. Then the rest is a quorum without it.
     """
     everyone = (*members.voters, *members.learners)
@@ -102,5 +102,5 @@ def rejection_reason(members: Members, now: Members) -> Why | None:
 
 
 def is_acceptable(members: Members, now: Members) -> bool:
-    """True if these members can replace the present ones, and differ from them."""
+    """True if these members can replace the current ones, and differ from them."""
     return rejection_reason(members, now) is None and not same(members, now)

@@ -263,7 +263,7 @@ class HardState(Record, frozen=True, array_like=True, gc=False, tag=1):
     active: bool  # True if the replica is active in `view`. Otherwise it has only requested this view.
     change: ViewChange | None  # The view-change that requested the view. After a restart it is sent again unchanged.
     life: int  # Rises with each start of this replica.
-    states: tuple[Certified, ...]  # The first state of each configuration, the present one last.
+    states: tuple[Certified, ...]  # The first state of each configuration, the current one last.
     stable: Stable  # The last stable checkpoint.
 
 

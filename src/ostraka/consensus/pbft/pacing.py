@@ -39,7 +39,7 @@ class Pace:
         self._callers, self._began, self._ended = count, now, None
 
     def end_rounds(self, now: Instant) -> None:
-        """Record that all rounds are executed. Their callers have answers, and may send new requests."""
+        """Record that all rounds are executed. Their callers have responses, and may send new requests."""
         if self._ended is None:
             self._ended = now
             self._callers += self.count

@@ -75,7 +75,7 @@ def send_change_request(replica: Replica, requested: OwnChange) -> None:
 
 
 def on_change_request(replica: Replica, sender: NodeId, message: ChangeRequest) -> None:
-    """Keep each member's latest request for the present configuration."""
+    """Keep each member's latest request for the current configuration."""
     if message.since != replica.configuration.since:
         replica.discard(sender, "a request to replace other members than the present ones")
     else:

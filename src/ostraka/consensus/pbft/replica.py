@@ -1,7 +1,7 @@
 """A replica of PBFT: its state, and the operations that the rules share.
 
 Follows:  Castro and Liskov, OSDI '99, §4 (the algorithm), §4.2 (the state of a replica).
-Words:    a turn is one call of `step`. A life is the time from one start of the replica to the next.
+Words:    a turn is one call of `step`. An incarnation is the time from one start of the replica to the next.
 Departs:  saves and signature checks are asynchronous. A message waits until its signatures are verified, so no handler
           ever sees a forged message.
 Evidence: tests/consensus/test_engine_contract.py, all of invariants.py.
@@ -70,7 +70,7 @@ class Replica:
         self.view_timeout = settings.election_timeout  # The primary must order a request within this time. (§4.5.2)
         self.last_contact: Instant = now  # Time of the primary's last message.
         self.suspects = False  # True if the primary is suspected.
-        self.opening: NewView | None = None  # The new-view of the present view.
+        self.opening: NewView | None = None  # The new-view of the current view.
         self.changes: dict[NodeId, ViewChange] = {}  # The latest view-change of each voter.
         self.clock = Clock(2 * settings.election_timeout, settings.clock_drift)
         self.own_commits: deque[tuple[SaveToken, Commit]] = deque()  # This replica's commits that are not durable yet.
@@ -97,7 +97,7 @@ class Replica:
         self.last_save: SaveToken = 0
         self.now_saved: SaveToken = 0  # All saves up to this token are durable.
         self.state_save: SaveToken = 0  # The pending save with the hard state; 0 if there is none.
-        self.view_save: SaveToken = 0  # The same, if it has a new view or life.
+        self.view_save: SaveToken = 0  # The same, if it has a new view or incarnation.
 
         self.voters: tuple[NodeId, ...] = ()  # The other voters.
         self.peers: tuple[NodeId, ...] = ()  # All other members, and the members of the previous configuration.
@@ -145,7 +145,7 @@ class Replica:
 
     @property
     def leader(self) -> NodeId:
-        """The primary of the present view, even if it has failed; 0 during a view change."""
+        """The primary of the current view, even if it has failed; 0 during a view change."""
         return self.configuration.primary(self.view) if self.takes_part else 0
 
     @property
@@ -182,7 +182,7 @@ class Replica:
             self.effects.append(Send(to, message, self.pending_save()))
 
     def send_now(self, to: tuple[NodeId, ...], message: Message) -> None:
-        """Send a message that promises nothing, after the save of the present view."""
+        """Send a message that promises nothing, after the save of the current view."""
         if to:
             self.effects.append(Send(to, message, self.view_save))
 
@@ -196,7 +196,7 @@ class Replica:
         self.effects.append(RoleChanged(role.name, self.view, self.reports.leading))
 
     def know_peers(self, before: Members) -> None:
-        """Set the peers: the present members, and the previous ones, so that removed members learn of the change."""
+        """Set the peers: the current members, and the previous ones, so that removed members learn of the change."""
         now = self.configuration.members
         self.voters = tuple([node for node in now.voters if node != self.id])
         self.peers = tuple(sorted({*now.everyone(), *before.everyone()} - {self.id}))

@@ -3,8 +3,8 @@
 Follows:  Castro and Liskov, OSDI '99, §4.1 (clients), §4.5.2 (timers); TOCS '02, §5.5 (request queues).
 Words:    here the paper's client is a node, which acts for its callers. The node signs ("seals") batches of their
           requests, and sends each batch until it is executed. Executed batches are recorded. An expected batch
-          was sent to all members, because the primary did not order it in time. The life of a node is the time from
-          one start to the next; lives are numbered.
+          was sent to all members, because the primary did not order it in time. The incarnation of a node is the time
+          from one start to the next; incarnations are numbered.
 Departs:  the paper's client has one open request and a time stamp. Here a node has a window of numbered batches, which
           may be executed in any order. A read waits for the execution of a batch, which may be empty.
 Evidence: tests/consensus/pbft/test_requests.py, tests/consensus/test_engine_contract.py.
@@ -31,7 +31,7 @@ from ostraka.model.ids import Instant, NodeId, Token
 from ostraka.model.requests import Batch, Entry, Request, pack, request_count
 
 INCARNATION_STEP_BITS: Final = 24
-"""The number of a life exceeds that of the previous one by a random number with this many bits."""
+"""The number of an incarnation exceeds that of the previous one by a random number with this many bits."""
 
 REPLY_TIMEOUTS: Final = 5
 """Number of election timeouts after which a caller gets an unknown outcome. The node still repeats the batch."""
@@ -118,7 +118,7 @@ def submit(replica: Replica) -> None:
 
 
 def begin_later_incarnation(replica: Replica, callers: OwnRequests) -> None:
-    """Continue after the last executed life, which an older copy of the disk lacks. Else no batch would be executed."""
+    """Continue after the last executed incarnation, which an older disk copy lacks. Else no batch would execute."""
     for open_batch in callers.open.values():
         callers.size -= len(open_batch.forward.batch.requests)
         give_up(replica, open_batch)

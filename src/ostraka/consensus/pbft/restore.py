@@ -61,7 +61,7 @@ def restore(
     if state is None:
         stable = Stable(applied.index, digest_of(applied), ())
         state = HardState(0, True, None, 0, (Certified(applied, stable),), stable)
-    # Two starts from the same copy of a disk must not get the same life: their batches would have the same numbers.
+    # Two starts from the same copy of a disk must not share an incarnation: their batches would have the same numbers.
     incarnation = state.life + 1 + (0 if is_first_start else rng.getrandbits(INCARNATION_STEP_BITS))
     state = HardState(state.view, state.active, state.change, incarnation, state.states, state.stable)
     log, own = replay(records, min(applied.index, state.stable.index))

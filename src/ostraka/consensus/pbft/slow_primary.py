@@ -51,7 +51,7 @@ class SaveTimes:
                 self._longest, self._longest_until = took, now + SAVES_PER_REQUEST * took
 
     def request_time(self, now: Instant) -> Duration:
-        """The time for the saves of one request, at the present speed."""
+        """The time for the saves of one request, at the current speed."""
         longest = self._longest if now < self._longest_until else 0
         return SAVES_PER_REQUEST * (max(longest, now - self._pending[0][1]) if self._pending else longest)
 

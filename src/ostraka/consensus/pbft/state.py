@@ -50,7 +50,7 @@ class ExecutedBatches:
         self._accounts: dict[NodeId, Account] = _decode(data) if data else {}
 
     def incarnation_of(self, node: NodeId) -> int:
-        """The last life in which a batch of this node was executed; 0: there is none."""
+        """The last incarnation in which a batch of this node was executed; 0: there is none."""
         account = self._accounts.get(node)
         return 0 if account is None else account.life
 

@@ -44,9 +44,9 @@ def would_commit(replica: Replica, role: Leader) -> bool:
 
 
 def is_settled(replica: Replica, role: Leader, event: Receive) -> bool:
-    """Return whether this answer changes nothing: the follower has the whole log, and all of it is committed.
+    """Return whether this response changes nothing: the follower has the whole log, and all of it is committed.
 
-    If a read, a membership change or a leadership transfer is in progress, the answer may be needed for it.
+    If a read, a membership change or a leadership transfer is in progress, the response may be needed for it.
     """
     response, progress = cast(Appended, event.message), role.progress.get(event.sender)
     busy = role.waiting_reads or role.confirming_reads or role.priorities or role.change or replica.transfer

@@ -10,7 +10,7 @@ Safety does not depend on this module, because it only delays messages. The dela
 
 - No new entry follows within `Settings.follower_delay`, for example because one of the fastest followers has failed.
 - A new entry comes, and `Settings.send_to_all_every` has passed since a new entry was last sent to all followers
-  immediately. All followers get it, and their answers show which of them are fastest.
+  immediately. All followers get it, and their responses show which of them are fastest.
 - The leader sends heartbeats, for example to confirm reads or to announce the last commit.
 
 So an entry is delayed by at most the sum of these two settings. Each setting is capped at the heartbeat interval.

@@ -30,7 +30,7 @@ from ostraka.model.ids import Instant, NodeId, SaveToken
 def has_live_leader(replica: Replica) -> bool:
     """Return whether a leader was active within the minimum election timeout.
 
-    If this replica leads, the answer is True: a leader checks its quorum in `check_timeouts`.
+    If this replica leads, the response is True: a leader checks its quorum in `check_timeouts`.
     """
     role = replica.role
     if isinstance(role, Leader) or failover.expects_call(replica):
@@ -159,7 +159,7 @@ def on_request_vote(replica: Replica, sender: NodeId, request: RequestVote) -> N
             replica.become(Follower(), 0)
         if not isinstance(replica.role, Leader):
             replica.reset_election_timer()
-    replica.send(sender, Vote(replica.term, granted))  # The answer waits until the vote is durable.
+    replica.send(sender, Vote(replica.term, granted))  # The response waits until the vote is durable.
 
 
 def on_vote(replica: Replica, sender: NodeId, vote: Vote) -> None:
@@ -208,7 +208,7 @@ def on_forget_leader(replica: Replica, event: ForgetLeader) -> None:
 
 
 def on_stood_still(replica: Replica, event: StoodStill) -> None:
-    """Extend all timeouts by the time in which this process stood still, since it could receive nothing.
+    """Extend all timeouts by the time in which this process was paused, since it could receive nothing.
 
     Other members may be doing the same long work, and may take longer. So members that send nothing get extra time, but
     only once: otherwise a replica that stands still repeatedly would wait for ever.

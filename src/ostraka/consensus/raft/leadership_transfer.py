@@ -1,7 +1,7 @@
 """Leadership transfer in Raft: the leader waits for the target to catch up, then tells it to campaign.
 
 Follows:  Ongaro's thesis §3.10 (leadership transfer extension).
-Departs:  the leader also waits until all of its log is committed, so that no caller loses its answer. It repeats
+Departs:  the leader also waits until all of its log is committed, so that no caller loses its response. It repeats
           TimeoutNow with each heartbeat.
           Members may have priorities: a leader transfers leadership to a voter of a higher priority that has caught up.
           Elections ignore priorities, so they cost no time when a leader is lost.

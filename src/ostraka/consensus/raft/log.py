@@ -204,5 +204,5 @@ class Log:
         return last if run >= 0 and self._runs[run][1] == epoch and last >= self.first else None
 
     def _run_at(self, index: Index) -> int:
-        """Return the place in `_runs` of the term whose entries include this index."""
+        """Return the position in `_runs` of the term whose entries include this index."""
         return bisect_right(self._runs, index, key=_first) - 1

@@ -3,8 +3,8 @@
 Follows:  Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", Figure 2 (RPCs and persistent
           state), Figure 13 (InstallSnapshot); Ongaro's thesis §9.6 (PreVote), §6.4 (ReadIndex), §3.10
           (TimeoutNow); LeaseGuard (arXiv 2512.15659).
-Departs:  requests and answers are separate one-way messages: Append and Appended are AppendEntries and its answer,
-          RequestVote and Vote are RequestVote and its answer. Each message begins with its sender's term, so that
+Departs:  requests and responses are separate one-way messages: Append and Appended are AppendEntries and its response,
+          RequestVote and Vote are RequestVote and its response. Each message begins with its sender's term, so that
           a higher term is handled in one place. A heartbeat is an Append without entries, but with `prev`. A message
           offers a snapshot; the follower then fetches the snapshot outside the engine. Followers forward their clients'
           requests.
@@ -47,7 +47,7 @@ class PreVoteRequest(Message, frozen=True, gc=False, tag=1):
 
 
 class PreVoteResponse(Message, frozen=True, gc=False, tag=2):
-    """The answer to PreVoteRequest. It promises nothing, so the voter saves nothing before it answers."""
+    """The response to PreVoteRequest. It promises nothing, so the voter saves nothing before it answers."""
 
     term: (
         Term  # If granted, the term in PreVoteRequest. If refused, the voter's current term, which the sender may lack.
@@ -64,7 +64,7 @@ class RequestVote(Message, frozen=True, gc=False, tag=3):
 
 
 class Vote(Message, frozen=True, gc=False, tag=4):
-    """The answer to RequestVote. A refusal is sent too: it tells a stale candidate the current term."""
+    """The response to RequestVote. A refusal is sent too: it tells a stale candidate the current term."""
 
     term: Term
     granted: bool
@@ -77,12 +77,12 @@ class Append(Message, frozen=True, gc=False, tag=5):
     prev: Position  # The entry just before `entries`. The follower must hold it.
     entries: tuple[Entry, ...]
     commit: Index  # The leader's commit index; in a heartbeat at most `prev.index`.
-    round: int  # The leader's read round, echoed by the answer.
+    round: int  # The leader's read round, echoed by the response.
     lease: Duration = 0  # The longest lease that a leader may still derive from any entry up to the last of these.
 
 
 class Appended(Message, frozen=True, gc=False, tag=6):
-    """The answer to Append. A follower also sends it after it has installed a snapshot."""
+    """The response to Append. A follower also sends it after it has installed a snapshot."""
 
     term: Term
     ok: bool
@@ -125,12 +125,12 @@ class ReadIndexRequest(Message, frozen=True, gc=False, tag=10):
     """A follower asks for an index at which its reads up to this number are linearizable. (Thesis §6.4)"""
 
     term: Term
-    life: int  # The answer repeats this number, so that after a restart the sender ignores answers to old requests.
+    life: int  # The response repeats this number, so that after a restart the sender ignores responses to old requests.
     number: int
 
 
 class ReadIndexResponse(Message, frozen=True, gc=False, tag=11):
-    """The answer to ReadIndexRequest. It is valid for all reads with the same `life` up to this number."""
+    """The response to ReadIndexRequest. It is valid for all reads with the same `life` up to this number."""
 
     term: Term
     life: int
@@ -155,7 +155,7 @@ class ForwardChange(ToLeader, frozen=True, gc=False, tag=13):
 
 
 class MembersChanged(Message, frozen=True, gc=False, tag=14):
-    """The answer to ForwardChange: the new configuration is committed."""
+    """The response to ForwardChange: the new configuration is committed."""
 
     term: Term
     life: int

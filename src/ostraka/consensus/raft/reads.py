@@ -3,8 +3,8 @@
 Follows:  Ongaro's thesis §6.4 (processing read-only queries more efficiently).
 Departs:  rounds are numbered by the engine, not by the client, so an old acknowledgement can't confirm a new read. One
           round is in progress at a time; reads that arrive meanwhile share the next one. The leader's own reads are
-          handled like those of its followers. An answer is valid for all earlier reads of the same node. In a group of
-          three, a follower's read request needs no round: like the answer to a heartbeat, it confirms the leader.
+          handled like those of its followers. A response is valid for all earlier reads of the same node. In a group of
+          three, a follower's read request needs no round: like the response to a heartbeat, it confirms the leader.
 Evidence: tests/consensus/raft/test_reads.py, tests/consensus/test_engine_contract.py.
 
 A round is one exchange of heartbeats that confirms the leader.
@@ -96,9 +96,9 @@ def reply(replica: Replica, requests: Mapping[NodeId, tuple[int, int]], index: I
 
 
 def on_read_index_response(replica: Replica, sender: NodeId, message: ReadIndexResponse) -> None:
-    """Complete the reads that the answer covers, and learn the commit index from it.
+    """Complete the reads that the response covers, and learn the commit index from it.
 
-    The answer stays valid even if that leader has been replaced: it still led after the request was sent.
+    The response stays valid even if that leader has been replaced: it still led after the request was sent.
     """
     role = replica.role
     if message.term == replica.term and isinstance(role, Follower) and role.leader == sender:

@@ -267,12 +267,12 @@ def on_append(replica: Replica, sender: NodeId, message: Append) -> None:
     if append_missing(replica, entries):
         if message.round > follower.round or replica.has_slow_disk():
             # Acknowledge the read round at once, since reads wait for it. The entries are acknowledged when durable.
-            # A busy leader sends no heartbeats, so it also needs this answer to keep its quorum on slow disks.
+            # A busy leader sends no heartbeats, so it also needs this response to keep its quorum on slow disks.
             follower.round = max(follower.round, message.round)
             replica.send_now((sender,), Appended(replica.term, True, min(prev.index, replica.saved), message.round))
         replica.send(sender, Appended(replica.term, True, verified, message.round, life=incarnation))
     else:
-        # The answer promises nothing new, so it (and the read round in it) need not wait for the disk.
+        # The response promises nothing new, so it (and the read round in it) need not wait for the disk.
         replica.send_now(
             (sender,), Appended(replica.term, True, min(verified, replica.saved), message.round, life=incarnation)
         )

@@ -58,7 +58,7 @@ class Stopped:
 class Progress:
     """The leader's nextIndex and matchIndex for one other member, and its flow control. `match` is always below `next`.
 
-    While probing, one message is in flight, and only answers change `next`. Afterwards messages are pipelined: `next`
+    While probing, one message is in flight, and only responses change `next`. Afterwards messages are pipelined: `next`
     advances as they are sent, within the window.
     """
 
@@ -85,7 +85,7 @@ class Progress:
         return self.match, self.last_contact
 
     def may_send(self, settings: Settings) -> bool:
-        """Return whether the window has room for another message."""
+        """Return whether the window has capacity for another message."""
         if self.probing:
             return not self.awaiting
         max_bytes = min(self.window.size, settings.max_in_flight_bytes)
@@ -163,9 +163,9 @@ class Leader:
     # Fields for reads.
 
     round: int = 0  # The number of the last read round.
-    # (life, number) of each node's last read that waits for the next round.
+    # (incarnation, number) of each node's last read that waits for the next round.
     waiting_reads: dict[NodeId, tuple[int, int]] = field(default_factory=dict)
-    # (life, number) of each node's last read in the present round, which will be answered with `read_index`.
+    # (incarnation, number) of each node's last read in the current round, which will be answered with `read_index`.
     confirming_reads: dict[NodeId, tuple[int, int]] = field(default_factory=dict)
     read_index: Index = 0
 

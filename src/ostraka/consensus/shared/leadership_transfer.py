@@ -55,7 +55,7 @@ def begin(replica: BaseReplica, leader: Leadership, target: NodeId, token: Token
     """
     replica.pending.expect_transfer(replica.now)
     replica.transfer = Transfer(token, target, replica.pending.hold_until)
-    leader.heartbeat_due = True  # The target's answer shows how much of the log it has.
+    leader.heartbeat_due = True  # The target's response shows how much of the log it has.
 
 
 def abandon_if_expired(replica: BaseReplica) -> bool:
@@ -84,7 +84,7 @@ def expect_successor(replica: BaseReplica) -> None:
 
 
 def yield_to_priority(replica: BaseReplica, leader: Leadership, ready: Collection[NodeId]) -> None:
-    """Transfer leadership to the voter of the highest priority among those that have caught up, and are not sick."""
+    """Transfer leadership to the highest-priority voter among those that have caught up, and are not degraded."""
     if replica.transfer is not None or leader.change is not None or replica.now < leader.yield_retry_at:
         return
     fit = [voter for voter in ready if voter not in replica.settings.avoided]

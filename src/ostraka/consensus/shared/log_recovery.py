@@ -36,7 +36,7 @@ def begin(replica: BaseReplica) -> None:
 
 
 def incarnation(replica: BaseReplica) -> int:
-    """Return the field `life` in answers to a leader: `Replica.incarnation` during recovery, otherwise 0."""
+    """Return the field `life` in responses to a leader: `Replica.incarnation` during recovery, otherwise 0."""
     return 0 if replica.recovery is None else replica.incarnation
 
 

@@ -9,7 +9,7 @@ from ostraka.model.requests import Members
 
 
 class Numbered(Protocol):
-    """A forwarded request, or the answer to it."""
+    """A forwarded request, or the response to it."""
 
     @property
     def life(self) -> int: ...

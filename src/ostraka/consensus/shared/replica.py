@@ -120,7 +120,7 @@ class BaseReplica:
             self.saves[0].deadline = max(self.saves[0].deadline, self._stall_deadline())
 
     def has_slow_disk(self) -> bool:
-        """Return whether answers that wait for the disk could come too late for the leader's check of its quorum."""
+        """Return whether responses that wait for the disk could come too late for the leader's check of its quorum."""
         patience = self.settings.election_timeout // SLOW_SAVES_PER_TIMEOUT
         return bool(self.saves) and self.now - self.saves[0].issued_at > patience
 

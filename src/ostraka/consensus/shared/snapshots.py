@@ -1,4 +1,4 @@
-"""The check of a driver's answer to `FetchSnapshot`, for Raft and Multi-Paxos."""
+"""The check of a driver's response to `FetchSnapshot`, for Raft and Multi-Paxos."""
 
 from __future__ import annotations
 

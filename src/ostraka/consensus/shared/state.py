@@ -108,7 +108,7 @@ class MembershipChange:
     added: tuple[NodeId, ...] = ()  # Learners that this change has added.
     has_proposed: bool = False  # True once the leader has proposed a configuration for it.
     rounds: int = 0  # Number of catch-up rounds that have begun. See `caught_up`.
-    since: Instant = 0  # The start of the present round.
+    since: Instant = 0  # The start of the current round.
     goal: Index = 0  # The round ends when all new voters have the log up to this index.
 
     def caught_up(self, reached: Iterable[Index], end: Index, now: Instant, timeout: Duration) -> bool:

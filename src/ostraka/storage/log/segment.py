@@ -8,7 +8,7 @@
 
 Every CRC32C continues an earlier one. The checksum of a batch header continues that of the segment header; the checksum
 of a record continues that of the bytes before it in its batch. `chain` in a batch header is the checksum of the
-previous record. So bytes are valid only in their place: not in another segment, disk or cluster, not after another
+previous record. So bytes are valid only in their position: not in another segment, disk or cluster, not after another
 batch, and not as remains of earlier content. A batch header can be verified alone, which tells a damaged batch from a
 torn last one.
 """
@@ -32,7 +32,7 @@ _BATCH_MAGIC: Final = 0x48435442  # "BTCH"
 _MAYBE_BATCH: Final = re.compile(rb"BTCH(?=.{8}\0{4})", re.DOTALL)
 """Matches the beginning of each batch header. A batch is smaller than 4 GiB, so the upper half of its length is zero.
 
-A value may contain the bytes BTCH many times. Computing a checksum at each place would delay the start by seconds.
+A value may contain the bytes BTCH many times. Computing a checksum at each position would delay the start by seconds.
 """
 _PRELUDE: Final = Struct("<8sI")  # Magic and version; the same in every version.
 _POSITION: Final = Struct("<QQQQQQI")
@@ -50,7 +50,7 @@ Record = tuple[int, bytes, int]
 
 
 class Header(NamedTuple):
-    """The place of a segment in its log."""
+    """The position of a segment in its log."""
 
     identity: Identity
     number: int
@@ -90,7 +90,7 @@ class Readable(NamedTuple):
 
     header: Header
     runs: list[list[Record]]  # Between two runs, records are damaged.
-    damage: list[str]  # Each damaged place.
+    damage: list[str]  # Each damaged position.
     end: int
     chain: int
     next: int
@@ -264,7 +264,7 @@ def _decode_batch(
 
 
 def _batch_header_after(data: bytes, offset: int, seed: int, following: int) -> tuple[int, int] | None:
-    """Offset and durable mark of the next valid batch header after an unreadable place."""
+    """Offset and durable mark of the next valid batch header after an unreadable position."""
     for match in _MAYBE_BATCH.finditer(data, offset + 1):
         at = match.start()
         if _has_batch_header(data, at, seed):

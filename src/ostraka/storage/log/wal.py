@@ -1,4 +1,4 @@
-"""The write-ahead log of a process, shared by its groups.
+"""The write-ahead log of a process, shared by its groups, with group commit.
 
 A record is durable once its sync is done. Records that arrive during a sync form the next batch (group commit). Only
 one batch is in flight, so a crash can tear only the last batch of the last segment. It was never acknowledged, and is
@@ -370,7 +370,7 @@ class Wal:
             self._remove_oldest()
 
     def _keeps_oldest(self) -> bool:
-        """True if a group retains records of the oldest segment on disk, and the retained segments have room."""
+        """True if a group retains records of the oldest segment on disk, and the retained segments have space."""
         groups = self._index[0].groups
         is_needed = any(
             group in groups and groups[group].highest >= mark for group, mark in self._retained_from.items()

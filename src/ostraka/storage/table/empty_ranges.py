@@ -36,7 +36,7 @@ class Section:
         return self.start <= key < self.end
 
     def note_empty(self, start: bytes, end: bytes) -> None:
-        """Report a range without rows in the present version."""
+        """Report a range without rows in the current version."""
         self.start, self.end = start, min(end, self.limit)
 
     def note_miss(self, key: bytes) -> bool:

@@ -1,8 +1,8 @@
-"""Compactions of a large history: a file is rewritten only if about half of its rows are deleted.
+"""History compactions with low write amplification: a file is rewritten only if about half of its rows are deleted.
 
 A sweep deletes rows all over the history. RocksDB would soon merge these deletions with the files that have the rows,
 and so rewrite ten bytes to free one. Therefore its own compactions of this family are off while the history is large
-and the disk has room. The files then have three places:
+and the disk has space. The files then have three places:
 
 - Level 0 has the flushed files. Those with only new rows overlap no others, and move to the last level unchanged.
 - An upper level has the deletions of many flushes, sorted. RocksDB cuts these files where files of the last level
@@ -12,7 +12,7 @@ and the disk has room. The files then have three places:
 A step that sorts level 0 also merges one of its results into the last level. Small flushes are not worth that, so
 RocksDB's own compaction sorts them.
 
-Each step is an ordinary compaction, and depends only on the present files. So a crash loses nothing, and the next start
+Each step is an ordinary compaction, and depends only on the current files. So a crash loses nothing, and the next start
 continues. A wrong estimate costs space or time, and never changes a row.
 
 Evidence: tests/storage/test_history_files.py.
@@ -45,7 +45,7 @@ MIN_GAIN_DURING_SWEEP: Final = 0.75
 """The same while deletions still arrive. Otherwise one sweep would rewrite most files twice."""
 
 MAX_UNSORTED_TOMBSTONES: Final = 0.125
-"""Deletions at level 0 from which they are sorted at once, as a fraction of all rows. No further flush may follow."""
+"""Tombstones at level 0 from which they are sorted at once, as a fraction of all rows. No further flush may follow."""
 
 MIN_HISTORY_MEMTABLES: Final = 4
 """Size of a history below which RocksDB compacts it, in memtables. A rewrite of all its files takes only a moment."""
@@ -184,7 +184,7 @@ class HistoryFiles:
         return self._due_at_level_0(files) + [step for level in reversed(merges) for step in self._due(level)]
 
     def _counted_files(self) -> list[File] | None:
-        """The present files, after each has got its `_counts`. None: a file can't be read."""
+        """The current files, after each has got its `_counts`. None: a file can't be read."""
         while True:
             files = self._families.files(self._families.history)
             for name in [file["name"] for file in files if file["name"] not in self._counts]:

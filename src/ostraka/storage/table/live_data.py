@@ -177,7 +177,7 @@ def _overlaps(file: File, start: bytes, stop: bytes) -> bool:
 
 
 def _sizes(family: Any) -> tuple[int, int]:
-    """The size of a family's present files, and that of their rows without compression."""
+    """The size of a family's current files, and that of their rows without compression."""
     properties = family.property_value("rocksdb.aggregated-table-properties") or ""
     sizes = [int(size) for size in re.findall(r"raw (?:key|value) size=(\d+)", properties)]
     return int(family.property_int_value("rocksdb.live-sst-files-size") or 0), sum(sizes)

@@ -28,13 +28,13 @@ from ostraka.storage.table.table import Compacted
 from ostraka.storage.table.writeback import Writeback
 
 MEMTABLE_BYTES: Final = 64 << 20
-"""Unflushed data in memory above which RocksDB flushes by itself, unless the disk is small."""
+"""Unflushed data in memory above which RocksDB flushes automatically, unless the disk is small."""
 
 MEMTABLE_BLOOM_RATIO: Final = 0.005
 """Size of a memtable's Bloom filter, as a fraction of the memtable's size. Rows of 300 bytes have 12 bits each."""
 
 MEMTABLES_PER_VOLUME: Final = 64
-"""Size of a small volume in memtables, so that compactions have room. From 4 GiB on, memtables have their full size."""
+"""Size of a small volume in memtables, so that compactions have space. From 4 GiB on, memtables have full size."""
 
 MEMTABLES_PER_COMPACTION: Final = 2
 """The size of the files that RocksDB merges at once, in memtables. They need as much free space."""
@@ -92,8 +92,8 @@ class Compactor:
             families, path, memtable, self._has_space_for_copy, self.writeback.expect_files
         )
         self.live_data: Final = LiveData(families, self.history, self._version, self._worker.submit)
-        self._waiting: list[Compacted] = []  # Callbacks of the present compaction.
-        self._next: list[Compacted] = []  # Callbacks of the next one, for rows deleted during the present one.
+        self._waiting: list[Compacted] = []  # Callbacks of the current compaction.
+        self._next: list[Compacted] = []  # Callbacks of the next one, for rows deleted during the current one.
         self._closing = False
         self._flushes = 0
         self._upper_files = -1, 0  # The version of the set of files, and the size of those in the backlog.
@@ -152,7 +152,7 @@ class Compactor:
             self._worker.submit(self._merge_small_files)
 
     def begin(self, done: Compacted) -> None:
-        """Begin a compaction. Raises Overloaded if the disk has no room for it.
+        """Begin a compaction. Raises Overloaded if the disk has no space for it.
 
         If another compaction is running, this one begins after it, and `done` gets the error.
         """
@@ -162,7 +162,7 @@ class Compactor:
             self._begin([done])
 
     def remove_deleted(self, family: Any, start: bytes, end: bytes | None) -> Future[None]:
-        """Implements `deleted_rows.Remove`. A failure loses nothing, and the next flush reports a lasting one."""
+        """Implements `deleted_rows.Remove`. A failure loses nothing, and the next flush reports a persistent one."""
         self.writeback.expect_files()
         return self._worker.submit(self._remove_deleted, family, start, end)
 
@@ -183,14 +183,14 @@ class Compactor:
         self.writeback.close()
 
     def _begin(self, waiting: list[Compacted]) -> None:
-        """Begin a compaction for these callbacks. Raises Overloaded if the disk has no room."""
+        """Begin a compaction for these callbacks. Raises Overloaded if the disk has no space."""
         largest_step = max(self._memtable, self.backlog())  # With the spare bytes, `MEMTABLES_PER_COMPACTION` fit.
         self._require_space(min(self._file_bytes(), largest_step))
         self._waiting = waiting
         self._worker.submit(self._rewrite)
 
     def _require_space(self, needed: int) -> None:
-        """Raise Overloaded unless the disk has room for this number of bytes, and for other writes."""
+        """Raise Overloaded unless the disk has space for this number of bytes, and for other writes."""
         disk = shutil.disk_usage(self._path)
         spare = _spare_bytes(disk.total)
         if disk.free < needed + spare:
@@ -202,7 +202,7 @@ class Compactor:
     def _merge_small_files(self) -> None:
         """Merge small files of the history if their ranges of keys are next to each other.
 
-        RocksDB itself only merges files whose ranges overlap. Raises Overloaded if the disk has no room for the merged
+        RocksDB itself only merges files whose ranges overlap. Raises Overloaded if the disk has no space for the merged
         files. The next call then tries again.
         """
         options = _rewriting_options()
@@ -271,7 +271,7 @@ class Compactor:
         yield start, None
 
     def _must_wait_for_readers(self, pinned_before: int) -> bool:
-        """True while backups or snapshots keep replaced files, and the disk has no room for a second copy of all."""
+        """True while backups or snapshots keep replaced files, and the disk has no space for a second copy of all."""
         are_kept = has_readers(self._path) or self._pinned_bytes() > pinned_before + self._memtable
         return are_kept and not self._has_space_for_copy()
 
@@ -420,7 +420,7 @@ def _options(blocks: Any, memtable: int, max_open_files: int) -> Any:
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
     options.set_level_zero_file_num_compaction_trigger(FILES_PER_COMPACTION)
-    if memtable < MEMTABLE_BYTES:  # The disk is small, and each compaction needs room for its new files.
+    if memtable < MEMTABLE_BYTES:  # The disk is small, and each compaction needs space for its new files.
         options.set_level_zero_file_num_compaction_trigger(2)
         options.set_target_file_size_base(memtable)
         options.set_max_bytes_for_level_base(2 * memtable)

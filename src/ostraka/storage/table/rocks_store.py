@@ -171,7 +171,7 @@ class RocksStore(RocksReader):
         self._cache: Final = new_cache(cache_size)
         self._cache_size: Final = cache_size
         common, history, index_log = tuned(self._cache, memtable, max_open_files)
-        if memtable >= MEMTABLE_BYTES:  # A small volume has no room for several compactions at once.
+        if memtable >= MEMTABLE_BYTES:  # A small volume has no space for several compactions at once.
             common.set_max_background_jobs(threads)
         # Compactions begin after the first flush, so that clients are served sooner after a start. But on a small
         # volume, which has smaller memtables, they begin at once, because they free space.
@@ -276,7 +276,7 @@ class RocksStore(RocksReader):
         return self._rewriting.live_data.uncompressed(live_size)
 
     def unflushed_size(self) -> int:
-        # The memtables have a minimum size, and RocksDB may flush them by itself.
+        # The memtables have a minimum size, and RocksDB may flush them automatically.
         return min(self._written - self._flushed, self._rewriting.unflushed())
 
     def stalled(self) -> bool:
@@ -320,7 +320,7 @@ class RocksStore(RocksReader):
                 put(key, value, families.handle_of(key))
         self._has_space = False
         self._written += writes.size_in_bytes()
-        if self._written - self._flushed > self._memtable // 2:  # RocksDB may soon flush by itself.
+        if self._written - self._flushed > self._memtable // 2:  # RocksDB may soon flush automatically.
             self._rewriting.writeback.expect_files()
         try:
             self._families.common.write(writes, self._options)
@@ -449,7 +449,7 @@ class _Cursor:
             self._stepped(origin, reverse, began)
 
     def _stepped(self, origin: bytes, reverse: bool, began: float) -> bool:
-        """Report the step from this key to the present place if it was slow, and return True then."""
+        """Report the step from this key to the current position if it was slow, and return True then."""
         seconds: float = perf_counter() - began
         if seconds < self._deleted.slow_step:
             return False

@@ -108,7 +108,7 @@ class Store(Backing, Protocol):
     def compact(self, done: Compacted) -> None:
         """Rewrite the files without overwritten and deleted rows. Reads and writes continue meanwhile.
 
-        Raises Overloaded if the disk has no room for it.
+        Raises Overloaded if the disk has no space for it.
         """
 
     def close(self) -> None:

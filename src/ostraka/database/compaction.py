@@ -111,7 +111,7 @@ def _sweep_deletions(table: TrackedTable, rows: list[bytes], bound: bytes, are_k
         name = scanned[index] if index < len(scanned) else b"d" + key_of(row)
         is_last = index < len(scanned) or table.table.peek(name) == row
         # A kept deletion can remain after its range has left the group. If the range returns, the replaced change may
-        # be the newest one that has been copied so far. Then it is the key's present version, and must stay.
+        # be the newest one that has been copied so far. Then it is the key's current version, and must stay.
         current_row = None if is_last else table.table.peek(b"c" + name[1:])
         replaced, own = linked_change(row), change_id_of(row)
         if replaced < bound and (current_row is None or change_id_of(current_row) != replaced):

@@ -1,8 +1,8 @@
-"""Multi-version storage of keys: every change has a revision, and each revision can be read until it is compacted.
+"""MVCC storage of keys: every change has a revision, and each revision can be read until it is compacted.
 
 Rows, by their first byte:
     h change id   a change: a header, and the key's `KeyValue` after the change; version 0 means a deletion
-    c key         the present row: a copy of the key's last change, if the key exists; `database.rows` stores it
+    c key         the current row: a copy of the key's last change, if the key exists; `database.rows` stores it
     d key         a copy of the key's deletion, if the key does not exist, until the deletion is compacted
 A change id is the revision and a number that orders the changes of one revision, both big-endian. So a scan of `h`
 returns the history in order.
@@ -12,7 +12,7 @@ The header links a change to earlier changes of its key, like a skip list, so no
 The change number counts the changes of the key. Level 0 links to the previous change, level n to the last earlier one
 whose number is a multiple of 64^n. So a recent version is found in a few steps, and any version in some hundred steps.
 
-A large present row is stored as a *stub*: the row with an empty value, its full size (4 bytes), and `_STUB_END`. Only
+A large current row is stored as a *stub*: the row with an empty value, its full size (4 bytes), and `_STUB_END`. Only
 readers that ask `without_values` see stubs. The functions for a row take its stub, too, except `decode_pair`.
 
 The caller assigns the revisions.
@@ -123,7 +123,7 @@ def decode_metadata(row: bytes) -> KeyValue:
 
 
 def without_values(table: TableView) -> TableView:
-    """The same table, but its present rows may be stubs. Replicas differ in that, so no result may depend on it."""
+    """The same table, but its current rows may be stubs. Replicas differ in that, so no result may depend on it."""
     with_stubs: Callable[[], TableView] | None = getattr(table, "with_stubs", None)
     return table if with_stubs is None else with_stubs()
 
@@ -395,7 +395,7 @@ def _delete_each(
 
 
 def delete_rows(table: Table, old_rows: list[bytes], revision: int, sub: int) -> list[bytes]:
-    """Delete the keys with these present rows, and return them. `sub`: the number of the first change."""
+    """Delete the keys with these current rows, and return them. `sub`: the number of the first change."""
     keys: list[bytes] = []
     rows: list[bytes] = []
     put, delete = table.put, table.delete
@@ -446,7 +446,7 @@ def current_rows(table: TableView, key: bytes, range_end: bytes, reverse: bool =
 
 
 def current_row_bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """The rows of a range's present keys are between these two."""
+    """The rows of a range's current keys are between these two."""
     return b"c" + key, b"d" if range_end == OPEN_END else b"c" + range_end
 
 
@@ -482,7 +482,7 @@ def last_changes(table: TableView, key: bytes, range_end: bytes) -> Iterator[byt
 
 
 def scan_last_changes(table: TableView, start: bytes, stop: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-    """A scan of present rows, merged with the deletions of the keys between them. Each key occurs once."""
+    """A scan of current rows, merged with the deletions of the keys between them. Each key occurs once."""
     existing = table.scan(start, stop, reverse)
     deleted = table.scan(b"d" + start[1:], b"e" if stop == b"d" else b"d" + stop[1:], reverse)
     other, deletion = next(deleted, _NO_ROW)

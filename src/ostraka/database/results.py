@@ -168,7 +168,7 @@ class ResultBudget:
         only its reply is replaced by `RESULTS_OMITTED`.
         """
         self.strict: Final = strict
-        self.awaited = True  # True if a caller of this member waits for the reply to the present command.
+        self.awaited = True  # True if a caller of this member waits for the reply to the current command.
         self.in_session = False  # True if a session stores that reply.
         self.result_bytes = 0  # The results of the last admitted command.
         self._bytes_left = MAX_ENTRY_RESULT_BYTES if strict else 2 * MAX_ENTRY_RESULT_BYTES

@@ -193,9 +193,9 @@ class Sessions:
         self._table.put(reply_key(client, number), reply)
 
     def keep_signed_reply(self, request: Request, reply: bytes | None) -> None:
-        """Record a signed request as executed, and store its reply if there is room. None: the request has only read.
+        """Record a signed request as executed, and store its reply if there is space. None: the request has only read.
 
-        Making room would raise the floor above other requests of the client that are still on their way.
+        Making space would raise the floor above other requests of the client that are still on their way.
         """
         bytes_left = MAX_REPLY_BYTES - MAX_REPLIES - self._by_client[request.client].size
         if reply is None or len(reply) > max(bytes_left, SMALL_REPLY_BYTES):

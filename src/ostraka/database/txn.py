@@ -339,7 +339,7 @@ def _flat_operations(branch: _Branch) -> Iterator[Put | Range | DeleteRange]:
 
 
 def _branch_error(table: Table, branch: _Branch, revision: int, compact_revision: int) -> Failure | None:
-    """The chosen branch's error in the present state, or None. As in etcd 3.5, a put's error precedes a range's."""
+    """The chosen branch's error in the current state, or None. As in etcd 3.5, a put's error precedes a range's."""
     unreadable: Failure | None = None
     deleted_from: bytes | None = None  # Earlier operations delete all keys from this one on.
     for operation in _flat_operations(branch) if branch.nested else branch.operations:

@@ -133,7 +133,7 @@ class AuthState:
         return NOBODY if name is None else Caller(name, self.revision)
 
     def revocation_marks(self) -> dict[str, int]:
-        """The result of `revocations.marks` for the present roles."""
+        """The result of `revocations.marks` for the current roles."""
         marks = self._marks
         if marks is None:
             marks = self._marks = revocations.marks(self._roles)

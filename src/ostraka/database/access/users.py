@@ -58,7 +58,7 @@ class Role(msgspec.Struct, frozen=True, array_like=True):
         return dict(self.in_keyspaces).get(keyspace, ()) if keyspace else self.permissions
 
     def with_permissions(self, keyspace: str, permissions: Iterable[Permission]) -> Role:
-        """The role with these permissions for a keyspace, in place of the present ones."""
+        """The role with these permissions for a keyspace, in place of the current ones."""
         ordered = tuple(sorted(permissions, key=lambda permission: (permission.key, permission.range_end)))
         if not keyspace:
             return Role(self.name, ordered, self.in_keyspaces)

@@ -1,4 +1,4 @@
-"""The cluster's series of regular backups. The row `zz` holds its `Series`; `backup.complete.series` has the rules."""
+"""The cluster's series of scheduled backups. Row `zz` holds its `Series`; `backup.complete.series` has the rules."""
 
 from __future__ import annotations
 

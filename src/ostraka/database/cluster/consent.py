@@ -1,6 +1,6 @@
 """Consent: with PBFT, a decision about the whole cluster needs f + 1 voters, of which at least one is correct.
 
-A voter states something by submitting a command in a batch that it has signed. The row `zc` holds the present members
+A voter states something by submitting a command in a batch that it has signed. The row `zc` holds the current members
 with their keys, and a row `zw` and an id the latest statements of that voter. Both exist since command version 13.
 Since version 14, a row `zw`, the id and a statement's digest has the end and the subject of a consent, for lists.
 

@@ -44,7 +44,7 @@ class Relation(Enum):
     CONTAINED = auto()  # The catalog has all its changes.
     AHEAD = auto()  # It has more changes. The catalog lags, or has lost them.
     FORKED = auto()  # Both have changes that the other one lacks.
-    FOREIGN = auto()  # It comes from another founding, restore or recovery.
+    FOREIGN = auto()  # It comes from another bootstrap, restore or recovery.
 
 
 def current(catalog: CatalogView) -> Lineage:
@@ -78,7 +78,7 @@ def begin(table: TrackedTable) -> bool:
 def extend(table: TrackedTable, entry: Entry, changes: Sequence[Command]) -> None:
     """Add an entry to the lineage if it has changed the catalog. `changes`: its notices with `Affects.LINEAGE`."""
     if (changes or entry.kind is Kind.MEMBERS) and (last := current(table.table)).identity:
-        # A keyspace that is created again after a restore is another one. The lives of processes tell them apart.
+        # A keyspace that is created again after a restore is another one. Process incarnations tell them apart.
         content = last, entry.index, entry.stamp, entry.members, [batch.life for batch in entry.batches], changes
         _put(table, Lineage(last.identity, last.changes + 1, _hash(content)))
 

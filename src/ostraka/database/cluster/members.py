@@ -157,7 +157,7 @@ def set_initial(table: TrackedTable, command: InitialMembers) -> Done:
 def add(table: TrackedTable, command: AddMember, may_share_urls: bool = False) -> Done | Failure:
     """Record the address of a member that is about to be added. Repeating the command has no further effect.
 
-    `may_share_urls`: it may have the URLs of a present member, which it replaces.
+    `may_share_urls`: it may have the URLs of a current member, which it replaces.
     """
     address = address_of(table.table, command.id)
     if address is not None and address.status is MembershipStatus.REMOVED:
@@ -176,7 +176,7 @@ def signer_id(peer_urls: Iterable[str], key: bytes) -> int:
 
 
 def update(table: TrackedTable, command: UpdateMember) -> Done | Failure:
-    """Change a member's peer URLs. URLs of other members, present or pending, are refused."""
+    """Change a member's peer URLs. URLs of other members, current or pending, are refused."""
     address = address_of(table.table, command.id)
     if address is None or address.status is not MembershipStatus.MEMBER:
         return error_messages.MEMBER_NOT_FOUND

@@ -117,7 +117,7 @@ def unknown(name: str) -> Failure:
 
 
 def _members(table: Table) -> dict[NodeId, Node]:
-    """The present and former members. One that was never started has no name, client URLs and disk."""
+    """The current and former members. One that was never started has no name, client URLs and disk."""
     members = known_members(table)
     registrations, versions = (
         {registration.member.id: registration for registration in members.registrations},

@@ -1,4 +1,4 @@
-"""The record of a cluster's regular backups. Manifests have it, too. (docs/decisions/0081)"""
+"""The record of a cluster's scheduled backups. Manifests have it, too. (docs/decisions/0081)"""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class SeriesParent(msgspec.Struct, frozen=True):
 
 
 class Series(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A series of regular backups, as it was when its last save began.
+    """A series of scheduled backups, as it was when its last save began.
 
     A *writer* is a member's process, with a random id. Disks can be copied, with this record, but processes can't. So a
     writer and a number name one backup in all clusters, as a term and an index name one entry in Raft.
@@ -26,7 +26,7 @@ class Series(msgspec.Struct, frozen=True, omit_defaults=True):
 
     id: str = ""  # "": the next save draws one.
     parent: SeriesParent | None = None
-    newest: str = ""  # The name of the last whole backup that is recorded. In a manifest, that is an earlier one.
+    newest: str = ""  # The name of the last complete backup that is recorded. In a manifest, that is an earlier one.
     writers: dict[str, Unsigned] = {}  # The cluster's past, as a version vector: the last number of each writer.
     earlier: tuple[str, ...] = ()  # The names of the backups in that past that are older than series.
 

@@ -74,7 +74,7 @@ class DeleteBucket(Command, frozen=True, tag=52):
 
 
 class ChangeRing(Command, frozen=True, tag=53):
-    """Replace the ring by the next one: its epoch must be that of the present ring plus 1.
+    """Replace the ring by the next one: its epoch must be that of the current ring plus 1.
 
     Errors: the ring was changed meanwhile; it would be empty, or too small for a bucket.
     """

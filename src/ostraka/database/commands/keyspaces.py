@@ -140,6 +140,6 @@ class RemoveDataGroup(Command, frozen=True, tag=162):
 
 
 class SetFullNodes(Command, frozen=True, tag=105):
-    """Record the nodes that have no room left, and can't give their data away. They must get no more puts."""
+    """Record the nodes that have no space left, and can't give their data away. They must get no more puts."""
 
     nodes: tuple[Unsigned, ...]

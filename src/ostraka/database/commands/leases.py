@@ -47,7 +47,7 @@ class LeaseRenewed(Reply, frozen=True, tag=12):
 class LeaseExpire(Command, frozen=True, tag=13):
     """Revoke those of these leases whose deadline is not after the entry's cluster time, each in a revision of its own.
 
-    Without ids, the command only records the present cluster time, which is in its entry.
+    Without ids, the command only records the current cluster time, which is in its entry.
     """
 
     ids: tuple[LeaseId, ...] = ()

@@ -88,7 +88,7 @@ class CompareObjects(Command, frozen=True, tag=71):
 
 
 class ReportObjects(Command, frozen=True, tag=72):
-    """The answer to `CompareObjects` at this log index: a checksum for each attribute."""
+    """The response to `CompareObjects` at this log index: a checksum for each attribute."""
 
     member: Unsigned
     index: Unsigned
@@ -137,7 +137,7 @@ class AskObjects(Command, frozen=True, tag=67):
 
 
 class AnswerObjects(Command, frozen=True, tag=68):
-    """The answer to `AskObjects`. Empty: the results are not kept."""
+    """The response to `AskObjects`. Empty: the results are not kept."""
 
     member: Unsigned
     question: bytes  # Its hash, since a faulty member could use its nonce for another one.

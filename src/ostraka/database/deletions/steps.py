@@ -1,4 +1,4 @@
-"""The life of a large deletion: its beginning, the removal of its hidden keys, and its reply."""
+"""The life cycle of a large deletion: its beginning, the removal of its hidden keys, and its reply."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ class Deletions:
                 self._rows.delete(copy)
 
     def _candidates(self, deletion: Deletion) -> Iterator[tuple[bytes, bytes]]:
-        """The keys that a deletion may hide, with their present rows or stubs."""
+        """The keys that a deletion may hide, with their current rows or stubs."""
         if not deletion.lease:
             for name, row in mvcc.without_values(self._rows).scan(b"c" + deletion.start, b"c" + deletion.stop):
                 yield name[1:], row
@@ -149,7 +149,7 @@ class Deletions:
             yield key, current_row
 
     def _remove(self, deletion: Deletion, rows: list[bytes], rest: bytes) -> None:
-        """Remove the hidden keys with these present rows. The deletion then continues at `rest`."""
+        """Remove the hidden keys with these current rows. The deletion then continues at `rest`."""
         tracked, first = self._tracked, self._next_change(deletion.revision)
         if tracked.previous_rows is not None:  # The digest finds only the new rows at the history's end.
             for sub in range(first, first + len(rows)):

@@ -79,7 +79,7 @@ class VisibleRows:
         return self._attached(rows) if kind == b"k" else rows
 
     def _parts(self, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
-        """Divide a range of present rows: the rows `e` replace those in deleted ranges."""
+        """Divide a range of current rows: the rows `e` replace those in deleted ranges."""
         parts = []
         for begin, end in sorted(
             [(deletion.start, deletion.stop) for deletion in self._deletions if not deletion.lease]

@@ -65,15 +65,15 @@ class Context:
         self.handlers: dict[type[Command], Handler] = {}  # Set by `handlers.choose`.
         self.client_handlers: dict[type[Command], Handler] = {}  # For commands whose permissions have been checked.
 
-        self.origin = self.submitter = 0  # The members that sent the present batch and command; 0: a client.
-        self.index = self.position = 0  # The present entry, and the position of the present request in it, from 1.
-        self.epoch = 0  # The epoch of the present entry.
-        self.now: ClusterTime = 0  # The cluster time of the present entry.
+        self.origin = self.submitter = 0  # The members that sent the current batch and command; 0: a client.
+        self.index = self.position = 0  # The current entry, and the position of the current request in it, from 1.
+        self.epoch = 0  # The epoch of the current entry.
+        self.now: ClusterTime = 0  # The cluster time of the current entry.
         self.changes: list[Change] = []
         self.indexed_changes = 0  # The number of `changes` that the indexes include.
         self.efforts: dict[int, int] | None = None  # See `Outcome`.
-        self.budget = ResultBudget()  # The budget of the present entry.
-        self.members_changed = False  # True if the present entry has changed members or their addresses.
+        self.budget = ResultBudget()  # The budget of the current entry.
+        self.members_changed = False  # True if the current entry has changed members or their addresses.
         self.notices: list[Command] = []
         self.user = ""  # The user of the current command; "" if it has none.
 
@@ -83,7 +83,7 @@ class Context:
         return Done()
 
     def add_effort(self, puts: int) -> None:
-        """Report that the present request does further work, as much as this number of puts."""
+        """Report that the current request does additional work, as much as this number of puts."""
         if puts > 0:
             self.efforts = self.efforts or {}
             self.efforts[self.position] = self.efforts.get(self.position, 0) + puts
@@ -95,7 +95,7 @@ class Context:
         return efforts
 
     def current_indexes(self) -> RangeIndexes:
-        """The indexes, with the changes of the present entry so far."""
+        """The indexes, with the changes of the current entry so far."""
         if self.indexes is None:
             self.indexes = RangeIndexes(self.state.revision)
         elif self.changes:
@@ -105,7 +105,7 @@ class Context:
         return self.indexes
 
     def count_keys(self, query: Range, most: int) -> int | None:
-        """The present number of keys in a range, or any number above `most` if it has more. None: read them."""
+        """The current number of keys in a range, or any number above `most` if it has more. None: read them."""
         if self.deletions.pending or self.deletions.removed or not self.state.knows(Feature.INDEXED_COUNTS):
             return None  # The indexes include hidden keys. Older members count large values against the limit.
         counts, total = self.current_indexes().keys, 0
@@ -116,7 +116,7 @@ class Context:
         return total
 
     def supports(self, feature: Feature) -> bool:
-        """True if the cluster has a feature, with its engine and its present command version."""
+        """True if the cluster has a feature, with its engine and its current command version."""
         return feature.is_on(self.state.cluster_version, self.byzantine)
 
     def needs_consent(self) -> bool:

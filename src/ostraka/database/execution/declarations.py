@@ -29,7 +29,7 @@ class Affects(Flag):
     NOTHING = 0
     HANDLERS = auto()  # It changes a state on which `handlers.choose` depends.
     LINEAGE = auto()  # The data of other groups depends on it, so its loss must be found: see `cluster.lineage`.
-    KEYSPACES = auto()  # Each node must look again at the keyspaces, and at the places of their replicas.
+    KEYSPACES = auto()  # Each node must look again at the keyspaces, and at the locations of their replicas.
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,7 @@ from ostraka.database.state import USES_TRANSACTIONS_KEY
 
 
 def choose(context: Context) -> None:
-    """Wrap each command's handler in the checks that the present state needs, so that a put usually passes none.
+    """Wrap each command's handler in the checks that the current state needs, so that a put usually passes none.
 
     A command meets the last wrapper first.
     """

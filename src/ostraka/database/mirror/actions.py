@@ -62,16 +62,16 @@ class MirrorState(msgspec.Struct, array_like=True):
         return self.epoch > 0 and (copier, number) == (self.copier, self.number)
 
     def is_next(self, copier: int, number: int) -> bool:
-        """True if this step continues the present epoch."""
+        """True if this step continues the current epoch."""
         return self.phase in CLOSED and self.is_last(copier, number - 1)
 
 
 class ReadMirror(msgspec.Struct, Query[MirrorState], frozen=True, gc=False):
-    """Read the mirror's progress. Answer: the live `MirrorState`, which must not be changed."""
+    """Read the mirror's progress. Response: the live `MirrorState`, which must not be changed."""
 
 
 class ReadFences(msgspec.Struct, Query[list[int]], frozen=True, gc=False):
-    """Read the ids of the fences. Answer: the live list, which must not be changed."""
+    """Read the ids of the fences. Response: the live list, which must not be changed."""
 
 
 class ReadCoverage(msgspec.Struct, Query["Coverage"], frozen=True, gc=False):
@@ -79,7 +79,7 @@ class ReadCoverage(msgspec.Struct, Query["Coverage"], frozen=True, gc=False):
 
 
 class Coverage(msgspec.Struct, frozen=True):
-    """The answer to `ReadCoverage`. mirror.proto explains the fields."""
+    """The response to `ReadCoverage`. mirror.proto explains the fields."""
 
     not_copied: list[str]
     has_objects: bool
@@ -206,7 +206,7 @@ class LoadObjects(Action, frozen=True, tag=20):
 
 
 class BeginSeries(Action, frozen=True, tag=22):
-    """Begin a new series of regular backups, whose parent is the restored backup. Since version 16."""
+    """Begin a new series of scheduled backups, whose parent is the restored backup. Since version 16."""
 
     series: Series
 

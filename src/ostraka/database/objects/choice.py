@@ -143,7 +143,8 @@ class CodeChoice:
     def _is_excluded(self, part: str, was_excluded: bool) -> bool:
         values = Counter([member.fingerprint.parts.get(part) for member in self._announced])
         agreeing = max(values.values(), default=0)
-        if was_excluded and self._max_faulty:  # A liar could agree with some members only to exclude the others.
+        if was_excluded and self._max_faulty:
+            # A Byzantine node could agree with some members only to exclude the others.
             return agreeing < self._members
         if 2 * agreeing > self._members:  # These are enough to execute the calls.
             return False

@@ -76,7 +76,7 @@ def owners(members: dict[int, Methods], signature: Signature) -> int:
 
 
 def is_missing(members: dict[int, Methods], signature: Signature, max_faulty: int) -> bool:
-    """True if calls of a method must be refused. Liars can delay a new method, but can't withdraw an old one."""
+    """True if calls of a method must be refused. Byzantine nodes can delay a new method, not withdraw an old one."""
     reporters = [member for member in members.values() if member.lasting.get(signature[0]) != signature[1]]
     return len(reporters) > max_faulty and owners(members, signature) < len(members)
 

@@ -32,7 +32,7 @@ def hash_of(part: bytes) -> bytes:
 
 
 class ObjectTransfer:
-    """The present transfer, as the table has it when this object is made."""
+    """The current transfer, as the table has it when this object is made."""
 
     def __init__(self, rows: ObjectRows, voters: list[int], max_faulty: int, position: int) -> None:
         """`position`: offers of an older state don't count."""

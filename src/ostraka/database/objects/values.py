@@ -79,7 +79,7 @@ def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprin
 def own_values(
     programs: Collection[list[Fingerprint]], excluded: Collection[str], members: int, max_faulty: int
 ) -> list[str]:
-    """The values that are excluded. `programs`: the members, grouped by their source. `excluded`: the present ones."""
+    """The values that are excluded. `programs`: the members, grouped by their source. `excluded`: the current ones."""
     everyone = [member for program in programs for member in program]
     names = sorted({name for fingerprint in everyone for name in fingerprint.values} - agreed_names(everyone))
     return [

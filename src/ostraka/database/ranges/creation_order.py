@@ -21,7 +21,7 @@ def asks_for_waiters(query: Range) -> bool:
 
 
 class CreationOrder:
-    """The present keys under one prefix."""
+    """The current keys under one prefix."""
 
     def __init__(self, since: int) -> None:
         self.since = since  # The order holds from this revision on.

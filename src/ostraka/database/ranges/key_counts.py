@@ -50,7 +50,7 @@ class _Scan(NamedTuple):
 
     end: bytes
     rows: int  # The number of rows that were read.
-    size: int  # The present number of keys.
+    size: int  # The current number of keys.
     since: int  # The revision from which `size` holds.
     found: int  # The number of keys at the requested revision.
 
@@ -61,7 +61,7 @@ class KeyCounts:
     def __init__(self, newest: int, item_depth: int = 0) -> None:
         """`newest`: the table has no later change. `item_depth`: see `is_counted`."""
         self.item_depth: Final = item_depth
-        # The first possible present row of each block, in order. The last block only marks the end of all keys.
+        # The first possible current row of each block, in order. The last block only marks the end of all keys.
         self._starts = list(mvcc.current_row_bounds(b"", mvcc.OPEN_END))
         self._sizes = [0, 0]
         self._since = [_UNCOUNTED, _UNCOUNTED]
@@ -158,7 +158,7 @@ class KeyCounts:
         return self._earlier.get(self._starts[block], {}).get(revision)
 
     def count(self, table: TableView, start: bytes, stop: bytes, revision: int) -> tuple[int, bytes]:
-        """Count the keys between two present rows at a readable revision.
+        """Count the keys between two current rows at a readable revision.
 
         Reads only a few blocks. Returns the number, and the row at which the uncounted rest begins, or else b"".
         """

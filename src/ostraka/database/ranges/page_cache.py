@@ -1,6 +1,6 @@
 """The packed pages of recent lists, so that programs that list the same keys share the work.
 
-A cached page has exactly the present keys between its bounds, and any change between them drops it. So it is valid from
+A cached page has exactly the current keys between its bounds, and any change between them drops it. So it is valid from
 the revision at which it was read. Pages don't overlap, and a list may use any part of one.
 
 Evidence: tests/database/ranges/test_page_cache.py.
@@ -21,7 +21,7 @@ _OFFSET_BYTES: Final = 8
 
 
 class CachedPage:
-    """The keys between two present rows, as fields of a `RangeResponse`."""
+    """The keys between two current rows, as fields of a `RangeResponse`."""
 
     def __init__(self, start: bytes, stop: bytes, has_values: bool, since: int, packed: bytes, count: int) -> None:
         self.start: Final = start
@@ -42,13 +42,13 @@ class CachedPage:
         return bisect_left(range(self._count), name, key=self.name_at)
 
     def name_at(self, index: int) -> bytes:
-        """The present row of the key at this place."""
+        """The current row of the key at this position."""
         pair, _ = _field_at(self._packed, self._offset(index))
         start, end = _field_at(self._packed, pair)
         return b"c" + self._packed[start:end]
 
     def part(self, first: int, end: int) -> bytes:
-        """The packed keys between two places."""
+        """The packed keys between two positions."""
         if end - first == self._count:
             return self._packed
         return self._packed[self._offset(first) : self._offset(end)]

@@ -63,7 +63,7 @@ def needs_indexes(query: Range, revision: int, newest: int) -> bool:
 
 
 class PageReader:
-    """Reads pages from the present state of a table."""
+    """Reads pages from the current state of a table."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class PageReader:
         self._indexes: Final = indexes
         self._max_rows: Final = max_rows
         self._more_rows: Final = more_rows
-        self._is_outdated = False  # True once a page may have differed from the present keys.
+        self._is_outdated = False  # True once a page may have differed from the current keys.
         self._last_name = b""  # The row at which the last scan has stopped early.
 
     def read_cached(self, query: Range, revision: int, max_cached_bytes: int) -> Page:
@@ -185,7 +185,7 @@ class PageReader:
 
 
 def _part_of(cached: CachedPage, start: bytes, stop: bytes, limit: int) -> Page:
-    """The first page between two present rows. The cached page's range has `start`."""
+    """The first page between two current rows. The cached page's range has `start`."""
     first = cached.index_of(start)
     count = cached.index_of(stop) - first
     if 0 < limit < count:

@@ -1,1 +1,1 @@
-"""The present rows of `database.mvcc` in a store: large ones are `stubs`, and small ones `plain` or `indexed`."""
+"""The current rows of `database.mvcc` in a store: large ones are `stubs`, and small ones `plain` or `indexed`."""

@@ -1,6 +1,6 @@
-"""The present rows that a release up to 0.5.0 has left unwritten.
+"""The current rows that a release up to 0.5.0 has left unwritten.
 
-Those releases kept changed present rows in memory for a while, and stored only the position of the first such change.
+Those releases kept changed current rows in memory for a while, and stored only the position of the first such change.
 So the history from there on has the missing rows. This relies on a compaction to keep a key's deletion as long as it
 keeps an earlier change of that key.
 
@@ -15,7 +15,7 @@ from ostraka.database.mvcc import key_of, version_of
 from ostraka.model.machine import Table
 
 FIRST_ORIGINAL: Final = b"\0deferred"
-"""Key of a marker row. Its value is a key of the history. The present rows of all earlier changes are stored."""
+"""Key of a marker row. Its value is a key of the history. The current rows of all earlier changes are stored."""
 
 DEFERRED_BYTES: Final = 16 << 10
 """Only rows below this size in bytes were deferred."""

@@ -1,6 +1,6 @@
-"""Indexed present rows: in a large table, changing a key neither reads nor writes its present row.
+"""Indexed current rows: in a large table, changing a key neither reads nor writes its current row.
 
-A present row is a copy of an original row in the history. With millions of copies, it is slow to find the old copy, and
+A current row is a copy of an original row in the history. With millions of copies, it is slow to find the old copy, and
 to merge the new one into the store's files. So a large table keeps a summary of each small copy in memory
 (`storage.index.key_index`). The summary identifies the original row, and contains everything that the next change
 needs. A change then replaces only the summary, and the stored copy becomes outdated.
@@ -52,7 +52,7 @@ dict doesn't support weak references."""
 
 
 class IndexedRows(PlainRows):
-    """Keeps the summaries of small present rows in an index."""
+    """Keeps the summaries of small current rows in an index."""
 
     def __init__(
         self, store: Backing, prefix: bytes, settings: bytes, request_commit: Callable[[], None], cache: RowCache

@@ -1,4 +1,4 @@
-"""Plain present rows: each commit writes them. The strategy `indexed` extends this one.
+"""Plain current rows: each commit writes them. The strategy `indexed` extends this one.
 
 While an upgrade is held, the store allows no stubs. A very large row is then stored as a reference to its original.
 """
@@ -19,7 +19,7 @@ class PlainRows:
         self.large_bytes: Final = store.large_row_bytes  # A row of at least this size is large.
         self._store: Final = store
         self._prefix: Final = prefix
-        self._first: Final = prefix + b"c"  # The present rows are between these two keys.
+        self._first: Final = prefix + b"c"  # The current rows are between these two keys.
         self._end: Final = prefix + b"d"
 
     def read(self, key: bytes) -> bytes | None:
@@ -62,7 +62,7 @@ class PlainRows:
         return None
 
     def overwrite(self, key: bytes, row: bytes, original: bytes, summary: bytes) -> bool:
-        """Replace a present row in memory with this small row. Returns False if the next commit must write it instead.
+        """Replace a current row in memory with this small row. Returns False if the next commit must write it instead.
 
         That commit has the row under the key `original`.
         """

@@ -1,4 +1,4 @@
-"""Stubs: a large value is stored only once, in the history. The key's present row has everything else.
+"""Stubs: a large value is stored only once, in the history. The key's current row has everything else.
 
 A compaction never removes the last change of an existing key, so a stub stays valid. It depends on nothing outside its
 table, so a snapshot copies it as it is.
@@ -25,7 +25,7 @@ class FullRows:
     def __init__(self, store: Backing, prefix: bytes, strategy: PlainRows) -> None:
         self._store: Final = store
         self._prefix: Final = prefix
-        self._first: Final = prefix + b"c"  # The present rows are between these two keys.
+        self._first: Final = prefix + b"c"  # The current rows are between these two keys.
         self._end: Final = prefix + b"d"
         self._strategy: Final = strategy
         self.has_stubs = store.read(prefix + HAS_STUBS) is not None

@@ -1,4 +1,4 @@
-"""The table of a group. It chooses the strategy for the present rows, and its users see no difference."""
+"""The table of a group. It chooses the strategy for the current rows, and its users see no difference."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ostraka.storage.table.table import Table
 class MvccTable(Table):
     """A table with the rows of `database.mvcc`. They are plain at first, and indexed after many cache misses.
 
-    A `Table` or a plain `MvccTable` of the same prefix may then show outdated present rows, and must not be written.
+    A `Table` or a plain `MvccTable` of the same prefix may then show outdated current rows, and must not be written.
     A `Table` also shows stubs.
     """
 
@@ -39,7 +39,7 @@ class MvccTable(Table):
         super().__init__(store, prefix, cache_size)
         self._store: Final = store
         self._request_commit: Final = request_commit
-        self._misses = 0  # Number of small present rows that puts have not found in the cache.
+        self._misses = 0  # Number of small current rows that puts have not found in the cache.
         settings = None if is_plain else store.read(prefix + INDEX_SETTINGS)
         self._may_begin_index = not is_plain and settings is None
         self._strategy: PlainRows

@@ -24,7 +24,7 @@ def read_page(table: TableView, query: ReadHistory, state: DatabaseState, pendin
     incomplete = {deletion.revision for deletion in pending}
     changes: list[Change] = []
     revision = size = key_bytes = 0
-    start = first_row = 0  # The place where `revision` begins: in `changes`, and among all rows.
+    start = first_row = 0  # The position where `revision` begins: in `changes`, and among all rows.
     wants, max_changes, max_bytes = query.wants, query.max_changes, query.max_bytes
     for number, (_, row) in enumerate(table.scan(b"h" + mvcc.encode_change_id(first, 0), b"i")):
         if (changed := mvcc.revision_of(row)) != revision:

@@ -182,7 +182,7 @@ class ProgressRequest(msgspec.Struct):
 
     watchers: Collection[Watcher]
     sink: Sink
-    oldest: int  # The answer to the oldest request must not be below this revision.
+    oldest: int  # The response to the oldest request must not be below this revision.
     newest: int  # The same for the newest request.
     answer: Callable[[int], None]
 
@@ -282,9 +282,9 @@ class Watchers:
     ) -> None:
         """Call `answer` with a revision once all these watchers have received exactly the changes up to it.
 
-        The revision is not below the present one, nor below `newest` or any watcher's start. Waiting requests with the
-        same name share two answers: one for the oldest, and one for the newest. With only the second, a client that
-        asks more often than the watchers catch up would never get an answer.
+        The revision is not below the current one, nor below `newest` or any watcher's start. Waiting requests with the
+        same name share two responses: one for the oldest, and one for the newest. With only the second, a client that
+        asks more often than the watchers catch up would never get a response.
         """
         revision = max(self.revision, newest)
         waiting = self._progress_requests.get(name)

@@ -6,7 +6,7 @@ Departs:  with `plain`, bytes are text in both directions, which is easier to ty
           lone surrogates (0x80 is "\\udc80"), which are converted back to the same bytes.
 Evidence: tests/api/test_json_mapping.py; tests/server/connections/test_gateway_against_etcd.py.
 
-`google.protobuf.json_format` is not used, since it accepts invalid base64, and can't write a long reply in pieces,
+`google.protobuf.json_format` is not used, since it accepts invalid base64, and can't write a long reply in chunks,
 between which other requests are served.
 """
 
@@ -216,9 +216,9 @@ def write(message: Any, plain: bool = False) -> str:
 
 
 def chunks(message: Any, plain: bool = False) -> Iterator[str]:
-    """Convert a message to a JSON object in several pieces, so that other requests can be served between them.
+    """Convert a message to a JSON object in several chunks, so that other requests can be served between them.
 
-    The size of a piece is at most about twice `CHUNK_BYTES`, unless a single field is larger.
+    The size of a chunk is at most about twice `CHUNK_BYTES`, unless a single field is larger.
     """
     if message.ByteSize() <= CHUNK_BYTES:
         yield write(message, plain)
@@ -317,7 +317,7 @@ _WRITERS: Final[dict[int, Callable[[Any, Any, bool], str]]] = {
 
 
 class ObjectReader:
-    """Finds the complete JSON objects in a stream of bytes that arrives in arbitrary pieces."""
+    """Finds the complete JSON objects in a stream of bytes that arrives in arbitrary chunks."""
 
     _TOKEN: Final = re.compile(rb'["\\{}\[\]]')
     _NOT_BLANK: Final = re.compile(rb"[^ \t\r\n]")

@@ -20,7 +20,7 @@ MAPPED_TAG: Final = b"\xc2\x3e"  # Field 1000, `pairs`.
 
 
 def mapping_metadata(prefix: bytes, additional_key: bytes) -> tuple[tuple[str, str], ...]:
-    """The metadata that asks for one further key, and for the key `prefix + value` of each pair."""
+    """The metadata that asks for one additional key, and for the key `prefix + value` of each pair."""
     text = f"{prefix.hex()},{additional_key.hex()}"
     return ((MAPPING, text),) if len(text) <= MAX_MAPPING_BYTES else ()
 

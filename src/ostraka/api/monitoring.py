@@ -142,7 +142,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The present state of a running node. The role, the leader and the log are those of the default group."""
+    """The current state of a running node. The role, the leader and the log are those of the default group."""
 
     leads: bool = False
     has_leader: bool = False
@@ -165,7 +165,7 @@ class Health(msgspec.Struct, frozen=True):
     tolerated_faults: int = 0  # PBFT's f.
     had_leader: bool = False  # True if it knew a leader, or has started, within `findings.SETTLING_TIME`.
     has_new_links: bool = False  # True if `links` has changed within that time.
-    last_backup: Time = 0  # 0: it knows no regular backup.
+    last_backup: Time = 0  # 0: it knows no scheduled backup.
     condition: Text = "healthy"  # Relative to the others. Or "slow disk", "slow process", "stalled".
 
 

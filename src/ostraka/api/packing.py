@@ -106,7 +106,7 @@ def pack_stream_part(response: bytes) -> bytes:
 
 
 def pack_snapshot_part(remaining: int, data: Sequence[bytes]) -> bytes:
-    """Pack an `etcdserverpb.SnapshotResponse` with these pieces of a file, which are not all empty."""
+    """Pack an `etcdserverpb.SnapshotResponse` with these chunks of a file, which are not all empty."""
     return b"".join([b"\x10" + varint(remaining) if remaining else b"", b"\x1a", varint(sum(map(len, data))), *data])
 
 

@@ -37,7 +37,7 @@ class Consent(msgspec.Struct, frozen=True):
 def incomplete_warning(
     whole: datetime, newest: datetime, missing: Sequence[str], path: str, member: str = "", options: str = ""
 ) -> str:
-    """The warning before a whole backup is restored in place of newer ones. The other arguments describe the newest."""
+    """The warning before a complete backup is restored in place of newer ones. Other arguments describe the newest."""
     lacks = " and the ".join(missing[:MAX_NAMED_PARTS])
     if len(missing) > MAX_NAMED_PARTS:
         lacks += f" and {len(missing) - MAX_NAMED_PARTS} more"

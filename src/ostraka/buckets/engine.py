@@ -187,7 +187,7 @@ class BucketEngine(BucketReplica):
                 self._fail()
 
     def _receive(self, sender: NodeId, message: Message) -> None:
-        """Handle a request, or pass an answer to its task. Requests are only handled if both have the same ring."""
+        """Handle a request, or pass a response to its task. Requests are only handled if both have the same ring."""
         if type(message) is messages.Bundle:  # Faster than `isinstance`, which asks the metaclass.
             for bundled in message.messages:
                 self._receive(sender, bundled)

@@ -1,7 +1,7 @@
 """Messages between bucket replicas.
 
-`number` is the sender's number of a request, which the answer repeats. `epoch` is that of the sender's ring. A replica
-with a newer ring does not execute the request, and answers `NewerRing`.
+`number` is the sender's number of a request, which the response repeats. `epoch` is that of the sender's ring. A
+replica with a newer ring does not execute the request, and answers `NewerRing`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Forward(Message, frozen=True, tag=1):
     number: Count
     request: BucketRequest
     wall_clock: int
-    life: Count  # The receiver's `Beat.life`; 0: unknown. Then a change is not executed, and the answer is a `Beat`.
+    life: Count  # The receiver's `Beat.life`; 0: unknown. Then a change is not executed, and the response is a `Beat`.
     hint: Row | None = (
         None  # The sender's durable hint for the key. So its clients read their writes before the handoff.
     )
@@ -42,7 +42,7 @@ class Forward(Message, frozen=True, tag=1):
 
 
 class Forwarded(Message, frozen=True, tag=2):
-    """The answer to `Forward`."""
+    """The response to `Forward`."""
 
     number: Count
     reply: Found | Changed | Scanned | Failed
@@ -58,7 +58,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Write(Message, frozen=True, tag=3):
-    """A coordinator's write, as a delta or a whole row. The answers are `Written` or `NeedRow`."""
+    """A coordinator's write, as a delta or a whole row. The responses are `Written` or `NeedRow`."""
 
     number: Count
     epoch: Count
@@ -69,7 +69,7 @@ class Write(Message, frozen=True, tag=3):
     row: Row | None
     after: Session
     early: bool  # Answer when the write is accepted, and again when it is durable.
-    purges: int = -1  # The number in `NeedRow`, if this is the answer to it.
+    purges: int = -1  # The number in `NeedRow`, if this is the response to it.
     home: NodeId = 0  # The owner that can't be reached. The receiver keeps the row as a hint for it. 0: no hint.
     lifetimes: Lifetimes = ()  # With `delta`: those of the coordinator's row after the write.
 
@@ -90,7 +90,7 @@ class NeedRow(Message, frozen=True, tag=5):
 
 
 class Read(Message, frozen=True, tag=6):
-    """Ask for a key's row. The answer is `ReadDone`."""
+    """Ask for a key's row. The response is `ReadDone`."""
 
     number: Count
     epoch: Count
@@ -101,7 +101,7 @@ class Read(Message, frozen=True, tag=6):
 
 
 class ReadDone(Message, frozen=True, tag=7):
-    """The answer to `Read`."""
+    """The response to `Read`."""
 
     number: Count
     whole: bool  # False if the replica is still fetching the partition's data from others.
@@ -112,7 +112,7 @@ class ReadDone(Message, frozen=True, tag=7):
 
 
 class ReadRows(Message, frozen=True, tag=8):
-    """Ask for the next rows of a partition. The answer is `RowsRead`."""
+    """Ask for the next rows of a partition. The response is `RowsRead`."""
 
     number: Count
     epoch: Count
@@ -123,7 +123,7 @@ class ReadRows(Message, frozen=True, tag=8):
 
 
 class RowsRead(Message, frozen=True, tag=9):
-    """The answer to `ReadRows`."""
+    """The response to `ReadRows`."""
 
     number: Count
     whole: bool
@@ -132,9 +132,9 @@ class RowsRead(Message, frozen=True, tag=9):
 
 
 class Store(Message, frozen=True, tag=10):
-    """Rows that the receiver lacks: read repair, and hints that are handed over. Answer: `Stored`."""
+    """Rows that the receiver lacks: read repair, and hints that are handed over. Response: `Stored`."""
 
-    number: Count  # 0: no answer is needed.
+    number: Count  # 0: no response is needed.
     epoch: Count
     bucket: Count
     rows: tuple[tuple[bytes, Row], ...]
@@ -147,7 +147,7 @@ class Stored(Message, frozen=True, tag=11):
 
 
 class NewerRing(Message, frozen=True, tag=12):
-    """The answer to a request with an older epoch, which was not executed."""
+    """The response to a request with an older epoch, which was not executed."""
 
     number: Count
     ring: Ring
@@ -163,12 +163,12 @@ class NodeSummary(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Compare(Message, frozen=True, tag=13):
-    """Compare these nodes with the receiver's. The sender repairs itself with the answer, `Compared`."""
+    """Compare these nodes with the receiver's. The sender repairs itself with the response, `Compared`."""
 
     number: Count
     epoch: Count
     bucket: Count
-    step: Count  # Counts the requests of this comparison. The answer repeats it.
+    step: Count  # Counts the requests of this comparison. The response repeats it.
     nodes: tuple[NodeSummary, ...]
     clocks: tuple[tuple[int, int], ...]  # With the roots: each partition, with the digest of its clocks.
     summary: int = 0  # In step 0, which has no nodes: the digest of all partitions that both replicas store.
@@ -184,7 +184,7 @@ class Clocks(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Compared(Message, frozen=True, tag=14):
-    """The answer to `Compare`."""
+    """The response to `Compare`."""
 
     number: Count
     step: Count
@@ -197,7 +197,7 @@ class Compared(Message, frozen=True, tag=14):
 
 
 class TombstonesRequest(Message, frozen=True, tag=15):
-    """Ask an owner if it has the same tombstones. The answer is `TombstonesResponse`."""
+    """Ask an owner if it has the same tombstones. The response is `TombstonesResponse`."""
 
     number: Count
     epoch: Count
@@ -234,11 +234,11 @@ class RetryCheckRequest(Message, frozen=True, tag=18):
 
 
 class RetryCheckResponse(Message, frozen=True, tag=19):
-    """The answer to `RetryCheckRequest`."""
+    """The response to `RetryCheckRequest`."""
 
     number: Count
     dot: Dot | None  # The request's write; None: the replica does not know the request.
-    row: Row | None  # With `dot`: the present row of the key.
+    row: Row | None  # With `dot`: the current row of the key.
     forgotten: bool  # The replica may have known the request, and forgotten it.
     claimants: tuple[NodeId, ...] = ()  # As in `Remembered`.
 
@@ -252,11 +252,11 @@ class RightsRequest(Message, frozen=True, tag=20):
     key: bytes
     actor: Actor
     amount: int
-    place: EntryPath = ()  # The place of the counter in a map.
+    place: EntryPath = ()  # The path of the counter in a map.
 
 
 class RightsResponse(Message, frozen=True, tag=21):
-    """The answer to `RightsRequest`: the row, with the transfer if the owner had rights to give."""
+    """The response to `RightsRequest`: the row, with the transfer if the owner had rights to give."""
 
     number: Count
     row: Row | None
@@ -273,7 +273,7 @@ class Beat(Message, frozen=True, tag=22):
 
 
 class ReadHint(Message, frozen=True, tag=23):
-    """A stand-in asks for all that the receiver has of a key. The answer is `ReadDone`."""
+    """A stand-in asks for all that the receiver has of a key. The response is `ReadDone`."""
 
     number: Count
     epoch: Count
@@ -282,7 +282,7 @@ class ReadHint(Message, frozen=True, tag=23):
 
 
 class KeepHint(Message, frozen=True, tag=24):
-    """Keep a row as a durable hint. The answer is `Stored`."""
+    """Keep a row as a durable hint. The response is `Stored`."""
 
     number: Count
     epoch: Count
@@ -292,7 +292,7 @@ class KeepHint(Message, frozen=True, tag=24):
 
 
 class HandOff(Message, frozen=True, tag=25):
-    """Durable hints of one partition, for an owner. The answer is `Stored`; an owner without its data gives none."""
+    """Durable hints of one partition, for an owner. The response is `Stored`; an owner without its data gives none."""
 
     number: Count
     epoch: Count
@@ -304,7 +304,7 @@ class HandOff(Message, frozen=True, tag=25):
 
 
 class HintsRequest(Message, frozen=True, tag=26):
-    """Ask a member for the partitions in which it keeps durable hints. The answer is `HintsResponse`."""
+    """Ask a member for the partitions in which it keeps durable hints. The response is `HintsResponse`."""
 
     number: Count
     epoch: Count
@@ -312,14 +312,14 @@ class HintsRequest(Message, frozen=True, tag=26):
 
 
 class HintsResponse(Message, frozen=True, tag=27):
-    """The answer to `HintsRequest`."""
+    """The response to `HintsRequest`."""
 
     number: Count
     partitions: tuple[int, ...]
 
 
 class ClocksRequest(Message, frozen=True, tag=28):
-    """Ask which writes a member has on its disk. The answer is `ClocksResponse`."""
+    """Ask which writes a member has on its disk. The response is `ClocksResponse`."""
 
     number: Count
     epoch: Count
@@ -327,7 +327,7 @@ class ClocksRequest(Message, frozen=True, tag=28):
 
 
 class ClocksResponse(Message, frozen=True, tag=29):
-    """The answer to `ClocksRequest`: `Knowledge.seen` of each partition; empty if the member lacks its data."""
+    """The response to `ClocksRequest`: `Knowledge.seen` of each partition; empty if the member lacks its data."""
 
     number: Count
     clocks: tuple[Context, ...]

@@ -36,7 +36,7 @@ def short_hash(data: bytes) -> bytes:
 
 @lru_cache(maxsize=16)  # Each request needs it several times.
 def position_of(key: bytes) -> bytes:
-    """The place of a key in its bucket."""
+    """The position of a key in its bucket."""
     return short_hash(key)
 
 
@@ -58,7 +58,7 @@ class Owners:
 
     @property
     def coordinators(self) -> tuple[NodeId, ...]:
-        """The members that coordinate requests: those that have had the data since before the present change."""
+        """The members that coordinate requests: those that have had the data since before the current change."""
         return self.before or self.now
 
     def are_quorum(self, count: int, nodes: set[NodeId]) -> bool:

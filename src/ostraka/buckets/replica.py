@@ -179,7 +179,7 @@ class BucketReplica:
         return row if hint is None else merged(row, hint)
 
     def live_cell(self, bucket: Bucket, row: messages.Row) -> Cell:
-        """The cell without expired entries, by the present TTL. A request may have begun with an earlier one."""
+        """The cell without expired entries, by the current TTL. A request may have begun with an earlier one."""
         current = self.buckets.get(bucket.number, bucket)
         return live_cell(current, row, self.peers.agreed_time(self.now)) if current.has_expiry else row.cell
 

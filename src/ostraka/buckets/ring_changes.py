@@ -1,6 +1,6 @@
 """Changes of the ring: each function returns the next ring document, which the default group then accepts or refuses.
 
-A change keeps the present members in `Ring.before` until the new owners have all data. Only one change is possible at a
+A change keeps the current members in `Ring.before` until the new owners have all data. Only one change is possible at a
 time, but a member whose disk is lost can be dropped at any time.
 """
 
@@ -30,7 +30,7 @@ def leave(ring: Ring, member: NodeId) -> Ring:
 
 
 def exclude(ring: Ring, member: NodeId) -> Ring:
-    """Keep a member that stores no data from joining the ring by itself."""
+    """Keep a member that stores no data from joining the ring automatically."""
     return msgspec.structs.replace(ring, epoch=ring.epoch + 1, left=(*ring.left, member))
 
 

@@ -24,13 +24,13 @@ def resend_pause(sent: int) -> Duration:
 
 
 class Task:
-    """A piece of work. Answers to its messages have its number."""
+    """A unit of work. Responses to its messages have its number."""
 
     number: Count = 0
     due: Instant = 0
 
     def on_response(self, sender: NodeId, message: Message) -> None:
-        """Handle an answer. It may be late, duplicated, or of a type that this task does not expect."""
+        """Handle a response. It may be late, duplicated, or of a type that this task does not expect."""
 
     def on_due(self) -> None:
         """Do the work that is due now. The task must then set its next time with `Tasks.wake`, or end."""
@@ -43,7 +43,7 @@ class Tasks:
     """All tasks of a replica, by number."""
 
     def __init__(self, first: Count) -> None:
-        """`first`: a random number, so that answers to messages from before a restart fit no task."""
+        """`first`: a random number, so that responses to messages from before a restart fit no task."""
         self._last = first
         self._open: Final[dict[Count, Task]] = {}
         self._alarms: Final[list[tuple[Instant, Count]]] = []
@@ -74,7 +74,7 @@ class Tasks:
         return task.number in self._open
 
     def on_response(self, number: Count, sender: NodeId, message: Message) -> None:
-        """Pass an answer to its task, unless the task has ended."""
+        """Pass a response to its task, unless the task has ended."""
         if (task := self._open.get(number)) is not None:
             task.on_response(sender, message)
 

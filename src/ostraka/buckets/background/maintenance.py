@@ -1,4 +1,4 @@
-"""Regular maintenance of a replica: heartbeats, anti-entropy, delivery of hints, and removal of tombstones."""
+"""Periodic maintenance of a replica: heartbeats, anti-entropy, delivery of hints, and removal of tombstones."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _BUILD_INTERVAL: Final = 5 * MILLISECOND
 
 
 class ReplicaMaintenance(Task):
-    """The regular work of a replica. It never ends."""
+    """The periodic work of a replica. It never ends."""
 
     def __init__(self, replica: BucketReplica, clear_row: tombstones.ClearRow) -> None:
         self._clear_row: Final = clear_row

@@ -1,4 +1,4 @@
-"""Polls: one question to several members, whose answers are collected."""
+"""Polls: one request to several members, whose responses are collected."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def poll(
     then: Callable[[Responses], None],
     timeout: Duration = POLL_TIMEOUT,
 ) -> None:
-    """Call `then` once all nodes have answered, or the time is over. If the ring changes, no answer counts.
+    """Call `then` once all nodes have answered, or the time is over. If the ring changes, no response counts.
 
     This replica may be one of the nodes.
     """
@@ -77,7 +77,7 @@ def find_unhinted(
 ) -> None:
     """Call `then` with the partitions in which certainly no member keeps a durable hint.
 
-    Only there do the owners have all writes. So each conclusion from the answers of all owners must begin with this
+    Only there do the owners have all writes. So each conclusion from the responses of all owners must begin with this
     call. The order matters: a hint could otherwise reach an owner that has answered, and then be removed.
     """
     if not bucket.has_stand_ins:

@@ -104,7 +104,7 @@ class Comparison(OpenComparison):
         self._step = self._attempts = 0
         self._asked_at = replica.now  # The time of the first copy of the request.
         self._sent_bytes = 0  # The rows that were sent just before it.
-        self._most_received_bytes = 0  # The rows of the largest answer. The next one may have as many.
+        self._most_received_bytes = 0  # The rows of the largest response. The next one may have as many.
 
     def on_due(self) -> None:
         """Send the next request, or the last one again."""
@@ -119,7 +119,7 @@ class Comparison(OpenComparison):
             return
         if self._asked is None:
             self._asked = []
-            if not self._missing:  # Otherwise, the next answer says when to send more of them.
+            if not self._missing:  # Otherwise, the next response says when to send more of them.
                 self._asked = self._waiting[-MAX_NODES:]
                 del self._waiting[-MAX_NODES:]
             self._step += 1
@@ -160,7 +160,7 @@ class Comparison(OpenComparison):
     def on_response(self, sender: NodeId, message: Message) -> None:
         if not isinstance(message, Compared) or message.step != self._step or self._bucket not in self._replica.buckets:
             return
-        if self._epoch != self._replica.epoch:  # Rows of earlier answers may be dropped. The clocks would count them.
+        if self._epoch != self._replica.epoch:  # Rows of earlier responses may be dropped. The clocks would count them.
             self._replica.tasks.end(self)
             return
         if self.is_summary:
@@ -218,7 +218,7 @@ class Comparison(OpenComparison):
                 self._missing[listed[0]] = listed[1]
 
     def _send_missing(self) -> None:
-        """Send rows that the peer lacks. If they are large, the others follow after the next answer."""
+        """Send rows that the peer lacks. If they are large, the others follow after the next response."""
         rows, self._sent_bytes = list[tuple[bytes, Row]](), 0
         while self._missing and not _is_full(
             len(rows), self._sent_bytes, self._replica.peers.message_bytes(self._peer)
@@ -278,7 +278,7 @@ def _note_visit(replica: BucketReplica, sender: NodeId, message: Compare) -> Vis
     """Remember that the peer compares, and end a comparison in the other direction that should give way."""
     visit_key = message.bucket, sender
     visit = replica.visits.setdefault(visit_key, Visit())
-    if visit.number == message.number:  # The next request confirms the last answer.
+    if visit.number == message.number:  # The next request confirms the last response.
         replica.peers.windows[sender].answered(visit.sent_bytes, replica.now - visit.last)
     visit.number, visit.last = message.number, replica.now
     own = replica.comparisons.get(visit_key)
@@ -294,7 +294,7 @@ def _is_full(rows: int, size: int, max_bytes: int) -> bool:
 def _differences(
     data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks, ...], max_bytes: int
 ) -> tuple[Compared, int]:
-    """The answer to a request with nodes, and the size of its rows."""
+    """The response to a request with nodes, and the size of its rows."""
     nodes: list[NodeSummary] = []
     parents: list[tuple[int, bytes]] = []
     rows: list[tuple[bytes, Row]] = []
@@ -311,7 +311,7 @@ def _differences(
             wanted |= theirs - current.keys()
             for stored_key, value in (row for row_digest, row in current.items() if row_digest not in theirs):
                 if _is_full(len(rows), size, max_bytes):
-                    nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next answer has the other rows.
+                    nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next response has the other rows.
                     break
                 size += len(stored_key) + len(value)
                 rows.append((key_in(stored_key), decoded(value)))

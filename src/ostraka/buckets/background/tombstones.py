@@ -37,7 +37,7 @@ ClearRow = Callable[[BucketReplica, Bucket, bytes, Row], None]
 
 
 class Purging(Task):
-    """One pass over the partitions whose first owner is this replica. Each step follows the answers to the last."""
+    """One pass over the partitions whose first owner is this replica. Each step follows the responses to the last."""
 
     def __init__(self, replica: BucketReplica, bucket: Count, finds_expired: bool, clear: ClearRow) -> None:
         """`finds_expired`: read all rows, and not only the tombstones."""
@@ -106,13 +106,13 @@ class Purging(Task):
 
 
 def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, responses: Responses) -> Digests:
-    """The rows that all owners have confirmed in their answers to `TombstonesRequest`."""
+    """The rows that all owners have confirmed in their responses to `TombstonesRequest`."""
     confirmed = [set(responses[owner].keys if owner in responses else ()) for owner in owners]
     return tuple([row for row in rows if all(row[0] in keys for keys in confirmed)])
 
 
 def on_tombstones_request(replica: BucketReplica, sender: NodeId, message: TombstonesRequest) -> None:
-    """Confirm the rows that this replica has, too. The answer waits until they are on disk."""
+    """Confirm the rows that this replica has, too. The response waits until they are on disk."""
     if message.is_whole_bucket:
         delete_bucket(replica, message.bucket)
     bucket = replica.buckets.get(message.bucket)

@@ -269,7 +269,7 @@ class _Forwarding(Task):
         self._incarnation: Count = 0  # `Forward.life` in the last message.
 
     def _rank(self, node: NodeId) -> tuple[bool, bool, bool]:
-        """Unreachable, stopping and sick owners are asked last."""
+        """Unreachable, stopping and degraded owners are asked last."""
         peers = self._replica.peers
         return not self._replica.is_reachable(node), peers.incarnations.get(node) == 0, node in peers.avoided
 

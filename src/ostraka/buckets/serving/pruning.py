@@ -3,7 +3,7 @@
 - Dependencies (`Row.after`) make a reader's session wait for writes. The owners' `receipts` replace the stable ones.
 - Marks of removals defeat or correct concurrent writes. Once a mark is stable, no further one can be concurrent.
 
-Coordinators ask the owners in the background, and use the answers for later writes. So no write waits for this.
+Coordinators ask the owners in the background, and use the responses for later writes. So no write waits for this.
 """
 
 from __future__ import annotations
@@ -126,5 +126,5 @@ def _find_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, own: 
 
     if len(stable_marks) >= MAX_MARKED_KEYS:
         del stable_marks[next(iter(stable_marks))]
-    stable_marks[bucket.number, key] = {}  # Nothing is stable until the answers arrive.
+    stable_marks[bucket.number, key] = {}  # Nothing is stable until the responses arrive.
     find_unhinted(replica, bucket, ask_owners)

@@ -51,7 +51,7 @@ class QuorumRead(Task):
 
     @abstractmethod
     def read_own(self) -> None:
-        """Add this replica's answer."""
+        """Add this replica's response."""
 
     @abstractmethod
     def question(self) -> Message:
@@ -108,7 +108,7 @@ class QuorumRead(Task):
             self._ask()
 
     def add_response(self, node: NodeId, whole: bool) -> None:
-        """Count the answer of an owner. `whole`: it has the partition's data."""
+        """Count the response of an owner. `whole`: it has the partition's data."""
         (self._whole if whole else self._partial).add(node)
         if self.is_complete():
             # Where even the quickest owners need longer than `HEDGE_DELAY`, each read would ask twice.

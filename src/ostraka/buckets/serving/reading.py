@@ -28,7 +28,7 @@ def begin(replica: BucketReplica, bucket: Bucket, request: Get, reply: Reply) ->
 
 
 class _Reading(QuorumRead):
-    """A read that waits for the answers of other owners."""
+    """A read that waits for the responses of other owners."""
 
     def __init__(self, replica: BucketReplica, bucket: Bucket, request: Get, reply: Reply) -> None:
         super().__init__(replica, bucket, partition_of(request.key), request, reply)

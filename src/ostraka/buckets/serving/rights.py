@@ -77,7 +77,7 @@ class Rights:
         """
         replica, epoch = self.replica, self.replica.epoch
         owners = replica.owners(self.bucket, self.partition)
-        # An actor that appears during the survey may be newer than its owner's answer. So the list is made before.
+        # An actor that appears during the survey may be newer than its owner's response. So the list is made before.
         holders = {actor for actor, held in self._holders().items() if held > 0}
 
         def decide(responses: list[ReadDone] | None) -> None:

@@ -32,13 +32,13 @@ def begin(replica: BucketReplica, bucket: Bucket, request: Scan, reply: Reply) -
 
 
 class _Scanning(QuorumRead):
-    """A scan that waits for the answers of other owners."""
+    """A scan that waits for the responses of other owners."""
 
     def __init__(self, replica: BucketReplica, bucket: Bucket, request: Scan, reply: Reply) -> None:
         super().__init__(replica, bucket, request.partition, request, reply)
         self._request: Final = request
         self._rows: Final[dict[bytes, Row]] = {}
-        self._ends: Final[list[bytes]] = []  # The last row of each answer that has not reached the partition's end.
+        self._ends: Final[list[bytes]] = []  # The last row of each response that has not reached the partition's end.
 
     def read_own(self) -> None:
         request = self._request
@@ -74,7 +74,7 @@ class _Scanning(QuorumRead):
         self._replica.when_saved(lambda: self._reply(self._scanned()))
 
     def _scanned(self) -> Scanned:
-        """The merged rows, up to the first place where an owner has stopped."""
+        """The merged rows, up to the first position where an owner has stopped."""
         number, end = self._bucket.number, min(self._ends, default=None)
         stored_keys = sorted((row_key(number, key), key) for key in self._rows)
         keys = [key for stored_key, key in stored_keys if end is None or stored_key <= end]

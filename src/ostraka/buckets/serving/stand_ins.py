@@ -95,7 +95,7 @@ class StandIn:
     def _serve(self, replies: Responses, has_claim: bool) -> None:
         """`has_claim`: the other members have just left the request's id to this attempt."""
         replica, bucket, request = self._replica, self._bucket, self._request
-        if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.
+        if replica.epoch != self._epoch:  # No response counts, so the key would look missing.
             StandIn(replica, bucket, request, self._wall_clock, self._reply, self._token).begin()
             return
         for row in (replica.row_with_hint(bucket, request.key), *[reply.row for reply in replies.values()]):

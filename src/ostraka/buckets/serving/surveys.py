@@ -18,7 +18,7 @@ SURVEY_TIMEOUT: Final = 500 * MILLISECOND
 _RESEND_INTERVAL: Final = 200 * MILLISECOND
 
 Then = Callable[[list[ReadDone] | None], None]
-"""Is called with the answers of all other owners; None: some are missing."""
+"""Is called with the responses of all other owners; None: some are missing."""
 
 
 def survey(replica: BucketReplica, bucket: Bucket, key: bytes, then: Then) -> None:
@@ -47,7 +47,7 @@ class Survey(Task):
         self._responses: Final[dict[NodeId, ReadDone]] = {}
 
     def is_complete(self) -> bool:
-        """True if no further answer is needed."""
+        """True if no further response is needed."""
         return not self._missing()
 
     def _missing(self) -> list[NodeId]:

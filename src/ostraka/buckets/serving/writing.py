@@ -1,7 +1,7 @@
 """Writes: the coordinator changes its own row, saves it, and sends the change to the other owners.
 
-The client has its answer once W owners have the write, and durable W of them have it on their disks. If an owner can't
-be reached, another member may keep the write as a hint. A hint counts for W, and never for durable W.
+The client has its response once W owners have the write, and durable W of them have it on their disks. If an owner
+can't be reached, another member may keep the write as a hint. A hint counts for W, and never for durable W.
 
 With a sloppy quorum, a write that can't reach enough owners is kept in durable hints instead: see `SloppyWriting`.
 """
@@ -55,7 +55,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId, To
 
 WRITE_TIMEOUT: Final = 4 * SECOND
 HINT_DELAY: Final = 400 * MILLISECOND
-"""The time without an answer after which another member gets a hint for an owner."""
+"""The time without a response after which another member gets a hint for an owner."""
 
 Reply = Callable[[BucketReply | OstrakaError], None]
 
@@ -279,7 +279,7 @@ class Writing(Task):
         self._check()
 
     def _send(self, to: NodeId, purges: int = -1, home: NodeId = 0) -> None:
-        """Send the write. A hint, and the answer to `NeedRow`, have the whole present row."""
+        """Send the write. A hint, and the response to `NeedRow`, have the whole current row."""
         replica, request = self._replica, self.request
         delta = self._made.delta if purges < 0 and not home and not self._made.needs_row else None
         row = replica.data.row(self._bucket.number, request.key) if delta is None else None

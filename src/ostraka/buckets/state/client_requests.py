@@ -32,12 +32,12 @@ class OpenClientRequests:
         self.held.pop(token, None)
 
     def is_withdrawn(self, token: Token) -> bool:
-        """True if a change under way has its answer already. It must then be neither written nor forwarded."""
+        """True if a change under way has its response already. It must then be neither written nor forwarded."""
         return token != NO_CLIENT and token not in self.tokens
 
 
 def withdrawal_error(request: object) -> OstrakaError:
-    """The answer to a withdrawn request."""
+    """The response to a withdrawn request."""
     if isinstance(request, Change) and (request.age or request.may_be_retry):
         return OutcomeUnknown("this attempt was dropped, but an earlier one with its id may have made the change")
     return NotExecuted(NOT_SENT)

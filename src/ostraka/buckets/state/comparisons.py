@@ -18,7 +18,7 @@ class Visit:
 
     number: Count = 0
     last: Instant = 0  # The time of its last request.
-    sent_bytes: int = 0  # The rows in the answer to it.
+    sent_bytes: int = 0  # The rows in the response to it.
     given_way: Count = 0  # The number of the one to which this replica has given way since its own last comparison.
 
 

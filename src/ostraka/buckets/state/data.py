@@ -49,7 +49,7 @@ _DOT_BYTES: Final = 24  # An entry is at most this much larger in a row than in 
 class _OpenRow:
     row: Row
     size: int  # The encoded row has at most this size.
-    deltas: list[bytes] = field(default_factory=list)  # The places of the deltas that the stored row lacks.
+    deltas: list[bytes] = field(default_factory=list)  # The row keys of the deltas that the stored row lacks.
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -268,11 +268,11 @@ class Data:
         return [(key_in(stored_key), decoded(value)) for stored_key, value in pairs], is_last
 
     def below(self, bucket: Count, node: int) -> Iterator[tuple[bytes, bytes]]:
-        """The encoded rows below a node of the bucket's tree, with their places."""
+        """The encoded rows below a node of the bucket's tree, with their row keys."""
         return self.store.scan(*rows_of(bucket, node))
 
     def changed_row(self, difference: int) -> tuple[bytes, bytes] | None:
-        """The row whose last change alone has made this difference to a node's digest, encoded, with its place."""
+        """The row whose last change alone has made this difference to a node's digest, encoded, with its row key."""
         stored_key = self._recent.find(difference)
         value = None if stored_key is None else self.store.get(stored_key)
         return None if stored_key is None or value is None else (stored_key, value)
@@ -314,7 +314,7 @@ class Data:
         if max_size is not None and size > max_size:
             return False
         if opened is None:
-            while self._open and size + sum(each.size for each in self._open.values()) > MAX_OPEN_BYTES:
+            while self._open and size + sum(other.size for other in self._open.values()) > MAX_OPEN_BYTES:
                 oldest = next(iter(self._open))
                 self.put(*oldest, self._open[oldest].row)
             opened = self._open[name] = _OpenRow(row, size)

@@ -61,7 +61,7 @@ class DurableHints:
         self._count(stored_key, int(old is None), len(stored_key) + len(new) if old is None else len(new) - len(old))
 
     def scan(self, bucket: Count, partition: int, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """The encoded hints of a partition after this place, with their places."""
+        """The encoded hints of a partition after this row key, with their row keys."""
         start, stop = rows_of(bucket, root_of(partition))
         return self._store.scan(max(DURABLE_HINT + start[1:], after + b"\0"), DURABLE_HINT + stop[1:])
 

@@ -36,7 +36,7 @@ class Hints:
             del self.homes[home]
 
     def keep(self, home: NodeId, bucket: Count, key: bytes, row: Row) -> bool:
-        """Keep a row for this owner. Returns False if there is no room."""
+        """Keep a row for this owner. Returns False if there is no space."""
         stored_key = hint_key(home, row_key(bucket, key))
         old = self._store.get(stored_key)
         new = encoded(merged(None if old is None else decoded(old), row))

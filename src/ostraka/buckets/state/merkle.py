@@ -45,7 +45,7 @@ def children(node: TreeNode) -> range:
 
 
 def rows_of(bucket: Count, node: TreeNode) -> tuple[bytes, bytes]:
-    """The rows below a node: the first place in the table, and the first one after them."""
+    """The rows below a node: the first row key in the table, and the first one after them."""
     bits = node.bit_length() - 1
     return span(bucket, bits, node & ((1 << bits) - 1))
 
@@ -75,7 +75,7 @@ class RecentChanges:
         self._keys[change & _MASK] = stored_key
 
     def find(self, difference: int) -> bytes | None:
-        """The place of the row whose last change has made this difference; None: not one row alone, or forgotten."""
+        """The row key of the row whose last change has made this difference; None: not one row alone, or forgotten."""
         difference &= _MASK
         return self._keys.get(difference) or self._earlier.get(difference)
 
@@ -104,7 +104,7 @@ class Tree:
         self._store: Final = store
         self._changes: Final = changes
         self._nodes: Final = {root_of(partition): _Totals() for partition in range(PARTITIONS)}
-        # The tree has all rows before this place. None: it has all rows.
+        # The tree has all rows before this row key. None: it has all rows.
         self._built: bytes | None = None if is_empty else span(bucket, 0, 0)[0]
 
     @property

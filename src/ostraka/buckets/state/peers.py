@@ -27,7 +27,7 @@ class Peers:
         self._started: Instant = now
         self._heard: Final[dict[NodeId, Instant]] = {}
         self._down: Final[set[NodeId]] = set()
-        self.avoided: frozenset[NodeId] = frozenset()  # Sick nodes. The driver sets it.
+        self.avoided: frozenset[NodeId] = frozenset()  # Degraded nodes. The driver sets it.
         self.missed_since: Final[dict[NodeId, Instant]] = {}  # For each peer that may lack recent writes: since when.
         self.handed_over: Final[dict[NodeId, Count]] = {}  # The last epoch in which the member had all its data.
         self.incarnations: Final[dict[NodeId, Count]] = {}  # The last `Beat.life` of each peer.
@@ -49,7 +49,7 @@ class Peers:
         self.missed_since[node] = min(since, self.missed_since.get(node, since))
 
     def message_bytes(self, node: NodeId) -> int:
-        """The size of rows after which a message to this peer ends. The rest follows after its answer."""
+        """The size of rows after which a message to this peer ends. The rest follows after its response."""
         return min(self.windows[node].size, MAX_MESSAGE_BYTES)
 
     def is_first(self, node: NodeId, number: Count) -> bool:
@@ -64,7 +64,7 @@ class Peers:
     def link_down(self, node: NodeId) -> None:
         self.has_missed(node, self._heard.get(node, 0) - _MAX_DELAY)
         self._down.add(node)
-        self.incarnations.pop(node, None)  # It may restart, and would then ignore a request for its former life.
+        self.incarnations.pop(node, None)  # It may restart, and would then ignore a request for its former incarnation.
         self.windows.pop(node, None)
 
     def link_up(self, node: NodeId) -> None:

@@ -26,7 +26,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Remembered).decode
 _decode_batch: Final = msgspec.msgpack.Decoder(list[tuple[bytes, Remembered]]).decode
 _BATCH: Final = b"p"
-_PREFIX_BYTES: Final = 6  # The part of a place that names its bucket and partition.
+_PREFIX_BYTES: Final = 6  # The part of a row key that names its bucket and partition.
 
 
 def request_key_of(bucket: Count, key: bytes, request: bytes) -> bytes:
@@ -43,16 +43,16 @@ class RememberedRequests:
 
     def __init__(self, store: Store, now: Instant) -> None:
         self._store: Final = store
-        self._partitions: Final[dict[bytes, dict[bytes, Remembered]]] = {}  # By the prefixes of their places.
-        self._arrivals: Final[deque[tuple[bytes, Instant]]] = deque()  # Places and times, the oldest first.
+        self._partitions: Final[dict[bytes, dict[bytes, Remembered]]] = {}  # By the prefixes of their row keys.
+        self._arrivals: Final[deque[tuple[bytes, Instant]]] = deque()  # Row keys and times, the oldest first.
         self._total = 0  # The number of arrivals since the start.
         self._batch: list[tuple[bytes, Remembered]] = []  # The changes of this turn.
         self._batches: Final[deque[tuple[bytes, int]]] = deque()  # The keys of stored ones, and `_total` after each.
-        # Places of the last requests with retries. They are few, so they are kept far longer than the others.
+        # Row keys of the last requests with retries. They are few, so they are kept far longer than the others.
         self._retried: Final[dict[bytes, None]] = {}
-        self._ageless: Final[set[bytes]] = set()  # Places of remembered requests whose retries may have no age.
-        self._lapsed: set[bytes] = set()  # Places of forgotten requests without an age; at most `MIN_LAPSED`.
-        self._lapsed_earlier: set[bytes] = set()  # The places that `_lapsed` had when it was last full.
+        self._ageless: Final[set[bytes]] = set()  # Row keys of remembered requests whose retries may have no age.
+        self._lapsed: set[bytes] = set()  # Row keys of forgotten requests without an age; at most `MIN_LAPSED`.
+        self._lapsed_earlier: set[bytes] = set()  # The row keys that `_lapsed` had when it was last full.
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
         for key, batch in list(store.scan(_BATCH, b"q")):
@@ -76,7 +76,7 @@ class RememberedRequests:
         return None if requests is None else requests.get(request_key)
 
     def executed(self, bucket: Count, partition: int) -> tuple[tuple[bytes, Dot], ...]:
-        """The places and writes of all remembered requests of a partition, for its new owners."""
+        """The row keys and writes of all remembered requests of a partition, for its new owners."""
         rows = self._partitions.get(_partition_prefix(bucket, partition), {}).items()
         return tuple((request_key, remembered.dot) for request_key, remembered in rows if remembered.dot is not None)
 

@@ -18,8 +18,8 @@ the exact bytes.
 | `m` | the last epoch in which the replica has refused durable hints |
 | `n` | `Numbers`, which each record contains |
 | `o`, bucket | the last receipt that the replica has given |
-| `p`, number | the requests that one turn has remembered, each as its place and `Remembered` |
-| `q`, `r` | the same before 0.6.0: the place of each request by its number, and `Remembered` by its place |
+| `p`, number | the requests that one turn has remembered, each as its row key and `Remembered` |
+| `q`, `r` | the same before 0.6.0: the row key of each request by its number, and `Remembered` by its row key |
 | `x`, bucket | empty: the bucket was deleted |
 """
 
@@ -59,7 +59,7 @@ _decode_numbers: Final = msgspec.msgpack.Decoder(Numbers).decode
 
 @lru_cache(maxsize=16)  # Each request needs it several times.
 def row_key(bucket: Count, key: bytes) -> bytes:
-    """The place of a key's row in the table."""
+    """The row key of a key's row in the table."""
     return ROW + bucket.to_bytes(4, "big") + position_of(key) + key
 
 
@@ -69,7 +69,7 @@ def key_in(row: bytes) -> bytes:
 
 
 def span(bucket: Count, bits: int, prefix: int) -> tuple[bytes, bytes]:
-    """The rows whose positions begin with these bits: the first place, and the first one after them."""
+    """The rows whose positions begin with these bits: the first row key, and the first one after them."""
     start = ROW + bucket.to_bytes(4, "big")
     first, end = prefix << (64 - bits), (prefix + 1) << (64 - bits)
     return start + first.to_bytes(8, "big"), start + (end.to_bytes(8, "big") if end < 1 << 64 else b"\xff" * 9)

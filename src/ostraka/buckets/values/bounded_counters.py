@@ -6,7 +6,7 @@ An actor that adds an amount gets the right to subtract the same amount, and can
 actor needs no coordination while its rights last. Each entry has one writer, and contains the total of all its writes.
 So lost, repeated or late deltas never create rights. A takeover is a negative transfer to the former holder.
 
-An entry is (place + (receiver,), dot of the giver, total), and what an actor took is an entry with the receiver TAKEN.
+An entry is (path + (receiver,), dot of the donor, total), and what an actor took is an entry with the receiver TAKEN.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ TAKEN: Final = -1
 
 
 class TooFewRights(RightsElsewhere):
-    """The coordinator needs rights for this amount of the counter at this place."""
+    """The coordinator needs rights for this amount of the counter at this path."""
 
     def __init__(self, message: str, path: EntryPath, amount: int) -> None:
         super().__init__(message)

@@ -31,7 +31,7 @@ class Cell(msgspec.Struct, frozen=True, array_like=True):
     entries: tuple[Entry, ...] = ()  # Sorted.
 
     def below(self, path: EntryPath) -> tuple[Entry, ...]:
-        """The entries of this place and its parts."""
+        """The entries of this path and its parts."""
         if not path:
             return self.entries
         first = end = bisect_left(self.entries, (path,))

@@ -4,7 +4,7 @@ Each actor has one entry: the total of all that it ever added. A removal must ke
 for each actor, the total that it has removed, and the value is the sum of what was added beyond that.
 With a TTL, an actor has one entry for each lifetime of the key, and only the last one counts.
 
-An entry is (place, dot, total). A mark is (place + (actor, number of the removed entry, removed total), dot, None).
+An entry is (path, dot, total). A mark is (path + (actor, number of the removed entry, removed total), dot, None).
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def remove_totals(write: Write, totals: list[Entry]) -> None:
 
 
 def mark_for(total: Entry) -> EntryPath:
-    """The place of the mark that removes an entry."""
+    """The path of the mark that removes an entry."""
     path, dot, amount = total
     return (*path, *dot, int(amount or 0))
 

@@ -18,7 +18,7 @@ from ostraka.model.buckets import ValueType
 from ostraka.model.ids import Count
 
 Removal = tuple[EntryPath, Actor, Count, Count]
-"""Removes the entries at and below a place that an actor has written with the numbers from first to last."""
+"""Removes the entries at and below a path that an actor has written with the numbers from first to last."""
 
 
 def removals(kind: ValueType, operation: AnyOperation, seen: Seen, known: Context, replaces: bool) -> list[Removal]:
@@ -35,7 +35,7 @@ def removals(kind: ValueType, operation: AnyOperation, seen: Seen, known: Contex
 
 
 def _overridden(path: EntryPath, kind: ValueType, operation: AnyOperation, replaces: bool) -> list[EntryPath]:
-    """The places whose earlier entries an operation removes."""
+    """The paths whose earlier entries an operation removes."""
     match operation:
         case ChangeSet():
             return [(*path, element) for element in (*operation.add, *operation.remove)]

@@ -1,6 +1,6 @@
 """Flags: if one is enabled and disabled concurrently, the type decides.
 
-An entry is (place, dot, True or False): a change that no later one has seen.
+An entry is (path, dot, True or False): a change that no later one has seen.
 """
 
 from __future__ import annotations

@@ -22,5 +22,5 @@ def needless_marks(cell: Cell, stable: Context) -> list[tuple[EntryPath, Dot]]:
 
 
 def _subject(entry: Entry) -> EntryPath:
-    """The place of the element or counter to which an entry belongs. A counter's mark ends with three numbers."""
+    """The path of the element or counter to which an entry belongs. A counter's mark ends with three numbers."""
     return entry[0][:-3] if counters.is_mark(entry) else entry[0]

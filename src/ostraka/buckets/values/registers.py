@@ -1,10 +1,10 @@
 """Registers, which contain one byte string.
 
 A multi-value register keeps concurrent values as siblings, until a client that has seen them replaces them. Its entries
-are (place, dot, value).
+are (path, dot, value).
 
 A last-writer-wins register keeps only the value with the latest clock, so it loses concurrent ones. Its entries are
-(place + (clock,), dot, value); dots decide between equal clocks.
+(path + (clock,), dot, value); dots decide between equal clocks.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Sets of byte strings: if an element is added and removed concurrently, the type decides.
 
-An entry is (place + (element,), dot, True). In a remove-wins set, a removal leaves an entry with None, because it must
+An entry is (path + (element,), dot, True). In a remove-wins set, a removal leaves an entry with None, because it must
 also defeat concurrent additions that arrive later. The next addition that has seen it replaces it.
 """
 

@@ -1,6 +1,6 @@
 """The behaviour of each value type: which operations it has, what they change, and how its value is read.
 
-A map has fields with a name and a type of their own, whose entries are below the place (name, type). A field exists
+A map has fields with a name and a type of their own, whose entries are below the path (name, type). A field exists
 while something in it exists.
 """
 
@@ -47,7 +47,7 @@ _ENTRY_BYTES: Final = 24  # The size of an entry without names and content.
 
 @dataclass(frozen=True)
 class Behaviour:
-    """The functions of a value type. They get the place of the value inside its cell."""
+    """The functions of a value type. They get the path of the value inside its cell."""
 
     operations: tuple[type[AnyOperation], ...]
     change: Callable[[Write, EntryPath, Any], None]
@@ -72,7 +72,7 @@ def change(
     write removes only what the coordinator has. `time` is the coordinator's hybrid clock in nanoseconds.
     `factor` multiplies the limits of the value. `has_purged` and `lifetimes`: see `Write`.
 
-    Raises a subclass of `NotExecuted` if the operation does not fit the type, its limits or the present value.
+    Raises a subclass of `NotExecuted` if the operation does not fit the type, its limits or the current value.
     """
     if isinstance(operation, Delete) and seen is None:
         raise Refused("A delete removes only what the client has read. Read the key, and send the context of the read.")
@@ -113,7 +113,7 @@ def value(value_type: ValueType, cell: Cell) -> Value:
 
 
 def stored_size(operation: AnyOperation, names: int = 0) -> int:
-    """The approximate size of all entries that an operation names. `names`: the size of its place in a map."""
+    """The approximate size of all entries that an operation names. `names`: the size of its path in a map."""
     if isinstance(operation, ChangeMap):
         updated = sum(stored_size(change, names + len(name)) for name, _, change in operation.update)
         return updated + sum(names + len(name) + _ENTRY_BYTES for name, _ in operation.remove)
@@ -178,7 +178,7 @@ def _map_value(entries: Iterable[Entry], path: EntryPath) -> dict[tuple[bytes, V
 
 
 def _fields(entries: Iterable[Entry], path: EntryPath) -> list[tuple[EntryPath, ValueType, list[Entry]]]:
-    """The place, type and entries of each field."""
+    """The path, type and entries of each field."""
     grouped = groupby(entries, lambda entry: entry[0][: len(path) + 2])
     return [(field, ValueType(bytes(field[-1]).decode()), list(own)) for field, own in grouped]
 

@@ -19,7 +19,7 @@ from ostraka.former_names import MODULES, NAMES, PARAMETERS
 
 
 class AliasFinder:
-    """Finds former modules for the import system, and makes it add the aliases to present modules.
+    """Finds former modules for the import system, and makes it add the aliases to current modules.
 
     It does not extend the classes in `importlib.abc`, which take longer to load than all of this package.
     """
@@ -36,7 +36,7 @@ class AliasFinder:
         """Leave the creation of a former module to the import system."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace a former module with the present one."""
+        """Replace a former module with the current one."""
         sys.modules[module.__name__] = import_module(MODULES[module.__name__])
 
 

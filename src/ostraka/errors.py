@@ -13,7 +13,7 @@ OstrakaError
 │   ├── TimedOut         the request could not be executed within its time limit
 │   ├── Undone           a step of a saga has failed, and all completed steps were undone
 │   ├── TooFewReplicas   too few replicas of a bucket could be reached; the message names R, W or durable W
-│   ├── Refused          the request is invalid, or invalid in the present state of the database
+│   ├── Refused          the request is invalid, or invalid in the current state of the database
 │   │   ├── Compacted, FutureRevision, KeyNotFound, DuplicateKey, TooManyOperations, TooLarge,
 │   │   │   LeaseNotFound, LeaseExists, AlreadyExists, PermissionDenied, Unauthenticated, NotSupported
 │   │   └── NotOwner     `Lost`, and nothing was done

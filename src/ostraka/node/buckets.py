@@ -106,10 +106,10 @@ class BucketDriver(Driver):
         self._host: Final = host
         decode = record_decoder(BUCKET_RECORDS)
         records: list[Any] = list(host.log.take_records(BUCKETS, decode))
-        kept = [decode(each) for each in host.log.hard_state_of(BUCKETS).records]
+        kept = [decode(record) for record in host.log.hard_state_of(BUCKETS).records]
         self._actor: Final = self._choose_actor(kept, records)
         self.table.put(_ACTOR, _encode(self._actor))
-        rows = [each for each in records if not isinstance(each, OwnActor)]
+        rows = [record for record in records if not isinstance(record, OwnActor)]
         member, now = host.identity.member, host.clock.now()
         self.replica: Final = BucketEngine(member, self._actor, host.rng, self.table, rows, now)
         self.deadline = self.replica.deadline
@@ -128,9 +128,9 @@ class BucketDriver(Driver):
         may be lost, so a new actor begins.
         """
         host = self._host
-        named = [each.actor for each in (*records, *kept) if isinstance(each, OwnActor)]
+        named = [record.actor for record in (*records, *kept) if isinstance(record, OwnActor)]
         self.is_first_start = not named and not records
-        has_all = self.table.get(_ACTOR) is not None or any(each.mark() == 1 for each in records)
+        has_all = self.table.get(_ACTOR) is not None or any(record.mark() == 1 for record in records)
         if not self.is_first_start and (host.log.hard_state_of(BUCKETS).log_damage or not has_all):
             return host.rng.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk
@@ -276,17 +276,17 @@ class Buckets:
 
     def known(self) -> KnownBuckets:
         """The buckets and the ring in this node's state of the default group."""
-        found: KnownBuckets = self._group.query(ListBuckets())
-        return found
+        buckets: KnownBuckets = self._group.query(ListBuckets())
+        return buckets
 
     def everyone(self) -> list[NodeId]:
         """All members and data nodes."""
-        data_nodes = [each.id for each in self._nodes() if not each.is_member and each.state is not NodeState.REMOVED]
+        data_nodes = [node.id for node in self._nodes() if not node.is_member and node.state is not NodeState.REMOVED]
         return [*self._group.meta.members.everyone(), *data_nodes]
 
     def _nodes(self) -> tuple[Node, ...]:
-        found: tuple[Node, ...] = self._group.query(ListNodes())
-        return found
+        nodes: tuple[Node, ...] = self._group.query(ListNodes())
+        return nodes
 
     def get(self, name: str) -> Bucket | None:
         """The bucket of this name; None if this node does not know it, or is still opening it."""
@@ -299,8 +299,8 @@ class Buckets:
 
     def announce_deletion(self, before: Sequence[Bucket], then: Callable[[], None]) -> None:
         """Call `then` once all members that can be reached know which of these buckets have been deleted."""
-        current = {each.number for each in self.known().buckets}
-        deleted = [each for each in before if each.number not in current]
+        current = {bucket.number for bucket in self.known().buckets}
+        deleted = [bucket for bucket in before if bucket.number not in current]
         if self.driver is None or not deleted:
             then()
         else:
@@ -348,13 +348,13 @@ class Buckets:
         if self._configured is None:
             return False
         placer = self._keyspaces.placer
-        can_move = not alarmed or all(each.replicas < placer.machines for each in self._configured.buckets)
+        can_move = not alarmed or all(bucket.replicas < placer.machines for bucket in self._configured.buckets)
         return placer.has_full_node(self._configured.ring.holders, can_move, alarmed)
 
     # Opening and settings.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        changed = any(isinstance(each, _COMMANDS) for each in outcome.notices)
+        changed = any(isinstance(notice, _COMMANDS) for notice in outcome.notices)
         if changed or outcome.members_changed:
             self._host.clock.call_soon(self._follow_default_group)
 
@@ -399,7 +399,7 @@ class Buckets:
         )
         if settings != self._configured:
             self._configured = settings
-            self._by_name = {each.name: each for each in known.buckets}
+            self._by_name = {bucket.name: bucket for bucket in known.buckets}
             driver.add_event(settings)
 
     def with_session_key(self, then: Callable[[], None]) -> None:
@@ -454,7 +454,7 @@ class Buckets:
         self._return_space(ring, self.driver)
         if ring.before:
             status = self.driver.replica.status()
-            joining = {each.member for each in ring.members}.difference(each.member for each in ring.before)
+            joining = {holder.member for holder in ring.members}.difference(holder.member for holder in ring.before)
             if removed := joining.difference(self.everyone()):
                 # Nobody waits for a removed member, so the earlier owners would delete the data that it never got.
                 self._propose(drop(ring, min(removed)))

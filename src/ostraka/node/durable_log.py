@@ -241,7 +241,7 @@ class DurableLog:
         return list(dict.fromkeys(payload for payload, mark in self._replay.get(group_id, ()) if not mark))
 
     def _writer_of(self, log_id: GroupId) -> Driver | None:
-        return next((each for each in self._host.drivers.values() if each.log_id == log_id), None)
+        return next((driver for driver in self._host.drivers.values() if driver.log_id == log_id), None)
 
     # Maintenance.
 

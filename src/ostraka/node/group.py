@@ -343,9 +343,9 @@ class Group(Driver):
         self.requests.add_events(arrived, now)
         if self.deadline is not None and self.deadline <= now:
             arrived.append(events.Wake())
-        wanted = self.engine.step(arrived, now)
+        outputs = self.engine.step(arrived, now)
         self.deadline = self._withdrawals.next_turn(self.engine.deadline, now)
-        for effect in wanted:
+        for effect in outputs:
             if type(effect) is effects.Save or type(effect) is effects.Send:
                 self._handlers[type(effect)](effect)
             else:
@@ -475,8 +475,8 @@ class Group(Driver):
         self.snapshots.hold(self.meta, pieces)
 
     def _fetch_snapshot(self, effect: effects.FetchSnapshot) -> None:
-        wanted = effects.FetchSnapshot(effect.meta, self.ids.nodes_of(effect.sources))
-        self.snapshots.fetch(wanted, self.table, self._make_machine)
+        fetch = effects.FetchSnapshot(effect.meta, self.ids.nodes_of(effect.sources))
+        self.snapshots.fetch(fetch, self.table, self._make_machine)
 
     def _install_snapshot(self, effect: effects.InstallSnapshot) -> None:
         self.snapshots.install(effect, self._use_state)

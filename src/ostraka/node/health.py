@@ -62,4 +62,4 @@ class NodeHealth:
 
     def end_quarantines(self, now: Instant) -> None:
         """Trust the nodes again whose time is over."""
-        self.avoided = frozenset([node for node, each in self._quarantines.items() if now < each.until])
+        self.avoided = frozenset([node for node, quarantine in self._quarantines.items() if now < quarantine.until])

@@ -89,23 +89,25 @@ class Links:
             return
         directory, own = self.directory, self._identity.member
         data_nodes = set(directory.data_nodes) - directory.removed
-        wanted = {node for node in self._needed - directory.removed if directory.address_of(node)}
-        wanted.update({own} if own in data_nodes else data_nodes)
+        needed = {node for node in self._needed - directory.removed if directory.address_of(node)}
+        needed.update({own} if own in data_nodes else data_nodes)
         for group in self._groups.values():
-            wanted.update(group.status().everyone)
-        known = {} if own in wanted else dict(self._host.initial_addresses)
-        wanted.update(group.leader for group in self._groups.values() if group.leader)
-        for node in sorted(wanted - directory.removed.intersection(directory.data_nodes)):
-            known[node] = directory.address_of(node) or self._addresses.get(node) or known.get(node, "")
+            needed.update(group.status().everyone)
+        addresses = {} if own in needed else dict(self._host.initial_addresses)
+        needed.update(group.leader for group in self._groups.values() if group.leader)
+        for node in sorted(needed - directory.removed.intersection(directory.data_nodes)):
+            addresses[node] = directory.address_of(node) or self._addresses.get(node) or addresses.get(node, "")
         for node in sorted(data_nodes):
-            known.setdefault(node, "")
+            addresses.setdefault(node, "")
         for node in sorted(directory.removed.intersection(directory.data_nodes, self._addresses, self._host.connected)):
             if self._has_grace(node):
-                known[node] = self._addresses[node]
-        self._addresses = known
+                addresses[node] = self._addresses[node]
+        self._addresses = addresses
         self._report_forks()
         default = next(iter(self._groups.values()))  # The configurations of the other groups follow this one.
-        self._host.network.connect(dict.fromkeys(known, "") if self.is_passive else known, default.status().configured)
+        self._host.network.connect(
+            dict.fromkeys(addresses, "") if self.is_passive else addresses, default.status().configured
+        )
 
     def _has_grace(self, removed: NodeId) -> bool:
         clock = self._host.clock

@@ -41,7 +41,7 @@ class ReplicaIds:
         return self.added.get(replica, replica)
 
     def nodes_of(self, replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
-        return tuple([self.node_of(each) for each in replicas])
+        return tuple([self.node_of(replica) for replica in replicas])
 
     def for_engine(self, event: events.Event) -> events.Event:
         """An event of the host, with replicas in place of nodes."""
@@ -50,7 +50,7 @@ class ReplicaIds:
         if isinstance(event, events.LinkDown):
             return events.LinkDown(self.replica_on(event.peer), event.refused)
         if isinstance(event, events.TransferLeadership):
-            others = tuple([self.replica_on(each) for each in event.alternatives])
+            others = tuple([self.replica_on(alternative) for alternative in event.alternatives])
             return events.TransferLeadership(event.token, self.replica_on(event.to), others)
         return event
 

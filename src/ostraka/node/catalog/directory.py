@@ -65,9 +65,9 @@ class CatalogDirectory(Directory):
         except StorageError as failure:
             self._host.fail(failure)
             return
-        self.data_nodes = {each.id: each for each in nodes if not each.is_member}
-        self.removed = frozenset([each.id for each in nodes if each.state is NodeState.REMOVED])
-        self.zones = {each.id: each.zone for each in nodes if each.zone}
+        self.data_nodes = {node.id: node for node in nodes if not node.is_member}
+        self.removed = frozenset([node.id for node in nodes if node.state is NodeState.REMOVED])
+        self.zones = {node.id: node.zone for node in nodes if node.zone}
         recorded: list[tuple[NodeId, MemberAddress | Node]] = [*members.addresses, *self.data_nodes.items()]
-        urls = [*self._initial.items(), *[(node, each.peer_urls[0]) for node, each in recorded if each.peer_urls]]
+        urls = [*self._initial.items(), *[(node, record.peer_urls[0]) for node, record in recorded if record.peer_urls]]
         self._addresses = {node: url for node, url in urls if not self._group.byzantine or is_valid(url)}

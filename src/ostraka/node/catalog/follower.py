@@ -176,7 +176,7 @@ class CatalogFollower:
         in_turn = voters[start:] + voters[:start]
         if self.source in host.connected and not self._source_incarnation:
             return in_turn[0]  # A link may work although the network has not reported it.
-        return next((each for each in in_turn if each in host.connected), in_turn[0])
+        return next((voter for voter in in_turn if voter in host.connected), in_turn[0])
 
     def _ask(self, member: NodeId, token: Token = 0, request: Request | None = None) -> None:
         checked = self._checked.get(member, 0) if lineage.current(self.group.table).identity else None

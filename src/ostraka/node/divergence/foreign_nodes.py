@@ -65,14 +65,14 @@ class ForeignNodes:
     def add(self, peer: NodeId, greeting: Greeting, rejection: Rejection) -> None:
         if self._catalog.byzantine:  # The peer may lie. So it must count for no more than a member that is down.
             rejection, greeting = Rejection.OTHER_CLUSTER, replace(greeting, name=f"a caller with the id {peer:x}")
-        known = self._met.get(peer)
+        earlier = self._met.get(peer)
         is_competitor = (
             rejection is Rejection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
         )
         is_competitor = (is_competitor and peer not in self._host.links.directory.removed) or bool(
-            known and known.is_competitor
+            earlier and earlier.is_competitor
         )
-        if known or len(self._met) < nodes.MAX_NODES:
+        if earlier or len(self._met) < nodes.MAX_NODES:
             self._met[peer] = _ForeignNode(greeting.name, rejection, is_competitor, self._host.clock.now())
             self._host.attempt(self._update)
 
@@ -97,8 +97,8 @@ class ForeignNodes:
         host, forked = self._host, self._forked()
         if not self._is_orphaned and self._has_lost_members():
             self._set_orphaned(True)
-        contenders = [each.name for each in self._met.values() if each.is_competitor]
-        others = [each.name for peer, each in self._met.items() if peer not in forked] + list(self._callers)
+        contenders = [node.name for node in self._met.values() if node.is_competitor]
+        others = [node.name for peer, node in self._met.items() if peer not in forked] + list(self._callers)
         total = _ORPHANED if self._is_orphaned else _replaced(contenders) if contenders else None
         host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
         host.report("strangers", _refused(others) if others and total is None else None)
@@ -108,8 +108,8 @@ class ForeignNodes:
     def _forked(self) -> dict[NodeId, str]:
         """The names of the forked nodes that were not removed."""
         table = self._catalog.table
-        names = {peer: each.name for peer, each in self._met.items() if each.rejection is Rejection.FORKED}
-        names |= {each.id: each.name for each in lineage.forked_nodes(table).values()}
+        names = {peer: node.name for peer, node in self._met.items() if node.rejection is Rejection.FORKED}
+        names |= {node.id: node.name for node in lineage.forked_nodes(table).values()}
         return {peer: name for peer, name in names.items() if not nodes.is_removed(table, peer)}
 
     def _has_lost_members(self) -> bool:
@@ -133,7 +133,7 @@ class ForeignNodes:
         while self._met or self._callers or self._host.suspension:
             yield Pause(self._catalog.engine.settings.heartbeat)
             oldest = self._host.clock.now() - STRANGER_TIMEOUT
-            self._met = {peer: each for peer, each in self._met.items() if each.met_at > oldest}
+            self._met = {peer: node for peer, node in self._met.items() if node.met_at > oldest}
             self._callers = {name: met_at for name, met_at in self._callers.items() if met_at > oldest}
             self._update()
             if self._catalog.leader:
@@ -155,7 +155,7 @@ class ForeignNodes:
         recorded = lineage.forked_nodes(table)
         if own in recorded:  # This node could get that row only with a disk that fits.
             return SetForked(own, "", False)
-        return next((SetForked(*each, True) for each in self._forked().items() if each[0] not in recorded), None)
+        return next((SetForked(*fork, True) for fork in self._forked().items() if fork[0] not in recorded), None)
 
 
 def _fork(names: Iterable[str]) -> Problem:

@@ -50,8 +50,8 @@ def describe(group: GroupId, own: str, others: str, has_leader: bool) -> str:
 def have_forked(one: Table, other: Table) -> bool:
     """True if the stored states of two replicas show different entries at one index."""
     (first, first_eras), (second, second_eras) = _stored(one), _stored(other)
-    found = {_era_at(each, min(first, second)) for each in (first_eras, second_eras)}
-    return len(found - {None}) > 1
+    last_eras = {_era_at(eras, min(first, second)) for eras in (first_eras, second_eras)}
+    return len(last_eras - {None}) > 1
 
 
 def _stored(table: Table) -> tuple[Index, list[Era]]:

@@ -114,8 +114,8 @@ class PeerGate:
         return is_from_earlier and peer not in former_members(self._catalog.table)
 
     def _disk_of(self, node: NodeId) -> int:
-        found = nodes.find(self._catalog.table, node)
-        return 0 if found is None else found.disk
+        record = nodes.find(self._catalog.table, node)
+        return 0 if record is None else record.disk
 
     def _catch_up(self) -> Waits[None]:
         while asked := dict(self._ahead):  # A greeting from after the request may rightly be newer than the answer.
@@ -138,7 +138,7 @@ class PeerGate:
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         # A restarted member applies its log only when a leader tells it to. So only the table can protect it from a
         # leader of another lineage, whose entries have the same indexes and terms.
-        if any(isinstance(each, Publish | ClusterVersion) for each in outcome.notices):
+        if any(isinstance(notice, Publish | ClusterVersion) for notice in outcome.notices):
             self._host.flusher.flush_after_turn()
         self._read_catalog()
 
@@ -148,5 +148,7 @@ class PeerGate:
         self._lineage = lineage.current(self._catalog.table)
         if self._lineage != before:
             self._host.flusher.flush_soon()
-            for peer in [peer for peer, each in self._ahead.items() if each.lineage.changes <= self._lineage.changes]:
+            for peer in [
+                peer for peer, greeting in self._ahead.items() if greeting.lineage.changes <= self._lineage.changes
+            ]:
                 self._conclude(peer)

@@ -60,13 +60,13 @@ class RollbackDetector:
 
         Then the sender was rolled back, or this is a late message of an earlier process.
         """
-        known = self.reports.get(sender)
-        if known is not None and known.life == message.life:
-            if message.durable > known.durable:
-                known.durable = message.durable
+        report = self.reports.get(sender)
+        if report is not None and report.life == message.life:
+            if message.durable > report.durable:
+                report.durable = message.durable
         elif not message.life:
             pass  # The sender has an older version of Ostraka.
-        elif known is None or (message.generation, message.began) >= (known.generation, known.durable):
+        elif report is None or (message.generation, message.began) >= (report.generation, report.durable):
             self.reports[sender] = RollbackReport(DEFAULT_GROUP, message.life, message.generation, message.durable)
         else:
             return False

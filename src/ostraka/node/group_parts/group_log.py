@@ -55,7 +55,7 @@ class GroupLog:
             if not self._group.applied and members is not None and has_quorum_without(members, *effect.recovering):
                 return
             raise stranded_error(
-                self._group.log_damage, [each for each in effect.recovering if each != self._group.ids.own]
+                self._group.log_damage, [replica for replica in effect.recovering if replica != self._group.ids.own]
             )
         if not self._was_stranded:
             self._was_stranded = True

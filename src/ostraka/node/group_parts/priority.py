@@ -37,7 +37,7 @@ class LeaderPriority:
 
     def avoid(self, nodes: frozenset[NodeId]) -> None:
         """Give the leadership to none of these nodes for their priority: see `Settings.avoided`."""
-        replicas = tuple(sorted([self._ids.replica_on(each) for each in nodes]))
+        replicas = tuple(sorted([self._ids.replica_on(node) for node in nodes]))
         if self._engine.settings.avoided != replicas:
             self._engine.settings = msgspec.structs.replace(self._engine.settings, avoided=replicas)
 

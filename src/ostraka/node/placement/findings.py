@@ -38,9 +38,9 @@ def missing_replicas(overview: Overview) -> dict[GroupId, int]:
     placements, missing = overview.placements, {}
     is_single = len({view.node.machine for view in overview.nodes.values()}) == 1
     for keyspace in overview.placed_keyspaces:
-        for each in [placements.groups[group] for group in keyspace.groups]:
-            wanted = 1 if is_single and len(each.founders) == 1 else placements.keyspaces[keyspace.number].replicas
-            missing[each.group] = max(wanted - len(overview.intact(each.group, each.source)), 0)
+        for placement in [placements.groups[group] for group in keyspace.groups]:
+            wanted = 1 if is_single and len(placement.founders) == 1 else placements.keyspaces[keyspace.number].replicas
+            missing[placement.group] = max(wanted - len(overview.intact(placement.group, placement.source)), 0)
     return missing
 
 
@@ -61,20 +61,22 @@ def problems(overview: Overview) -> Iterator[Finding]:
         advice = "check their processes and the network; with a quorum, remove lost ones with `ostraka node remove`"
         yield Finding("placement", "most nodes don't report to the answering member, so no replica is moved", advice)
         return
-    lost = [each for each in groups if _lacks_quorum(overview, groups[each])]
-    if down := [each for each in lost if _absent(overview, [each])]:
+    lost = [group for group in groups if _lacks_quorum(overview, groups[group])]
+    if down := [group for group in lost if _absent(overview, [group])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
         yield Finding("quorum", f"there is no quorum in {_keyspaces(overview, down)}", advice, outage=True)
-    if given_up := [each for each in lost if each not in down and not overview.nodes.keys() >= {*groups[each].nodes}]:
+    if given_up := [
+        group for group in lost if group not in down and not overview.nodes.keys() >= {*groups[group].nodes}
+    ]:
         what = f"there is no quorum in {_keyspaces(overview, given_up)} without the removed nodes"
         yield Finding("lost", what, REPLACE_KEYSPACE_ADVICE, outage=True)
-    if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
+    if weak := [group for group, count in missing_replicas(overview).items() if count and group not in lost]:
         if absent := _absent(overview, weak):
             advice = f"{_CHECK} {absent}; after --repair-after, other machines with room get them"
         else:
             advice = "other machines with room get them: add one if there is none, or lower the keyspace's --replicas"
         yield Finding("replicas", f"replicas are missing in {_keyspaces(overview, weak)}", advice)
-    if crowded := [each for each in groups if each not in lost and _depends_on_a_zone(overview, groups[each])]:
+    if crowded := [group for group in groups if group not in lost and _depends_on_a_zone(overview, groups[group])]:
         advice = "wait until replicas have moved to the other zones, whose nodes must run and have room"
         yield Finding("placement", f"the loss of one zone would stop {_keyspaces(overview, crowded)}", advice)
     for node in dead_owners(overview) if overview.buckets else ():
@@ -124,7 +126,7 @@ def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
     has_leader = overview.alive([leader])
     empty = {node for node in overview.alive(joining) if overview.nodes[node].progress.get(group) == 0}
     sides = placement.source, placement.target
-    has_too_few = all(2 * len({*overview.intact(group, each)} - empty) <= len(each) for each in sides)
+    has_too_few = all(2 * len({*overview.intact(group, side)} - empty) <= len(side) for side in sides)
     # If removed nodes still ran, there would be a leader. It may be one of them.
     if has_too_few and not has_leader and (not leader or leader in overview.nodes):
         return True
@@ -152,16 +154,18 @@ def _stranded(overview: Overview) -> Iterator[Finding]:
 
 
 def _absent(overview: Overview, groups: Sequence[GroupId]) -> str:
-    nodes = {node for each in groups for node in overview.placements.groups[each].source if node in overview.nodes}
+    nodes = {node for group in groups for node in overview.placements.groups[group].source if node in overview.nodes}
     return overview.names(nodes.difference(overview.alive(nodes)))
 
 
 def _keyspaces(overview: Overview, groups: Sequence[GroupId]) -> str:
     """The keyspaces with these groups, such as "the keyspace orders (2 of 5 groups)"."""
-    counts = [(each, len(set(groups).intersection(each.groups))) for each in overview.placed_keyspaces]
+    counts = [(keyspace, len(set(groups).intersection(keyspace.groups))) for keyspace in overview.placed_keyspaces]
     names = [
-        each.name if count == len(each.groups) else f"{each.name} ({count} of {len(each.groups)} groups)"
-        for each, count in counts
+        keyspace.name
+        if count == len(keyspace.groups)
+        else f"{keyspace.name} ({count} of {len(keyspace.groups)} groups)"
+        for keyspace, count in counts
         if count
     ]
     rest = f" and {len(names) - MAX_NAMED_KEYSPACES} more" if len(names) > MAX_NAMED_KEYSPACES else ""

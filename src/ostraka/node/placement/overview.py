@@ -70,9 +70,9 @@ class NodeView(msgspec.Struct, frozen=True):
 
 def current_nodes(nodes: Sequence[Node]) -> list[Node]:
     """The nodes that were not removed. All processes of a server drain with the first one, also those that are new."""
-    draining = {each.id for each in nodes if each.state is NodeState.DRAINING}
-    current = [each for each in nodes if each.state is not NodeState.REMOVED]
-    return [replace(each, state=NodeState.DRAINING) if each.machine in draining else each for each in current]
+    draining = {node.id for node in nodes if node.state is NodeState.DRAINING}
+    current = [node for node in nodes if node.state is not NodeState.REMOVED]
+    return [replace(node, state=NodeState.DRAINING) if node.machine in draining else node for node in current]
 
 
 class GroupUsage(msgspec.Struct, frozen=True):
@@ -102,7 +102,7 @@ class Overview(msgspec.Struct, frozen=True):
 
     @property
     def placed_keyspaces(self) -> list[Keyspace]:
-        return [each for each in self.keyspaces if each.number in self.placements.keyspaces]
+        return [keyspace for keyspace in self.keyspaces if keyspace.number in self.placements.keyspaces]
 
     @property
     def is_cut_off(self) -> bool:
@@ -110,21 +110,21 @@ class Overview(msgspec.Struct, frozen=True):
 
         Lost data nodes without replicas don't count. Otherwise they would add up over time, and end all repairs.
         """
-        holders = {node for each in self.placements.groups.values() for node in each.nodes}
+        holders = {node for placement in self.placements.groups.values() for node in placement.nodes}
         needed = {view.node.machine for node, view in self.nodes.items() if node in holders or view.node.is_member}
         heard = {self.nodes[node].node.machine for node in self.alive(self.nodes)}
         return len(heard) < len(needed - heard)
 
     def alive(self, nodes: Iterable[NodeId]) -> list[NodeId]:
-        return [each for each in nodes if each in self.nodes and self.nodes[each].contact is Contact.ALIVE]
+        return [node for node in nodes if node in self.nodes and self.nodes[node].contact is Contact.ALIVE]
 
     def intact(self, group: GroupId, nodes: Iterable[NodeId]) -> list[NodeId]:
         """The nodes that are alive, and whose replicas of this group have their logs."""
-        return [each for each in self.alive(nodes) if group not in self.nodes[each].damaged]
+        return [node for node in self.alive(nodes) if group not in self.nodes[node].damaged]
 
     def may_have_quorum(self, placement: Placement) -> bool:
         """True if most replicas are alive, before or after the change. A removed member runs while groups need it."""
-        removed = {each for each in placement.nodes if each not in self.nodes} - self.forked
+        removed = {node for node in placement.nodes if node not in self.nodes} - self.forked
         return any(
             2 * (len(removed.intersection(nodes)) + len(self.intact(placement.group, nodes))) > len(nodes)
             for nodes in (placement.source, placement.target)
@@ -132,7 +132,7 @@ class Overview(msgspec.Struct, frozen=True):
 
     def possible_replicas(self, wanted: int) -> int:
         """The number of replicas for which there are machines."""
-        return min(wanted, len({each.node.machine for each in self.nodes.values() if each.takes_replicas}))
+        return min(wanted, len({node.node.machine for node in self.nodes.values() if node.takes_replicas}))
 
     def usage_of(self, group: GroupId) -> GroupUsage:
         return self.usage.get(group) or GroupUsage()

@@ -63,7 +63,7 @@ class Placer:
     def follow(self, placements: Placements) -> None:
         """Take a new state of the catalog. Call this also when a replica was opened."""
         host, self.placements = self._host, placements
-        self.routes = {group: _route(each) for group, each in placements.groups.items()}
+        self.routes = {group: _route(placement) for group, placement in placements.groups.items()}
         settings_by_group = self._settings_by_group()
         own = self._catalog.query(FindNode(host.identity.member))
         for group, placement in self._local_replicas():
@@ -78,8 +78,8 @@ class Placer:
                 group.priority.set(0 if own is None else settings.zone_priority(own.zone))
         self._reconfigure()
         nodes = current_nodes(self._catalog.query(ListNodes()))
-        self.has_data_nodes = not all(each.is_member for each in nodes)
-        self.machines = len({each.machine for each in nodes if each.state is NodeState.ACTIVE})
+        self.has_data_nodes = not all(node.is_member for node in nodes)
+        self.machines = len({node.machine for node in nodes if node.state is NodeState.ACTIVE})
         was_needed, self._is_needed = (
             self._is_needed,
             bool(placements.groups or placements.full_nodes or self.has_data_nodes),
@@ -153,8 +153,8 @@ class Placer:
     def _settings_by_group(self) -> dict[GroupId, KeyspaceSettings]:
         """The settings of each placed group's keyspace."""
         placed = self.placements.keyspaces
-        keyspaces = [each for each in self._catalog.query(ListKeyspaces()) if each.number in placed]
-        return {group: placed[each.number] for each in keyspaces for group in each.groups}
+        keyspaces = [keyspace for keyspace in self._catalog.query(ListKeyspaces()) if keyspace.number in placed]
+        return {group: placed[keyspace.number] for keyspace in keyspaces for group in keyspace.groups}
 
     def _local_replicas(self) -> list[tuple[Group, Placement]]:
         placed = self.placements.groups
@@ -198,7 +198,7 @@ class Placer:
         node = catalog.query(FindNode(member))
         if node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
             return ""
-        others = Members(tuple([each for each in members.everyone() if each != member]))
+        others = Members(tuple([node for node in members.everyone() if node != member]))
         if not catalog.supports(Feature.PLACEMENT) or self._member_change_refusal(others):
             return ""  # Older members know no draining, and a removal that will be refused must change nothing.
         catalog.propose(Request(encode(SetNodeState(member, NodeState.DRAINING))), lambda reply, error: None)
@@ -211,11 +211,11 @@ class Placer:
             return ""
         overview = self.overview()
         ending = {node for node, view in overview.nodes.items() if view.node.machine in removed}
-        for each in overview.placements.groups.values():
-            if not all(_can_lose(overview, nodes, ending) for nodes in (each.source, each.target)):
+        for placement in overview.placements.groups.values():
+            if not all(_can_lose(overview, nodes, ending) for nodes in (placement.source, placement.target)):
                 return (
-                    f"group {each.group} of a sharded keyspace would have no quorum without "
-                    f"{overview.names(ending.intersection(each.nodes))}; nothing was done; try again when its other "
+                    f"group {placement.group} of a sharded keyspace would have no quorum without "
+                    f"{overview.names(ending.intersection(placement.nodes))}; nothing was done; try again when its other "
                     "replicas are complete and running, or first move this one with `ostraka node drain`"
                 )
         if additional := overview.alive(ending - removed):
@@ -254,11 +254,11 @@ def _route(placement: Placement) -> tuple[NodeId, ...]:
 def _event(overview: Overview, command: Command) -> str:
     """A sentence for the operator about a command of the planner; "": it needs none."""
     if isinstance(command, AddDataGroup):
-        name = next(each.name for each in overview.keyspaces if each.number == command.keyspace)
+        name = next(keyspace.name for keyspace in overview.keyspaces if keyspace.number == command.keyspace)
         return f"the keyspace {name} gains its group number {command.groups + 1}, on {overview.names(command.nodes)}"
     if isinstance(command, BeginPlacement) and command.reason:
         before = overview.names(overview.placements.groups[command.group].target)
-        name = next(each.name for each in overview.keyspaces if command.group in each.groups)
+        name = next(keyspace.name for keyspace in overview.keyspaces if command.group in keyspace.groups)
         after = overview.names(command.nodes)
         return f"group {command.group} of {name} moves from {before} to {after}: {command.reason}"
     return ""

@@ -42,10 +42,10 @@ def plan(overview: Overview) -> list[Command]:
 
 def first_nodes(overview: Overview, groups: int, replicas: int) -> list[tuple[NodeId, ...]]:
     """The nodes for the groups of a new keyspace. There are fewer groups if the nodes have no room for all."""
-    planned, found = _Plan(overview), list[tuple[NodeId, ...]]()
-    while len(found) < groups and (nodes := planned.new_group(_NEW_KEYSPACE, replicas, MAX_GROUPS, planned.usable)):
-        found.append(nodes)
-    return found
+    planned, chosen = _Plan(overview), list[tuple[NodeId, ...]]()
+    while len(chosen) < groups and (nodes := planned.new_group(_NEW_KEYSPACE, replicas, MAX_GROUPS, planned.usable)):
+        chosen.append(nodes)
+    return chosen
 
 
 def blockers(overview: Overview, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
@@ -89,45 +89,49 @@ class _Plan:
         self._commands: Final[list[Command]] = []
         placements = overview.placements
         self._keyspaces: Final = overview.placed_keyspaces
-        self._keyspace_of: Final = {group: each.number for each in self._keyspaces for group in each.groups}
-        self._wanted: Final = {number: each.replicas for number, each in placements.keyspaces.items()}
+        self._keyspace_of: Final = {group: keyspace.number for keyspace in self._keyspaces for group in keyspace.groups}
+        self._wanted: Final = {number: settings.replicas for number, settings in placements.keyspaces.items()}
         self._replicas: Final = _Counts()
         self.leaders: Final = _Counts()
         self._shared: Final = Counter[tuple[NodeId, ...]]()  # The number of groups that two nodes have in common.
         self._transfers: Final = Counter[NodeId]()
         self._incoming: Final = Counter[NodeId]()  # Bytes.
         self._outgoing: Final = Counter[NodeId]()  # Bytes.
-        everywhere = sum(len(each.groups) for each in overview.keyspaces) - len(placements.groups)
+        everywhere = sum(len(keyspace.groups) for keyspace in overview.keyspaces) - len(placements.groups)
         # The groups on each node, with the default one and with leaving replicas.
         self._held: Final = Counter({node: 1 + everywhere * view.node.is_member for node, view in self._nodes.items()})
         self._movable: Final = {
-            each.group: each for each in placements.groups.values() if overview.may_have_quorum(each)
+            placement.group: placement
+            for placement in placements.groups.values()
+            if overview.may_have_quorum(placement)
         }
-        for each in placements.groups.values():
-            self._count(self._keyspace_of[each.group], each.target, 1)
-            self._held.update(each.nodes)
-        for each in self._movable.values():
-            joining = [node for node in each.nodes_in(ReplicaState.JOINING) if not self._has_stalled(each, node)]
-            self._count_transfers(each, joining, each.nodes_in(ReplicaState.LEAVING))
+        for placement in placements.groups.values():
+            self._count(self._keyspace_of[placement.group], placement.target, 1)
+            self._held.update(placement.nodes)
+        for placement in self._movable.values():
+            joining = [
+                node for node in placement.nodes_in(ReplicaState.JOINING) if not self._has_stalled(placement, node)
+            ]
+            self._count_transfers(placement, joining, placement.nodes_in(ReplicaState.LEAVING))
 
     def make(self) -> list[Command]:
         overview = self._overview
         full = self._full_nodes()
         if full != overview.placements.full_nodes:
             self._commands.append(SetFullNodes(full))
-        for each in [each for each in self._movable.values() if each.is_changing]:
-            self._cancel_if_stuck(each)
-        for each in sorted(self._idle(), key=lambda each: len(overview.alive(each.nodes))):
-            self._repair(each)
+        for placement in [placement for placement in self._movable.values() if placement.is_changing]:
+            self._cancel_if_stuck(placement)
+        for placement in sorted(self._idle(), key=lambda placement: len(overview.alive(placement.nodes))):
+            self._repair(placement)
         if any(view.contact is Contact.SILENT for view in self._nodes.values()):
             return self._commands  # A restart must move nothing.
-        for each in self._idle():
-            self._spread_over_zones(each)
+        for placement in self._idle():
+            self._spread_over_zones(placement)
         for keyspace in self._keyspaces:
             self._grow(keyspace)
         for keyspace in self._keyspaces:
             self._even_out_replicas(keyspace)
-        if not self._commands and not any(each.is_changing for each in self._movable.values()):
+        if not self._commands and not any(placement.is_changing for placement in self._movable.values()):
             self._even_out_leaders()
         return self._commands
 
@@ -139,27 +143,33 @@ class _Plan:
         Others without room use up their reserve while their data moves away. If they fail, their groups go on.
         """
         full = [node for node, view in self._nodes.items() if not view.free_bytes and view.contact is not Contact.DEAD]
-        sources = [set(each.source) for each in self._overview.placements.groups.values()]
-        needed = {node for each in sources if 2 * len(each.intersection(full)) >= len(each) for node in each}
+        sources = [set(placement.source) for placement in self._overview.placements.groups.values()]
+        needed = {node for source in sources if 2 * len(source.intersection(full)) >= len(source) for node in source}
         return tuple([node for node in full if node in needed or any(self.blockers(node))])
 
     def blockers(self, node: NodeId) -> list[str]:
         """For each replica of a node, and for its part of the buckets: the reason why it can't leave now, or ""."""
         overview = self._overview
-        found = [self._blocker(each, node) for each in overview.placements.groups.values() if node in each.nodes]
-        return [*found, leave_blocker(overview, node)] if node in overview.ring.holders else found
+        reasons = [
+            self._blocker(placement, node)
+            for placement in overview.placements.groups.values()
+            if node in placement.nodes
+        ]
+        return [*reasons, leave_blocker(overview, node)] if node in overview.ring.holders else reasons
 
     def _blocker(self, placement: Placement, node: NodeId) -> str:
-        others, number = [each for each in placement.target if each != node], self._keyspace_of[placement.group]
-        group = f"{placement.group} of {next(each.name for each in self._keyspaces if each.number == number)}"
+        others, number = [other for other in placement.target if other != node], self._keyspace_of[placement.group]
+        group = (
+            f"{placement.group} of {next(keyspace.name for keyspace in self._keyspaces if keyspace.number == number)}"
+        )
         if not self._overview.may_have_quorum(placement):
             return f"group {group} has no quorum"
-        if any(self._has_stalled(placement, each) for each in placement.nodes_in(ReplicaState.JOINING)):
+        if any(self._has_stalled(placement, joining) for joining in placement.nodes_in(ReplicaState.JOINING)):
             return f"the move of group {group} makes no progress"
         is_spare = node not in placement.target or len(others) >= self._wanted[number]
         if is_spare or self._best_targets(placement, others, FULL_SHARE):
             return ""
-        possible = self._ranked(_NEW_KEYSPACE, others, [each for each in self.usable if each not in placement.nodes])
+        possible = self._ranked(_NEW_KEYSPACE, others, [other for other in self.usable if other not in placement.nodes])
         if not possible:
             return f"no other machine is left for group {group}"
         example = f"{self._overview.name(possible[0])} {self._refusal(placement, possible[0], FULL_SHARE)}"
@@ -171,12 +181,12 @@ class _Plan:
     def _cancel_if_stuck(self, placement: Placement) -> None:
         """Go back to the earlier replicas if the change waits for a node that does not answer, drains or stalls."""
         alive, target = self._overview.alive(placement.nodes), placement.target
-        kept = [each for each in target if each in alive or (each in placement.source and each in self._nodes)]
-        added = [each.node for each in placement.replicas if each.since == placement.version]
-        useless = [each for each in added if each not in self.usable or self._has_stalled(placement, each)]
-        kept = [each for each in kept if each not in useless]
+        kept = [node for node in target if node in alive or (node in placement.source and node in self._nodes)]
+        added = [replica.node for replica in placement.replicas if replica.since == placement.version]
+        useless = [node for node in added if node not in self.usable or self._has_stalled(placement, node)]
+        kept = [node for node in kept if node not in useless]
         if len(kept) < len(target) or 2 * len(set(alive) & set(target)) <= len(target):
-            kept += [each for each in alive if each not in target]
+            kept += [node for node in alive if node not in target]
             # A leader carries out any change. Without a living majority of the new replicas, the group would stop.
             if 2 * len(self._overview.alive(kept)) > len(kept) and tuple(kept) != target:
                 self._cancel(placement, kept)
@@ -226,16 +236,16 @@ class _Plan:
 
     def _on_disk(self, moving: Counter[NodeId], node: NodeId) -> int:
         """The moving bytes that change this node's room."""
-        return sum(moving[each] for each in self._nodes[node].sharing or (node,))
+        return sum(moving[process] for process in self._nodes[node].sharing or (node,))
 
     def _shares_machine(self, node: NodeId, group: Sequence[NodeId]) -> bool:
-        machines = [self._nodes[each].node.machine for each in group if each in self._nodes]
+        machines = [self._nodes[member].node.machine for member in group if member in self._nodes]
         return machines.count(self._nodes[node].node.machine) > 1
 
     def _need_to_leave(self, placement: Placement, node: NodeId) -> tuple[object, ...]:
         is_gone, is_down = node not in self._nodes, not self._overview.alive([node])
         number = self._keyspace_of[placement.group]
-        crowding = self._crowding(number, node, [each for each in placement.nodes if each != node])
+        crowding = self._crowding(number, node, [other for other in placement.nodes if other != node])
         return is_gone, bool(self._defect(node, placement.nodes)), is_down, crowding, self._replicas.of(number, node)
 
     # Zones, groups, and even counts.
@@ -257,7 +267,7 @@ class _Plan:
         """Add groups to a keyspace that is in use, until each node can lead one."""
         wanted, usage = self._wanted[keyspace.number], map(self._overview.usage_of, keyspace.groups)
         is_used = any(
-            each.size >= GROWTH_BYTES or each.entries_per_second >= GROWTH_ENTRIES_PER_SECOND for each in usage
+            load.size >= GROWTH_BYTES or load.entries_per_second >= GROWTH_ENTRIES_PER_SECOND for load in usage
         )
         if not is_used or self.is_small(wanted):
             return
@@ -311,7 +321,9 @@ class _Plan:
                         self._prefer(placement, leader)
                     return True
                 for placement in led[node]:
-                    for other in [each for each in self._fit_to_lead(number, placement.nodes) if each not in paths]:
+                    for other in [
+                        candidate for candidate in self._fit_to_lead(number, placement.nodes) if candidate not in paths
+                    ]:
                         paths[other] = [*paths[node], (placement, other)]
                         reached.append(other)
         return False
@@ -385,7 +397,7 @@ class _Plan:
             return 0
         zone, zones = (
             self._nodes[node].node.zone,
-            [self._nodes[each].node.zone for each in others if each in self._nodes],
+            [self._nodes[other].node.zone for other in others if other in self._nodes],
         )
         return zones.count(zone) or -(zone in self._leader_zones(keyspace)[:1])
 
@@ -397,16 +409,16 @@ class _Plan:
         """The healthy ones of these nodes: those in the best zone for leaders that has any, or else all."""
         healthy = [node for node in nodes if node in self._healthy]
         for zone in self._leader_zones(keyspace):
-            if found := [node for node in healthy if self._nodes[node].node.zone == zone]:
-                return found
+            if in_zone := [node for node in healthy if self._nodes[node].node.zone == zone]:
+                return in_zone
         return healthy
 
     # Commands.
 
     def _idle(self, groups: Iterable[GroupId] | None = None) -> list[Placement]:
         """The groups that can begin a change. Each has one at a time."""
-        found = [self._movable.get(each) for each in (self._movable if groups is None else groups)]
-        return [each for each in found if each is not None and not each.is_changing]
+        placements = [self._movable.get(group) for group in (self._movable if groups is None else groups)]
+        return [placement for placement in placements if placement is not None and not placement.is_changing]
 
     def _move(self, placement: Placement, kept: Sequence[NodeId], targets: Sequence[NodeId], reason: str) -> bool:
         """Add a replica on the first target that is not busy, and remove those that are not kept. False: not now."""
@@ -442,7 +454,7 @@ class _Plan:
     def _count_transfers(self, placement: Placement, joining: Sequence[NodeId], leaving: Sequence[NodeId]) -> None:
         size = self._overview.usage_of(placement.group).size
         for node in joining:
-            sender = self._sender(placement, [each for each in placement.source if each not in leaving])
+            sender = self._sender(placement, [holder for holder in placement.source if holder not in leaving])
             self._transfers.update((node, sender))
             self._incoming[node] += size
         for node in leaving:

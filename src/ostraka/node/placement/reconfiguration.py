@@ -45,9 +45,9 @@ def _steps(catalog: Group, group: Group) -> Iterator[Wait]:
     placement: Placement | None = catalog.query(ListPlacements()).groups.get(group.id)
     if placement is None or _is_complete(group, placement):
         return
-    target = tuple([each.id for each in placement.replicas if each.node in placement.target])
+    target = tuple([replica.id for replica in placement.replicas if replica.node in placement.target])
     current = group.engine.status().members
-    learners = tuple([each for each in target if each not in current.voters])
+    learners = tuple([replica for replica in target if replica not in current.voters])
     if set(learners) != set(current.learners):
         yield Wait(partial(group.change_replicas, Members(current.voters, learners)))
     yield Wait(partial(group.change_replicas, Members(target)))  # It is refused until the learners have caught up.
@@ -58,5 +58,5 @@ def _steps(catalog: Group, group: Group) -> Iterator[Wait]:
 def _is_complete(group: Group, placement: Placement) -> bool:
     """True if nothing is to do. With Multi-Paxos, a new leader may find and choose a change that was canceled."""
     current = group.engine.status().members
-    is_same = not current.learners and set(current.voters) == {each.id for each in placement.replicas}
+    is_same = not current.learners and set(current.voters) == {replica.id for replica in placement.replicas}
     return is_same and not placement.is_changing

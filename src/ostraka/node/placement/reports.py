@@ -70,7 +70,7 @@ class Reports:
         host, now = self._host, self._host.clock.now()
         if host.health.is_stalled:
             return  # Its replicas are of no use. So the planner replaces them in time, like those of a dead node.
-        groups = [each for each in host.groups.values() if each.role == "leader" and each is not self._catalog]
+        groups = [group for group in host.groups.values() if group.role == "leader" and group is not self._catalog]
         led = {}
         self._sent += 1
         if not self._sent % REPORTS_PER_MEASUREMENT:
@@ -83,12 +83,12 @@ class Reports:
             led[group.id] = size, entries * SECOND // max(now - self._sent_at, self.interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
         progress = {
-            each.id: each.applied + each.snapshots.pulled_chunks
-            for each in host.groups.values()
-            if each.id in placements.groups and host.identity.member not in placements.groups[each.id].source
+            group.id: group.applied + group.snapshots.pulled_chunks
+            for group in host.groups.values()
+            if group.id in placements.groups and host.identity.member not in placements.groups[group.id].source
         }
         bucket_size = self.counted_size(self.bucket_size)
-        damaged = [each.id for each in host.groups.values() if each.log_damage and not each.leader]
+        damaged = [group.id for group in host.groups.values() if group.log_damage and not group.leader]
         usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), bucket_size, self.shares_room)
         self._received(host.identity.member, usage)
         for member in self._catalog.meta.members.everyone():
@@ -108,10 +108,10 @@ class Reports:
         """The nodes and groups, as this member sees them now."""
         query = self._catalog.query
         current, disks = current_nodes(query(ListNodes())), defaultdict[NodeId, dict[NodeId, int]](dict)
-        for each in current:
-            if each.id in self._last and (last := self._last[each.id][1]).shares_room:
-                disks[each.machine][each.id] = last.size
-        nodes = {each.id: self._view(each, disks[each.machine]) for each in current}
+        for node in current:
+            if node.id in self._last and (last := self._last[node.id][1]).shares_room:
+                disks[node.machine][node.id] = last.size
+        nodes = {node.id: self._view(node, disks[node.machine]) for node in current}
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
         long_ago = self._host.clock.now() - SILENT_TIMEOUTS * self._timeout
@@ -129,9 +129,9 @@ class Reports:
         """Note since when each joining replica has reported the same progress. Returns `Overview.stalled`."""
         now = self._host.clock.now()
         states = [
-            (group, node, each.version, self._last[node][1].progress.get(group))
-            for group, each in placements.groups.items()
-            for node in each.nodes_in(ReplicaState.JOINING)
+            (group, node, placement.version, self._last[node][1].progress.get(group))
+            for group, placement in placements.groups.items()
+            for node in placement.nodes_in(ReplicaState.JOINING)
             if node in self._last
         ]
         self._progress = {state: self._progress.get(state, now) for state in states}
@@ -162,7 +162,7 @@ class Reports:
         for group in before.led:
             if self._usage[group].leader == node:
                 self._usage[group] = GroupUsage(size=self._usage[group].size)
-        self._usage.update({group: GroupUsage(node, *each) for group, each in usage.led.items()})
+        self._usage.update({group: GroupUsage(node, *figures) for group, figures in usage.led.items()})
         if usage.room < FULL_SHARE * (usage.size + usage.room):
             self._full_until[node] = self._host.clock.now() + AVOIDED_TIMEOUTS * self._timeout
         self._last[node] = self._host.clock.now(), usage

@@ -26,7 +26,7 @@ def next_ring(overview: Overview, candidates: Sequence[RingMember], everyone: Se
     if overview.has_data_nodes:
         candidates = _with_space(overview, candidates)
     leaving: list[NodeId] = []
-    for view in [overview.nodes[each.member] for each in ring.members if each.member in overview.nodes]:
+    for view in [overview.nodes[holder.member] for holder in ring.members if holder.member in overview.nodes]:
         is_full = overview.has_data_nodes and view.free_share() < FULL_SHARE and not _absent(overview)
         if (is_full or view.is_draining) and _can_spare(overview, [*leaving, view.node.id]):
             leaving.append(view.node.id)
@@ -52,31 +52,33 @@ def _can_spare(overview: Overview, nodes: Collection[NodeId]) -> bool:
     """True if the other members of the ring are enough for all replicas, and have room for them."""
     # A bucket that has grown with its cluster shrinks with it, but only because an operator drains nodes.
     may_shrink = all(node in overview.nodes and overview.nodes[node].is_draining for node in nodes)
-    others = [each for each in overview.ring.members if each.member not in nodes]
-    needed = max([each.min_replicas if may_shrink else each.replicas for each in overview.buckets], default=1)
+    others = [holder for holder in overview.ring.members if holder.member not in nodes]
+    needed = max([bucket.min_replicas if may_shrink else bucket.replicas for bucket in overview.buckets], default=1)
     return len(others) >= needed and not _overfilled(overview, others, FULL_SHARE)
 
 
 def _with_space(overview: Overview, candidates: Sequence[RingMember]) -> list[RingMember]:
     """The candidates without the new ones that don't answer, or that would soon be full."""
     ring = overview.ring
-    known = {each.member for each in ring.members}.union(ring.left)
-    new = [each for each in candidates if each.member not in known and overview.alive([each.member])]
+    known = {holder.member for holder in ring.members}.union(ring.left)
+    new = [
+        candidate for candidate in candidates if candidate.member not in known and overview.alive([candidate.member])
+    ]
     while new and (overfilled := _overfilled(overview, [*ring.members, *new], AMPLE_SHARE) - known):
-        new = [each for each in new if each.member not in overfilled]
-    return [each for each in candidates if each.member in known or each in new]
+        new = [candidate for candidate in new if candidate.member not in overfilled]
+    return [candidate for candidate in candidates if candidate.member in known or candidate in new]
 
 
 def _overfilled(overview: Overview, members: Sequence[RingMember], free_share: float) -> set[NodeId]:
     """The nodes that would gain partitions in a ring of these members, and keep less than this share free."""
     nodes = overview.nodes
-    now, then = (_partitions(overview, each) for each in (overview.ring.members, members))
+    now, then = (_partitions(overview, holders) for holders in (overview.ring.members, members))
     size = sum(nodes[node].bucket_size for node in now if node in nodes) // now.total()
     gains = (then - now).items()
     return {node for node, count in gains if node in nodes and not nodes[node].has_space(count * size, free_share)}
 
 
 def _partitions(overview: Overview, members: Sequence[RingMember]) -> Counter[NodeId]:
-    replicas = max([each.replicas for each in overview.buckets], default=1)
-    orders = preferences(tuple(members), replicas, all(each.even for each in overview.buckets))
+    replicas = max([bucket.replicas for bucket in overview.buckets], default=1)
+    orders = preferences(tuple(members), replicas, all(bucket.even for bucket in overview.buckets))
     return Counter(node for order in orders for node in order[:replicas])

@@ -15,10 +15,10 @@ def surplus_groups(keyspace: Keyspace, placements: Placements, nodes: Sequence[N
 
     The planner never adds more than that, so the two don't undo each other's work. `nodes` has the removed ones, too.
     """
-    active = sum(each.state is NodeState.ACTIVE for each in nodes)
+    active = sum(node.state is NodeState.ACTIVE for node in nodes)
     # A drain for maintenance should move no ranges. But the limit of groups on a node must not stop a drain.
-    is_crowded = sum(len(each.target) for each in placements.groups.values()) > GROWTH_GROUPS * active
-    staying = active if is_crowded else sum(each.state is not NodeState.REMOVED for each in nodes)
+    is_crowded = sum(len(placement.target) for placement in placements.groups.values()) > GROWTH_GROUPS * active
+    staying = active if is_crowded else sum(node.state is not NodeState.REMOVED for node in nodes)
     if staying in (0, len(nodes)) or keyspace.number not in placements.keyspaces:
         return ()
     first = placements.keyspaces[keyspace.number].first_groups

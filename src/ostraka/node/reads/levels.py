@@ -153,8 +153,8 @@ class LeveledReads:
             problem = f"its state has revision {self._seen_revision}, and the session needs {level.revision}"
         else:
             age = self.age()
-            known = "of unknown age" if age is None else f"up to {upper_bound(age)} old"
-            problem = f"its state is {known}, and the read allows {upper_bound(level.max_staleness)}"
+            staleness = "of unknown age" if age is None else f"up to {upper_bound(age)} old"
+            problem = f"its state is {staleness}, and the read allows {upper_bound(level.max_staleness)}"
         return Outdated(
             f"this member can't get a newer state from the others ({reason}): {problem}; ask another member, or read "
             "with the consistency eventual"

@@ -67,7 +67,7 @@ def _detect_lost_states(host: HostCore, copy: HardStates, own_id: NodeId, replay
 
     Other groups see the gap before their first entry by themselves. These would take their logs for new ones.
     """
-    empty = [each for each in copy.groups if not any(mark for _, mark in replay.get(each, ()))]
+    empty = [group for group in copy.groups if not any(mark for _, mark in replay.get(group, ()))]
     if not empty or _members(host) is not None:
         return
     if not copy.generation and has_all_records(host.disk):

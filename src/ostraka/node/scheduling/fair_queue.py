@@ -121,8 +121,8 @@ class FairQueue(Generic[Item]):
 
     def first(self, is_ready: Callable[[Item], bool] | None = None) -> Item | None:
         """The next item. A lane is skipped if its first item is not ready."""
-        found: Item | None = self._root.first(is_ready)
-        return found
+        item: Item | None = self._root.first(is_ready)
+        return item
 
     def take(self, item: Item) -> None:
         """Remove an item in order to serve it."""

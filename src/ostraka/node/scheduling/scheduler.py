@@ -177,8 +177,8 @@ class Scheduler:
         held.charge(account.time - time_before)  # This includes work that has followed the piece, such as events.
         work_slice = held.first()
         if work_slice is None or not account.cap:
-            for each in self._capped.pop(account).items():
-                self._add(each)
+            for work in self._capped.pop(account).items():
+                self._add(work)
             return
         held.take(work_slice)
         self._clock.call_soon(partial(self._release_when_paid, account, account.time))

@@ -36,10 +36,13 @@ class NodeHoldings:
         self.keyspaces: Final[tuple[Keyspace, ...]] = catalog.query(ListKeyspaces())
         self.placements: Final[Placements] = catalog.query(ListPlacements())
         self.deleted: Final[tuple[GroupId, ...]] = catalog.query(ListDeletedGroups())
-        self.numbers: Final = {each.number for each in self.keyspaces}
+        self.numbers: Final = {keyspace.number for keyspace in self.keyspaces}
         placed = self.placements.groups
         self.replicas: Final = {  # The `PlacedReplica.since` of this node's replica of each group.
-            group: 0 for each in self.keyspaces for group in each.groups if self.is_member and group not in placed
+            group: 0
+            for keyspace in self.keyspaces
+            for group in keyspace.groups
+            if self.is_member and group not in placed
         }
         for group, placement in placed.items():
             for replica in placement.replicas:
@@ -83,4 +86,4 @@ class NodeHoldings:
         others = self._host.log.log_ids() - {log_id(group, since) for group, since in self.replicas.items()}
         others.difference_update(kept.values())
         placed, version = self.placements.groups, self.placements.version
-        return [each for each in sorted(others) if each in placed or ADDED_LOGS < each <= ADDED_LOGS + version]
+        return [log_id for log_id in sorted(others) if log_id in placed or ADDED_LOGS < log_id <= ADDED_LOGS + version]

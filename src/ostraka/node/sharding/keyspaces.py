@@ -125,8 +125,8 @@ class Keyspaces:
 
     def known(self) -> tuple[Keyspace, ...]:
         """All keyspaces in this node's state, also those that are not open yet."""
-        found: tuple[Keyspace, ...] = self._group.query(ListKeyspaces())
-        return found
+        keyspaces: tuple[Keyspace, ...] = self._group.query(ListKeyspaces())
+        return keyspaces
 
     def open(self) -> list[OpenKeyspace]:
         """The keyspaces whose groups run on this node."""
@@ -150,10 +150,10 @@ class Keyspaces:
         spawn(self._host, self._delete(keyspace, done, force))
 
     def _delete(self, keyspace: OpenKeyspace, done: OperationDone, force: bool) -> Waits[None]:
-        known = keyspace.keyspace
+        record = keyspace.keyspace
         last: int | None = None
         reply = None
-        closing = Wait(partial(keyspace.run_even_if_torn, close(known.ledger)))
+        closing = Wait(partial(keyspace.run_even_if_torn, close(record.ledger)))
         try:
             last = yield within(self._host.clock, self._timeout // 2, closing) if force else closing
         except OstrakaError as error:
@@ -161,13 +161,13 @@ class Keyspaces:
                 done(error)
                 return
         if not keyspace.is_deleted:
-            command = DeleteClosedKeyspace(known.name, known.number, keyspace.revision if last is None else last)
+            command = DeleteClosedKeyspace(record.name, record.number, keyspace.revision if last is None else last)
             try:
                 reply = decode_reply((yield proposal(self._group, command)))
             except OstrakaError:
                 reply = None
         state = "may not be deleted yet: try again" if force else "is closed, and will be deleted later"
-        is_deleted = keyspace.is_deleted or reply in (Done(), unknown(known.name))
+        is_deleted = keyspace.is_deleted or reply in (Done(), unknown(record.name))
         done(None if is_deleted else OutcomeUnknown(f"the keyspace {state}"))
 
     def end_old_permissions(self, done: Callable[[], None]) -> None:
@@ -320,7 +320,9 @@ class Keyspaces:
 
     def _follow_default_group(self) -> None:
         """Choose the preferred leaders again, and give the present members to all groups that are not placed."""
-        keyspaces = [each for each in self.open() if each.keyspace.number not in self.placer.placements.keyspaces]
+        keyspaces = [
+            keyspace for keyspace in self.open() if keyspace.keyspace.number not in self.placer.placements.keyspaces
+        ]
         groups = [group for keyspace in keyspaces for group in keyspace.groups.values()]
         for group in groups:
             group.priority.set(self._priority(group.id))
@@ -337,7 +339,7 @@ class Keyspaces:
         A group that has missed several changes could have lost all its members. So each change waits for all groups.
         """
         wanted, placed = self._group.meta.members, self.placer.placements.groups
-        for group_id in (each for keyspace in self.known() for each in keyspace.groups if each not in placed):
+        for group_id in (group for keyspace in self.known() for group in keyspace.groups if group not in placed):
             current = self._host.groups[group_id].status().members if group_id in self._host.groups else Members(())
             if current.outgoing or {*current.voters} != {*wanted.voters} or {*current.learners} != {*wanted.learners}:
                 return (
@@ -383,9 +385,9 @@ def machines(
     ledger = partial(
         Ledger, groups=data, ranges=owned, clock=max(first_revision, 1), is_mirror=first_revision == MIRRORED
     )
-    found: dict[GroupId, Callable[[Table], Machine]] = {}
+    factories: dict[GroupId, Callable[[Table], Machine]] = {}
     for group in keyspace.data:
         held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
         shard = partial(Shard, group=group, ranges=held, compacted=max(first_revision, 0))
-        found[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard
-    return found
+        factories[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard
+    return factories

@@ -105,11 +105,11 @@ class LocalReplica:
             self._reads.observe_reads([query.query.key], SCAN_WEIGHT if query.query.range_end else READ_WEIGHT)
             if query.max_rows:
                 return self._read_short_page(query)
-        found = self.group.query(query)
+        result = self.group.query(query)
         if type(query) is not ReadLoad:
-            return found
+            return result
         size = self.group.live_size() if query.stored else 0
-        stored, now = [key[:MAX_SAMPLE_BYTES] for key in found.stored], self._host.clock.now()
+        stored, now = [key[:MAX_SAMPLE_BYTES] for key in result.stored], self._host.clock.now()
         return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now), self._host.headroom())
 
     def _read_short_page(self, query: ReadAt) -> Any:

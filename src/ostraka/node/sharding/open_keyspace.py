@@ -163,8 +163,8 @@ class OpenKeyspace:
 
     def snapshot_now(self) -> Snapshot | None:
         """The newest snapshot that this node knows. None: it must ask another node."""
-        found = self.ledger.ask_now(READ_CLOCK)
-        return found if isinstance(found, Snapshot) and not self.checks.tears else None
+        snapshot = self.ledger.ask_now(READ_CLOCK)
+        return snapshot if isinstance(snapshot, Snapshot) and not self.checks.tears else None
 
     def run(
         self,
@@ -219,14 +219,14 @@ class OpenKeyspace:
     def compaction(self) -> tuple[Timestamp, bool]:
         """The revision to which the local replicas are compacted, and whether compacted versions are still there."""
         held = [group.query(ListHeldRanges()) for group in self.groups.values()]
-        return min([each.compacted for each in held], default=0), any(
-            each.is_sweeping or each.retained > 0 for each in held
+        return min([limits.compacted for limits in held], default=0), any(
+            limits.is_sweeping or limits.retained > 0 for limits in held
         )
 
     def removals(self) -> int:
         """A number that rises when a local replica has removed its copy of a moved range."""
         held = [group.query(ListHeldRanges()) for group in self.groups.values()]
-        return sum([part.epoch for each in held for part in each.ranges if part.holding == Holding.NOTHING])
+        return sum([part.epoch for limits in held for part in limits.ranges if part.holding == Holding.NOTHING])
 
     def _count_changes(self, group: Group, entry: Entry, outcome: Outcome) -> None:
         if group.role == "leader":
@@ -243,8 +243,8 @@ class OpenKeyspace:
     def _tidy(self, permissions: int, has_space: bool, surplus: Sequence[GroupId]) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
         needed = self.ledger.last_snapshot().needed
-        unknown = [each for each in self.keyspace.data if each not in needed]
-        added: list[bool | Exception] = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
+        unknown = [group for group in self.keyspace.data if group not in needed]
+        added: list[bool | Exception] = yield Together(tuple([self.coordinator.add_group(group) for group in unknown]))
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
         replica = self.ledger.local()
         share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])

@@ -66,7 +66,7 @@ class RemovedReplicas:
         while self.kept.get(group) == log:
             applied, era = self._last_entry(group)
             answer: bytes | None = None
-            if others := [each for each in self._nodes_of(group) if each != host.identity.member]:
+            if others := [node for node in self._nodes_of(group) if node != host.identity.member]:
                 request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0, era_at=applied))
                 callee = host.links.calls.to(others[attempts % len(others)])
                 answer = yield Wait(partial(callee.call, group, request, CALL_TIMEOUT))

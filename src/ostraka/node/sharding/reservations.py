@@ -118,7 +118,9 @@ class Reservations:
             propose()
         else:
             keys = _Keys(_written_ranges(command))
-            self._after([each for each in self.by_id.values() if each.is_held and keys.overlaps(each.reads)], propose)
+            self._after(
+                [holder for holder in self.by_id.values() if holder.is_held and keys.overlaps(holder.reads)], propose
+            )
 
     def _after(self, holders: list[_Reservation], propose: Callable[[], None]) -> None:
         while holders:
@@ -168,7 +170,7 @@ class Reservations:
     def _set_timer(self) -> None:
         if self.by_id and not self._has_timer:
             self._has_timer = True
-            self._clock.call_at(min(each.deadline for each in self.by_id.values()), self._expire)
+            self._clock.call_at(min(reservation.deadline for reservation in self.by_id.values()), self._expire)
 
     def _expire(self) -> None:
         self._has_timer = False
@@ -185,5 +187,5 @@ def _written_ranges(command: Command | Add | None) -> Iterator[tuple[bytes, byte
     elif isinstance(command, DeleteRange):
         yield command.key, command.range_end
     elif isinstance(command, Txn | CommitTransaction):
-        for each in command.success + command.failure if isinstance(command, Txn) else command.writes:
-            yield from _written_ranges(each)
+        for operation in command.success + command.failure if isinstance(command, Txn) else command.writes:
+            yield from _written_ranges(operation)

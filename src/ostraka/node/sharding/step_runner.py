@@ -191,19 +191,19 @@ class _Run(Resumable):
         replica = route.local() if payer.only_reads else None
         if replica is not None and replica.load_page(query, partial(self._on_loaded, self.number, step.group)):
             return MUST_WAIT
-        found = route.ask_now(shortened(query, self._runner.host.scheduler))
-        if isinstance(found, FoundAt):
-            self._note_page(found)
-        return self._begin(step) if found is MUST_WAIT else found
+        result = route.ask_now(shortened(query, self._runner.host.scheduler))
+        if isinstance(result, FoundAt):
+            self._note_page(result)
+        return self._begin(step) if result is MUST_WAIT else result
 
     def _on_loaded(self, number: int, group: GroupId, query: ReadAt) -> None:
         if number == self.number:
             self._page = RunQuery(group, query)
             self._on_result(number, None)
 
-    def _note_page(self, found: FoundAt) -> None:
-        self._is_long = self._is_long or (bool(found.next) and not 0 < self._limit < found.count)
-        self._runner.host.scheduler.count_rows(rows_in(found))
+    def _note_page(self, page: FoundAt) -> None:
+        self._is_long = self._is_long or (bool(page.next) and not 0 < self._limit < page.count)
+        self._runner.host.scheduler.count_rows(rows_in(page))
 
     def _wait_for_turn(self, payer: Payer) -> Any:
         if payer.only_reads and self._is_long:  # Other callers or a cap may slow it, but it makes progress.

@@ -131,31 +131,31 @@ class GroupSnapshots:
         self._group.commit_table()
         stored = self._host.store.pin(self.prefix)  # The rows as they are stored, unlike those of `Group.pin`.
         now = self._host.clock.now()
-        self._let_go(list(self._held) if pieces is None else [each for each in self._held[:-1] if not each.in_use(now)])
+        self._let_go(list(self._held) if pieces is None else [held for held in self._held[:-1] if not held.in_use(now)])
         asked = now if pieces is None else now - PULL_TIMEOUT  # A checkpoint's snapshot has had no request yet.
         self._held.append(HeldSnapshot(meta, stored, self._host.flush_policy.chunk_bytes, asked, pieces))
         self._host.metrics.snapshots_taken += 1
         self._group.add_event(events.SnapshotTaken(meta))
 
     def held_at(self, index: Index) -> HeldSnapshot | None:
-        return next((each for each in self._held if each.meta.index == index), None)
+        return next((held for held in self._held if held.meta.index == index), None)
 
     def release(self, unused_since: Instant | None = None) -> None:
         """Release all snapshots held for other members, or only those without a request since this instant."""
-        gone = [each for each in self._held if unused_since is None or each.used <= unused_since]
+        gone = [held for held in self._held if unused_since is None or held.used <= unused_since]
         self._let_go(gone)
-        self._group.inbox.extend([events.SnapshotReleased(each.meta.index) for each in gone if self._certified])
+        self._group.inbox.extend([events.SnapshotReleased(held.meta.index) for held in gone if self._certified])
 
     def _let_go(self, snapshots: list[HeldSnapshot]) -> None:
-        for each in snapshots:
-            each.release()
-            self._held.remove(each)
+        for snapshot in snapshots:
+            snapshot.release()
+            self._held.remove(snapshot)
 
     def in_use(self) -> list[Index]:
         """The indexes of the snapshots that members are pulling."""
         now = self._host.clock.now()
         asked = [request.index for request in self._asked.values()]
-        return [each.meta.index for each in self._held if each.in_use(now) and each.meta.index in asked]
+        return [held.meta.index for held in self._held if held.in_use(now) and held.meta.index in asked]
 
     def asked_by(self, member: NodeId) -> Index:
         """The index of the last snapshot that this member has requested, or 0."""
@@ -174,11 +174,11 @@ class GroupSnapshots:
         store = self._host.store
         table = MvccTable(store, prefix, is_plain=True) if effect.meta.digest else store.table(prefix)
         self.guard.begin(effect.sources, store.live_size(self.prefix))
-        wanted = self._host, self._group.id, effect, table
+        arguments = self._host, self._group.id, effect, table
         if effect.meta.digest:  # Before the pull, since that starts a machine on this table.
             for key, row in list(current.scan(*OWN_ROWS)):
                 table.put(key, row)
-        self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
+        self._pull = CertifiedPull(*arguments, make_machine) if effect.meta.digest else SnapshotPull(*arguments)
         self._pull.free_bytes = None if self.guard.is_trial else self.guard.usable_bytes()
         self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()
 

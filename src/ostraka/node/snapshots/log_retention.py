@@ -143,10 +143,10 @@ def limit_retained(host: HostCore, wal: Wal, groups: Collection[LogRetention]) -
     """Let the retained segments take at most half of the disk's room, so that they yield to growing data."""
     size = wal.retained_size()
     limit = (host.free_disk_bytes() + size) // 2
-    if size and not any(each.is_pulled() for each in groups):
+    if size and not any(group.is_pulled() for group in groups):
         # The groups share the segments. A group with few writes must not keep all that the others write.
-        data = host.store.uncompressed_size(lambda: sum([each.live_size() for each in groups]))
+        data = host.store.uncompressed_size(lambda: sum([group.live_size() for group in groups]))
         limit = min(limit, data + host.flush_policy.segment_size)
-        if any(each.lacks_space() for each in groups):
+        if any(group.lacks_space() for group in groups):
             limit = 0
     wal.limit_retained(max(limit, 0))

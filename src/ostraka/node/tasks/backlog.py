@@ -104,21 +104,26 @@ class Backlogs:
     def update(self, samples: Iterable[Pending], of_others: Iterable[Pressure]) -> None:
         """Take one sample of each backlog. Those without a sample are forgotten."""
         before, self.of = self.of, {}
-        for sample in [each for each in samples if each.size > 0]:
+        for sample in [sample for sample in samples if sample.size > 0]:
             self.of[sample.job] = before.get(sample.job) or Backlog(sample)
             if sample.job in before:
                 before[sample.job].add(sample)
-        known = [*self.pressures(), *of_others]
-        self._shares = {(each.kind, each.keyspace): each.share for each in sorted(known, key=lambda it: it.share)}
-        slowing = sorted([each for each in known if each.write_gap], key=lambda it: it.write_gap)
-        self.write_gaps = {each.keyspace: each.write_gap for each in slowing}
-        rates = [(rate, group) for each in known for group, rate in each.copy_rates.items()]
+        pressures = [*self.pressures(), *of_others]
+        self._shares = {
+            (pressure.kind, pressure.keyspace): pressure.share
+            for pressure in sorted(pressures, key=lambda pressure: pressure.share)
+        }
+        slowing = sorted(
+            [pressure for pressure in pressures if pressure.write_gap], key=lambda pressure: pressure.write_gap
+        )
+        self.write_gaps = {pressure.keyspace: pressure.write_gap for pressure in slowing}
+        rates = [(rate, group) for pressure in pressures for group, rate in pressure.copy_rates.items()]
         self.copy_rates = {group: rate for rate, group in sorted(rates, reverse=True)}
 
     def pressures(self) -> tuple[Pressure, ...]:
         """The needs of this node's backlogs."""
-        pressing = [(job, each) for job, each in self.of.items() if each.share > 1]
-        own = [Pressure(job.kind, job.keyspace, each.share, each.write_gap) for job, each in pressing]
+        pressing = [(job, backlog) for job, backlog in self.of.items() if backlog.share > 1]
+        own = [Pressure(job.kind, job.keyspace, backlog.share, backlog.write_gap) for job, backlog in pressing]
         return (*own, *self.for_space)
 
     def share(self, kind: str, keyspace: str = "") -> int:

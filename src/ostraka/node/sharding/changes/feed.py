@@ -149,12 +149,12 @@ class ChangeFeed:
     def _live_merge(self) -> Merge:
         """The pass over new changes. Replacing it loses what it has read ahead."""
         live, first = self._live, self._watchers.revision + 1
-        wanted = self._select(self._watchers.intervals(), MAX_INTERVALS)
+        selection = self._select(self._watchers.intervals(), MAX_INTERVALS)
         if live is not None and live.first == first:
-            is_useful = live.selection == wanted or (live.has_changes and live.selection.covers(*wanted))
+            is_useful = live.selection == selection or (live.has_changes and live.selection.covers(*selection))
             if is_useful or live.is_within_revision:  # Otherwise new watches could restart a long revision for ever.
                 return live
-        self._live = Merge(wanted, first, is_live=True)
+        self._live = Merge(selection, first, is_live=True)
         return self._live
 
     def _select(self, watched: Iterable[tuple[Interval, bool]], limit: int) -> Selection:
@@ -167,8 +167,8 @@ class ChangeFeed:
         return Selection(frozenset([EVERY_KEY]), self._watchers.may_need_previous)
 
     def _publish(self, new: Stretch) -> None:
-        wanted = self._select(self._watchers.intervals(), MAX_INTERVALS)  # Watches may have begun during the round.
-        is_enough = not (new.is_long or new.gaps) and new.selection.covers(*wanted)
+        selection = self._select(self._watchers.intervals(), MAX_INTERVALS)  # Watches may have begun during the round.
+        is_enough = not (new.is_long or new.gaps) and new.selection.covers(*selection)
         self._watchers.advance(new.changes, new.last, None if is_enough else new.lacks)
         self._keep(new)
 
@@ -188,39 +188,39 @@ class ChangeFeed:
         cohort = self._watchers.cohort_at(first)
         if cohort is None or (self._requested is not None and self._requested.first == first):
             return None
-        wanted = self._select(self._watchers.unsynced_intervals(), MAX_HISTORY_INTERVALS)
+        selection = self._select(self._watchers.unsynced_intervals(), MAX_HISTORY_INTERVALS)
         if self._answer is not None:
             merge, old = self._answer
             self._answer = None
             if old is None and merge.first == first:
                 return HistoryPage([], first - 1, merge.compacted)
             if old is not None and old.first == first:
-                if old.selection.covers(*wanted):
-                    if EVERY_KEY in wanted.intervals or EVERY_KEY not in old.selection.intervals:
+                if old.selection.covers(*selection):
+                    if EVERY_KEY in selection.intervals or EVERY_KEY not in old.selection.intervals:
                         self._passes.append(merge)  # A wider pass would read all keys up to the history's end.
                     self._keep(old)
                     return self._page(old, first, max_changes, max_bytes)
-                wanted = self._everything()  # Otherwise new watches could outdate each answer.
+                selection = self._everything()  # Otherwise new watches could outdate each answer.
         if cohort.is_new:  # Only the groups can tell if its start is compacted.
-            self._requested = Merge(wanted, first, is_live=False)
-        elif (kept := self._kept(first, wanted)) is not None:
+            self._requested = Merge(selection, first, is_live=False)
+        elif (kept := self._kept(first, selection)) is not None:
             return self._page(kept, first, max_changes, max_bytes)
         else:
-            self._requested = self._pass_at(first, wanted)
+            self._requested = self._pass_at(first, selection)
         self.advance()
         return None
 
     def _kept(self, first: Timestamp, wanted: Selection) -> Stretch | None:
-        for each in [self._long, *self._recent]:
-            if each is not None and each.first <= first <= each.last and each.selection.covers(*wanted):
-                return each
+        for stretch in [self._long, *self._recent]:
+            if stretch is not None and stretch.first <= first <= stretch.last and stretch.selection.covers(*wanted):
+                return stretch
         return None
 
     def _pass_at(self, first: Timestamp, wanted: Selection) -> Merge:
-        for each in self._passes:
-            if each.first == first and each.selection.covers(*wanted):
-                self._passes.remove(each)
-                return each
+        for merge in self._passes:
+            if merge.first == first and merge.selection.covers(*wanted):
+                self._passes.remove(merge)
+                return merge
         return Merge(wanted, first, is_live=True)
 
     def _page(self, stretch: Stretch, first: Timestamp, max_changes: int, max_bytes: int) -> HistoryPage:
@@ -234,14 +234,14 @@ class ChangeFeed:
         return FetchedPage(self._note_previous(changes), last, -1)
 
     def _note_previous(self, changes: list[Change]) -> list[Change]:
-        self._previous = {(each.key, each.revision): each.old for each in reversed(changes)}
+        self._previous = {(change.key, change.revision): change.old for change in reversed(changes)}
         return changes
 
     def previous_value(self, key: bytes, revision: Timestamp) -> KeyValue | None:
         return self._previous.get((key, revision), UNREAD)
 
     def _recovered(self) -> None:
-        self._recent = [each for each in self._recent if not each.gaps]
+        self._recent = [stretch for stretch in self._recent if not stretch.gaps]
         self._watchers.release_held(())
         self._schedule()
 

@@ -124,18 +124,18 @@ class Merge:
 
     @property
     def is_within_revision(self) -> bool:
-        return any(each.rest is not None and each.upto < self.first for each in self._cursors)
+        return any(cursor.rest is not None and cursor.upto < self.first for cursor in self._cursors)
 
     @property
     def has_changes(self) -> bool:
-        return any(each.changes for each in self._cursors)
+        return any(cursor.changes for cursor in self._cursors)
 
     def due_cursors(self, ranges: tuple[OwnedRange, ...], last: Timestamp) -> list[Cursor]:
         """The cursors that must read, to get nearer to this revision. The range map must not be older than it."""
         if ranges != self._ranges:
             self._ranges = ranges
             self._follow_moves()
-        return [each for each in self._cursors if each.upto < last and each.needed_at < self.first]
+        return [cursor for cursor in self._cursors if cursor.upto < last and cursor.needed_at < self.first]
 
     def _follow_moves(self) -> None:
         """Restart the merge from `first` after a move, at the present owners: a range moves with its history."""
@@ -143,7 +143,7 @@ class Merge:
         for keys in merged(map(keys_of, self.selection.intervals)):
             for group, subrange in subranges_of(self._ranges, keys):
                 subranges.setdefault(group, []).append(subrange)
-        if subranges != {each.group: list(each.ranges) for each in self._cursors}:
+        if subranges != {cursor.group: list(cursor.ranges) for cursor in self._cursors}:
             self._cursors = [Cursor(group, tuple(subranges[group]), self.first - 1) for group in sorted(subranges)]
             self.gaps, self._previous_bytes = [], 0
 

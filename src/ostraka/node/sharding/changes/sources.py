@@ -132,7 +132,7 @@ class Sources:
         removals = {holder: source.removals[holder] for holder in holders if holder in source.removals}
         if others := tuple([holder for holder in holders if holder not in removals]):
             outcomes = dict(zip(others, (yield RunQuery(self._ledger, ReadOutcomes(others))), strict=True))
-            yield from all_of([self._await_holder(group, each, outcomes[each], at, removals) for each in others])
+            yield from all_of([self._await_holder(group, holder, outcomes[holder], at, removals) for holder in others])
         if at > source.resolved:
             source.resolved, source.removals = at, removals
 
@@ -152,7 +152,9 @@ class Sources:
             if Feature.RANGE_LOCKS.is_in(self._keyspace.version()) and (
                 rest := (yield from ask(group, ReadRemoval(holder)))
             ):
-                removals[holder] = Gap(group, tuple([each.keys for each in rest]), outcome.timestamp, outcome.timestamp)
+                removals[holder] = Gap(
+                    group, tuple([removal.keys for removal in rest]), outcome.timestamp, outcome.timestamp
+                )
             else:
                 yield from are_versions(self._ledger, group, (holder,), at)
 

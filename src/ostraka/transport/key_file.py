@@ -70,11 +70,11 @@ def read_key_file(path: Path) -> KeyFile:
         location = f"--cluster-keys: {path}, line {number}"
         if not line or line.startswith("#"):
             continue
-        if found := _SETTING.fullmatch(line):
-            if settings.setdefault(found[1], found[2]) != found[2]:
-                raise ConfigurationError(f"{location}: an earlier line has another value for {found[1]}: keep one")
-        elif found := _KEY.fullmatch(line):
-            keys, name, key = administrators if found[1] else members, found[2], bytes.fromhex(found[3])
+        if match := _SETTING.fullmatch(line):
+            if settings.setdefault(match[1], match[2]) != match[2]:
+                raise ConfigurationError(f"{location}: an earlier line has another value for {match[1]}: keep one")
+        elif match := _KEY.fullmatch(line):
+            keys, name, key = administrators if match[1] else members, match[2], bytes.fromhex(match[3])
             if name in keys or key in (*members.values(), *administrators.values()):
                 raise ConfigurationError(f"{location}: this name or key is there twice")
             keys[name] = key

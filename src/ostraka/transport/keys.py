@@ -60,13 +60,13 @@ class NodeKey:
         answer(all(map(self._is_valid, claims)))
 
     def _is_valid(self, claim: Claim) -> bool:
-        known = _hash_of(*claim)
-        if known not in self._valid and is_valid_signature(*claim):
-            self._remember(known)
-        return known in self._valid
+        digest = _hash_of(*claim)
+        if digest not in self._valid and is_valid_signature(*claim):
+            self._remember(digest)
+        return digest in self._valid
 
-    def _remember(self, known: bytes) -> None:
-        self._valid[known] = None
+    def _remember(self, digest: bytes) -> None:
+        self._valid[digest] = None
         if len(self._valid) > MAX_CACHED_SIGNATURES:
             self._valid.popitem(last=False)
 
@@ -140,10 +140,10 @@ def add_key(directory: Path, name: str) -> bytes:
 
 def _add_key(directory: Path, name: str) -> bytes:
     public = directory / CLUSTER_KEYS_FILE
-    text, known = decode_text(public.read_bytes()), read_key_file(public)
-    if known.is_bootstrap_file:
+    text, key_file = decode_text(public.read_bytes()), read_key_file(public)
+    if key_file.is_bootstrap_file:
         raise ConfigurationError(f"{public} is a founding file, which never changes: use `ostraka keys new`")
-    if name in known.members:
+    if name in key_file.members:
         raise ConfigurationError(f"{public} has a key for {name} already: a new member needs another name")
     key = new_key(directory, name)
     new = public.with_suffix(".new")

@@ -52,7 +52,7 @@ class Reloading(Generic[Value]):
 def _stamp(path: Path) -> tuple[int, ...]:
     """The properties that show a change of a file. Tools such as `cp -p` keep the time of modification."""
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError:
         return ()
-    return found.st_mtime_ns, found.st_ctime_ns, found.st_ino, found.st_size
+    return status.st_mtime_ns, status.st_ctime_ns, status.st_ino, status.st_size

@@ -74,8 +74,8 @@ async def _addresses(host: str, rotation: int) -> list[str]:
 
 def _most_telling(errors: list[OSError]) -> OSError:
     """A server's answer says more than a closed port, and that more than an address without a route, as of IPv6."""
-    reached = [each for each in errors if isinstance(each, ssl.SSLError | ConnectionError)]
-    answered = [each for each in reached if each.errno != errno.ECONNREFUSED]
+    reached = [error for error in errors if isinstance(error, ssl.SSLError | ConnectionError)]
+    answered = [error for error in reached if error.errno != errno.ECONNREFUSED]
     return (answered or reached or errors)[0]
 
 
@@ -87,11 +87,11 @@ def _shared_lookup(host: str) -> Future[list[str]]:
 
     def look_up() -> None:
         try:
-            found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+            infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
             _lookups.pop(key).set_exception(error)
         else:
-            _lookups.pop(key).set_result([_with_scope(*each[4]) for each in found])
+            _lookups.pop(key).set_result([_with_scope(*info[4]) for info in infos])
 
     lookup = _lookups.setdefault(key, new)
     if lookup is new:

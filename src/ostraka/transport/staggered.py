@@ -31,7 +31,7 @@ async def first_connection(
         while not (connected := _connected(tasks)):
             if (attempt := next(attempts, None)) is not None:
                 tasks.append(asyncio.create_task(attempt))
-            pending = [each for each in tasks if not each.done()]
+            pending = [task for task in tasks if not task.done()]
             if not pending:
                 return tasks[0].result()
             await asyncio.wait(pending, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
@@ -47,9 +47,9 @@ async def first_connection(
 
 
 def _connected(tasks: list[asyncio.Task[Connection]]) -> list[asyncio.Task[Connection]]:
-    return [each for each in tasks if each.done() and not each.cancelled() and each.exception() is None]
+    return [task for task in tasks if task.done() and not task.cancelled() and task.exception() is None]
 
 
 async def _cancel(tasks: list[asyncio.Task[Connection]]) -> None:
-    if pending := [each for each in tasks if each.cancel()]:
+    if pending := [task for task in tasks if task.cancel()]:
         await asyncio.wait(pending)

@@ -222,7 +222,7 @@ class Credentials:
 
     def load_errors(self) -> dict[str, str]:
         """The reasons why changed files are not in use, by the kind of file."""
-        return {each.subject: error for each in (self._contexts, self._revoked) if (error := each.error())}
+        return {files.subject: error for files in (self._contexts, self._revoked) if (error := files.error())}
 
     def server_context(self) -> ssl.SSLContext:
         """The context for the next connection to this port."""
@@ -296,14 +296,17 @@ class Credentials:
 
     def client_of(self, transport: asyncio.BaseTransport) -> ClientCertificate | None:
         """The caller's certificate; None without one, or without --client-cert-auth."""
-        found = transport.get_extra_info("peercert") if self.config.client_cert_auth else None
-        if not found:
+        certificate = transport.get_extra_info("peercert") if self.config.client_cert_auth else None
+        if not certificate:
             return None
-        issuer, qualifier = _attribute(found, "commonName", "issuer"), _attribute(found, "generationQualifier")
-        begin, end = (ssl.cert_time_to_seconds(found[name]) for name in ("notBefore", "notAfter"))
-        generation, named = int(qualifier) if qualifier.isdecimal() else 0, _attribute(found, "dnQualifier")
+        issuer, qualifier = (
+            _attribute(certificate, "commonName", "issuer"),
+            _attribute(certificate, "generationQualifier"),
+        )
+        begin, end = (ssl.cert_time_to_seconds(certificate[name]) for name in ("notBefore", "notAfter"))
+        generation, named = int(qualifier) if qualifier.isdecimal() else 0, _attribute(certificate, "dnQualifier")
         minimum = min(int(named), generation) if named.isdecimal() else generation
-        return ClientCertificate(common_name(found), issuer, generation, begin, end, minimum)
+        return ClientCertificate(common_name(certificate), issuer, generation, begin, end, minimum)
 
     def _make_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """The contexts for incoming and outgoing connections. None: there are no files for it."""
@@ -418,9 +421,9 @@ def _set_cipher_suites(context: ssl.SSLContext, suites: Sequence[str]) -> None:
         try:
             context.set_ciphers(openssl_name(suite))
         except ssl.SSLError:
-            known = ", ".join(each["name"] for each in ssl.create_default_context().get_ciphers())
+            names = ", ".join(cipher["name"] for cipher in ssl.create_default_context().get_ciphers())
             raise ConfigurationError(
-                f"--cipher-suites: {suite} is unknown, or this machine's OpenSSL no longer has it: choose from {known}"
+                f"--cipher-suites: {suite} is unknown, or this machine's OpenSSL no longer has it: choose from {names}"
             ) from None
     if chosen:
         context.set_ciphers(":".join(map(openssl_name, chosen)))
@@ -478,7 +481,7 @@ def _as_pem(certificates: Sequence[pem.Certificate]) -> str:
     It would take DER, too. But then it raises any error that an earlier handshake has left in OpenSSL's queue, so a
     node could fail to reload its valid certificates.
     """
-    return "".join(ssl.DER_cert_to_PEM_cert(each.data) for each in certificates)
+    return "".join(ssl.DER_cert_to_PEM_cert(certificate.data) for certificate in certificates)
 
 
 def _verified_chain(connection: Any) -> list[tuple[str, int]]:
@@ -487,5 +490,8 @@ def _verified_chain(connection: Any) -> list[tuple[str, int]]:
 
     source = connection if hasattr(connection, "get_verified_chain") else connection._sslobj  # Before Python 3.13.
     chain = source.get_verified_chain() or ()
-    data = [each if isinstance(each, bytes) else ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in chain]
-    return [pem.parse_certificate(each).id for each in data]
+    data = [
+        certificate if isinstance(certificate, bytes) else ssl.PEM_cert_to_DER_cert(certificate.public_bytes())
+        for certificate in chain
+    ]
+    return [pem.parse_certificate(der).id for der in data]

@@ -44,7 +44,7 @@ class Voters(NamedTuple):
     def signer_of(self, data: bytes, signature: bytes, likely: bytes | None = None) -> bytes | None:
         """The key that has signed these bytes, if any."""
         signed = domain(self.cluster, DEFAULT_GROUP) + data
-        keys = sorted(self.keys, key=lambda each: each != likely)
+        keys = sorted(self.keys, key=lambda key: key != likely)
         return next((key for key in keys if self.is_valid(key, signed, signature)), None)
 
     def count_signers(self, state: Certified, configuration: int) -> int:

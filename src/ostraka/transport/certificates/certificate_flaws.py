@@ -40,11 +40,11 @@ def find_defects(chain: Sequence[Certificate], as_server: bool) -> Iterator[str]
 def find_usage_defects(certificates: Sequence[Certificate], as_server: bool) -> Iterator[str]:
     """The certificates that rely on the extended key usage `any`, which OpenSSL ignores. This includes CAs."""
     needed = ExtendedKeyUsageOID.SERVER_AUTH if as_server else ExtendedKeyUsageOID.CLIENT_AUTH
-    for each in certificates:
-        usages = list(_extension(each.fields, x509.ExtendedKeyUsage) or ())
+    for certificate in certificates:
+        usages = list(_extension(certificate.fields, x509.ExtendedKeyUsage) or ())
         if ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in usages and needed not in usages:
             yield (
-                f'has the extended key usage "any" for {each.fields.subject.rfc4514_string()}, {_REFUSED}: issue one '
+                f'has the extended key usage "any" for {certificate.fields.subject.rfc4514_string()}, {_REFUSED}: issue one '
                 f"with {'serverAuth' if as_server else 'clientAuth'}"
             )
 
@@ -56,17 +56,20 @@ def find_validity(chains: Mapping[str, Sequence[Certificate]], ca_flag: str) -> 
     program's own certificates count there, or else the CA that expires last.
     """
 
-    def period(each: Certificate) -> tuple[float, float]:
-        return each.fields.not_valid_after_utc.timestamp(), each.fields.not_valid_before_utc.timestamp()
+    def period(certificate: Certificate) -> tuple[float, float]:
+        return certificate.fields.not_valid_after_utc.timestamp(), certificate.fields.not_valid_before_utc.timestamp()
 
-    issuers = {each.fields.issuer for flag in chains if flag != ca_flag for each in chains[flag]}
-    last = {each.fields.subject: period(each) for each in sorted(itertools.chain(*chains.values()), key=period)}
+    issuers = {certificate.fields.issuer for flag in chains if flag != ca_flag for certificate in chains[flag]}
+    last = {
+        certificate.fields.subject: period(certificate)
+        for certificate in sorted(itertools.chain(*chains.values()), key=period)
+    }
     return {
         flag: min(
-            [max(map(period, found)) if flag == ca_flag else period(found[0])]
-            + [last[each.fields.subject] for each in found if each.fields.subject in issuers]
+            [max(map(period, chain)) if flag == ca_flag else period(chain[0])]
+            + [last[certificate.fields.subject] for certificate in chain if certificate.fields.subject in issuers]
         )
-        for flag, found in chains.items()
+        for flag, chain in chains.items()
     }
 
 
@@ -75,8 +78,10 @@ def names_of(certificate: Certificate) -> dict[str, Any]:
     fields = certificate.fields
     names = _extension(fields, x509.SubjectAlternativeName)
     kinds: dict[type, str] = {x509.DNSName: "DNS", x509.IPAddress: "IP Address"}
-    hosts = [(kinds[type(each)], str(each.value)) for each in names or () if type(each) in kinds]
-    subject = [[("commonName", each.value)] for each in fields.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    hosts = [(kinds[type(name)], str(name.value)) for name in names or () if type(name) in kinds]
+    subject = [
+        [("commonName", attribute.value)] for attribute in fields.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    ]
     return {"subject": subject, "subjectAltName": hosts}
 
 

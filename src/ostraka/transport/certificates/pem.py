@@ -52,11 +52,11 @@ def parse_certificate(data: bytes) -> Certificate:
     kubeadm has made CAs with the serial number 0, which Go and OpenSSL accept. `cryptography` announces that it will
     refuse numbers below 1. So it gets a copy with a positive number.
     """
-    found = _BEFORE_SERIAL_NUMBER.match(data)
-    if found is None:
+    match = _BEFORE_SERIAL_NUMBER.match(data)
+    if match is None:
         raise ValueError("the content is not a certificate")
-    start = found.end()
-    serial_number = int.from_bytes(data[start : start + found[1][0]], signed=True)
+    start = match.end()
+    serial_number = int.from_bytes(data[start : start + match[1][0]], signed=True)
     accepted = data if serial_number > 0 else data[:start] + b"\x01" + data[start + 1 :]
     return Certificate(data, serial_number, x509.load_der_x509_certificate(accepted))
 
@@ -80,10 +80,10 @@ def _plain_lines(data: bytes) -> bytes:
 
 def _blocks(data: bytes, label: bytes) -> list[bytes]:
     """The contents of all PEM blocks whose label matches this pattern. Raises ValueError for a damaged block."""
-    found = re.findall(rb"-----BEGIN (?:%b)-----([^-]*)(-----END)?" % label, _plain_lines(data))
-    if not all(end for _, end in found):
+    blocks = re.findall(rb"-----BEGIN (?:%b)-----([^-]*)(-----END)?" % label, _plain_lines(data))
+    if not all(end for _, end in blocks):
         raise ValueError("a block has no end")
-    return [base64.b64decode(content) for content, _ in found]
+    return [base64.b64decode(content) for content, _ in blocks]
 
 
 def read_certificates(flag: str, path: Path) -> list[Certificate]:
@@ -106,15 +106,15 @@ def parse_certificates(text: bytes) -> list[Certificate]:
 
 def read_private_key(flag: str, path: Path) -> CertificateIssuerPrivateKeyTypes:
     """The private key in a PEM file. Raises ConfigurationError."""
-    found = _KEY.search(_plain_lines(_read(flag, path)))
-    if found is None:
+    match = _KEY.search(_plain_lines(_read(flag, path)))
+    if match is None:
         raise ConfigurationError(
             f"{flag}: {path} has no private key in PEM format: it must contain a block that begins with "
             "-----BEGIN PRIVATE KEY-----"
         )
     try:
         # The validation would take up to a second. The key is compared with its certificate anyway.
-        key = load_pem_private_key(found[0], password=None, unsafe_skip_rsa_key_validation=True)
+        key = load_pem_private_key(match[0], password=None, unsafe_skip_rsa_key_validation=True)
     except TypeError as error:
         raise ConfigurationError(
             f"{flag}: the private key in {path} is encrypted with a password, which the server doesn't have: "
@@ -132,11 +132,11 @@ def chain_of(key: CertificateIssuerPrivateKeyTypes, certificates: Sequence[Certi
     one it can use.
     """
     public = key.public_key()
-    chain = [each for each in certificates if each.fields.public_key() == public][:1]
+    chain = [certificate for certificate in certificates if certificate.fields.public_key() == public][:1]
     for issued in chain:  # The list grows meanwhile.
-        for each in certificates:
-            if _name_key(each.fields.subject) == _name_key(issued.fields.issuer) and each not in chain:
-                chain.append(each)
+        for certificate in certificates:
+            if _name_key(certificate.fields.subject) == _name_key(issued.fields.issuer) and certificate not in chain:
+                chain.append(certificate)
     return chain
 
 
@@ -148,7 +148,7 @@ def with_root(chain: Sequence[Certificate], trusted: Sequence[Certificate]) -> l
     renewal, the right one depends on the time of the handshake. So that choice is left to OpenSSL.
     """
     own = chain[0]
-    issuers = [each for each in trusted if each.fields.subject == own.fields.issuer]
+    issuers = [certificate for certificate in trusted if certificate.fields.subject == own.fields.issuer]
     if len(chain) > 1 or len(issuers) != 1:
         return list(chain)
     issuer = issuers[0]
@@ -179,7 +179,7 @@ def load_key_pair(
             "that was issued for this key"
         )
     data = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    data += "".join(ssl.DER_cert_to_PEM_cert(each.data) for each in with_root(chain, trusted)).encode()
+    data += "".join(ssl.DER_cert_to_PEM_cert(certificate.data) for certificate in with_root(chain, trusted)).encode()
     try:
         with _private_file() as path:
             path.write_bytes(data)

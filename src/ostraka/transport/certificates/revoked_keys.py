@@ -25,14 +25,14 @@ def read_revoked(folder: Path) -> dict[str, int]:
 def merge_revoked(folder: Path, known: Minimums) -> dict[str, int]:
     """Add minimums to those of a folder, and return all. Raises ConfigurationError, OSError."""
     stored = read_revoked(folder)
-    found = merged(stored, as_records(known))
-    if found != stored:
+    records = merged(stored, as_records(known))
+    if records != stored:
         with WholeFile(folder / REVOKED_FILE) as new:
             new.temporary.chmod(0o644)  # It has no secret, and its writer may be another user than the node's.
-            new.file.write(content_of(found))
+            new.file.write(content_of(records))
             new.finish()
-    return found
+    return records
 
 
 def content_of(known: Minimums) -> bytes:
-    return "".join(f"{each}\n" for each in as_records(known)).encode()
+    return "".join(f"{record}\n" for record in as_records(known)).encode()

@@ -623,7 +623,7 @@ class ServerConnection(Connection[ServerCall]):
         if not self.out:
             self.on_output()
         trailers, encode = reply_format.trailers + reply.trailers, reply_format.encode
-        self.out += [encode(*each, trailers) for each in zip(streams, reply.messages, strict=True)]
+        self.out += [encode(*pair, trailers) for pair in zip(streams, reply.messages, strict=True)]
         return after
 
     def data_arrived(self, stream_id: int, flags: int, data: bytes, start: int, end: int) -> None:

@@ -229,8 +229,8 @@ class Stream:
             self.message_arrived(bytes(data))
         while not inbox.paused and not self.over and size - at >= PREFIX.size:
             compressed, length = read_prefix(data, at)
-            known = not compressed or (compressed == 1 and self.encoding() in ENCODINGS)
-            if not known or length > self.connection.largest_message:
+            is_supported = not compressed or (compressed == 1 and self.encoding() in ENCODINGS)
+            if not is_supported or length > self.connection.largest_message:
                 self._refuse_message(compressed, length)
                 break
             end = at + PREFIX.size + length

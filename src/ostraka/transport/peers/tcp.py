@@ -127,9 +127,9 @@ class TcpNetwork:
         }
         self.hello = msgspec.structs.replace(self.hello, configured=configured)
         unknown = [link for link in self._links.values() if link.peer not in others]
-        changed |= {each.peer for each in unknown if not each.has_newer_configuration or self.was_removed(each.peer)}
-        changed |= {each.peer for each in self._links.values() if each.find_wrong_host(others.get(each.peer, ""))}
-        changed |= {each.peer for each in self._links.values() if each.proof is not None and each.proof.refusal()}
+        changed |= {link.peer for link in unknown if not link.has_newer_configuration or self.was_removed(link.peer)}
+        changed |= {link.peer for link in self._links.values() if link.find_wrong_host(others.get(link.peer, ""))}
+        changed |= {link.peer for link in self._links.values() if link.proof is not None and link.proof.refusal()}
         self.members = others
         for key in sorted(key for key in self._connecting if key[0] in changed):
             self._connecting.pop(key).cancel()

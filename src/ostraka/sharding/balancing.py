@@ -172,7 +172,7 @@ class Balancer:
         self, ranges: Sequence[OwnedRange], move: BeginMove, samples: Sequence[tuple[bytes, int]], max_bytes: float
     ) -> Work[bool]:
         """Begin to move a range, or a part of it if the whole is too large. False: no part fits."""
-        [owned] = [each for each in ranges if each.start == move.start]
+        [owned] = [owned for owned in ranges if owned.start == move.start]
         source: GroupLoad = yield RunQuery(owned.owners[-1][1], ReadLoad(STORED_SAMPLES))
         part = _fitting_part(KeyRange(owned.start, owned.end), source, samples, max_bytes)
         if part is None:

@@ -75,7 +75,7 @@ class Cleanup:
         if self._knows(Feature.SHARDED_COMMITS) and (yield from self._is_crowded(snapshot)):
             yield from propose(self._ledger, Sweep())
         takes_revision = not self._knows(Feature.SHARDED_COMMITS)
-        has_moved = any(len(each.owners) > 1 for each in snapshot.ranges)
+        has_moved = any(len(owned.owners) > 1 for owned in snapshot.ranges)
         if snapshot.forgotten >= self._newest + takes_revision and not has_moved:
             self._swept = snapshot.timestamp
             return
@@ -133,7 +133,7 @@ def compact(ledger: GroupId, revision: int, may_delay: bool) -> Work[CompactDone
     snapshot = yield from fresh_snapshot(ledger)
     owners = sorted({owned.owners[-1][1] for owned in snapshot.ranges})  # A new group may never have been compacted.
     held: list[HeldRanges] = yield from all_of([ask(group, ListHeldRanges()) for group in owners])
-    compacted = min([each.compacted for each in held])  # An earlier call may have reached only some of them.
+    compacted = min([limits.compacted for limits in held])  # An earlier call may have reached only some of them.
     if refused := revision_error(revision, snapshot.timestamp, compacted + 1 if compacted else 0):
         return refused
     command = CloseHistory(revision) if may_delay else CompactHistory(revision)

@@ -55,7 +55,7 @@ def claim_of(request: Footprint | Put | DeleteRange | Txn) -> Claim:
     """The claim of a command covers both branches, and so each footprint that it can have after its wait."""
     if isinstance(request, Footprint):
         written = [range_of(write.key) for write in request.writes]
-        return Claim(request.reads, written + [each.keys for each in request.deletions])
+        return Claim(request.reads, written + [deletion.keys for deletion in request.deletions])
     parts = list(parts_of(request))
     reads = [keys_of(part) for part in parts if _reads_newest(part)]
     return Claim(reads, [keys_of(part) for part in parts if isinstance(part, Put | DeleteRange)])
@@ -99,14 +99,14 @@ def lock_commands(
 def _deletions_by_owner(footprint: Footprint, snapshot: Snapshot) -> dict[GroupId, list[DeletedRange]]:
     """The deleted ranges of each group. Their changes follow those of the writes, in the order of keys."""
     subranges = [
-        (group, keys, each.lease)
-        for each in sorted(footprint.deletions)
-        for group, keys in subranges_of(snapshot.ranges, each.keys)
+        (group, keys, deletion.lease)
+        for deletion in sorted(footprint.deletions)
+        for group, keys in subranges_of(snapshot.ranges, deletion.keys)
     ]
     if len(subranges) > MAX_SUBRANGES:
         raise Refused(f"the request deletes more than {MAX_SUBRANGES} ranges: divide it; nothing was done")
-    found: dict[GroupId, list[DeletedRange]] = {}
+    by_owner: dict[GroupId, list[DeletedRange]] = {}
     subs = DELETION_SUBS // max(len(subranges), 1)
     for index, (group, keys, lease) in enumerate(subranges):
-        found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + index * subs))
-    return found
+        by_owner.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + index * subs))
+    return by_owner

@@ -135,12 +135,12 @@ class Leases:
         if _size(keys) > results.MAX_RESULT_BYTES:
             return RESULTS_TOO_LARGE
         now = yield from self._expire_due(())
-        found = (yield from ask(self._ledger, ReadLeases((command.id,)))).get(command.id)
+        state = (yield from ask(self._ledger, ReadLeases((command.id,)))).get(command.id)
         snapshot = yield from fresh_snapshot(self._ledger)
-        if found is None:
+        if state is None:
             return LeaseTimeLeft(snapshot.timestamp, -1)
-        left = 0 if found.ending else min(max(found.deadline - now, 0) // SECOND, found.ttl)
-        return LeaseTimeLeft(snapshot.timestamp, left, found.ttl, tuple([key for key, _ in keys]))
+        left = 0 if state.ending else min(max(state.deadline - now, 0) // SECOND, state.ttl)
+        return LeaseTimeLeft(snapshot.timestamp, left, state.ttl, tuple([key for key, _ in keys]))
 
     def all(self) -> Work[LeaseList]:
         snapshot = yield from fresh_snapshot(self._ledger)
@@ -150,9 +150,9 @@ class Leases:
         """The leases that exist, once none of them is ending. So no client misses a lease, and then sees its keys."""
         while leases:
             yield ReadIndex(self._ledger)
-            found: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
-            if not any(each.ending for each in found.values()):
-                return tuple(found)
+            states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
+            if not any(state.ending for state in states.values()):
+                return tuple(states)
             yield Pause(RETRY_PAUSE)
         return ()
 
@@ -167,16 +167,16 @@ class Leases:
             snapshot = yield from fresh_snapshot(self._ledger)
             states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases(leases))
             # A lease that is missing may have ended after the snapshot. Then its keys are gone by now.
-            wanted = intersection([span for each in states.values() for span in each.spans], ranges)
+            wanted = intersection([span for state in states.values() for span in state.spans], ranges)
             parts = parts_by_owner(snapshot.ranges, wanted, (), bytes)
-            found = yield from all_of(
+            results = yield from all_of(
                 [
                     self._keys_in(group, snapshot, ReadLeaseKeys(leases, owned, max_bytes), is_exact)
                     for group, owned, _ in parts
                 ]
             )
-            if None not in found:
-                return sorted([pair for pairs in found for pair in pairs or ()])
+            if None not in results:
+                return sorted([pair for pairs in results for pair in pairs or ()])
             yield Pause(MAX_MOVE_PAUSE)
 
     def _keys_in(
@@ -189,10 +189,10 @@ class Leases:
             holders = tuple([holder for holder, removal in zip(holders, removals, strict=True) if not removal])
         if holders:
             yield from are_versions(self._ledger, group, holders, snapshot.timestamp)
-        found: list[tuple[bytes, LeaseId]] | None = yield RunQuery(group, query)
-        if found is None:
+        pairs: list[tuple[bytes, LeaseId]] | None = yield RunQuery(group, query)
+        if pairs is None:
             yield ReadIndex(group)
-        return found
+        return pairs
 
     def refuse_in_session(self, request: SessionRequest, refusal: Failure) -> Work[Response | Failure]:
         """Make a refusal the result of a session's request, unless an earlier attempt has one. Returns the result."""
@@ -221,7 +221,7 @@ class Leases:
             if isinstance(write.value, Leased) and write.value.lease in sizes:
                 sizes[write.value.lease] += overlay.DELETED_KEY_BYTES + len(write.key)
         spans = (
-            spans_by_lease([(each.key, each.value) for each in writes]) if self._knows(Feature.LEASE_SPANS) else None
+            spans_by_lease([(write.key, write.value) for write in writes]) if self._knows(Feature.LEASE_SPANS) else None
         )
         return Terms(leases, sizes=tuple(sizes.items()), spans=spans)
 
@@ -242,16 +242,16 @@ class Leases:
     def _count(self, lease: LeaseId, size: int) -> Work[bool]:
         # The sum is read before the keys. So a put in between counts twice, and none is missed.
         states: dict[LeaseId, LeaseState] = yield RunQuery(self._ledger, ReadLeases((lease,)))
-        known = states.get(lease)
-        if known is None or registry.has_capacity(known.size, size):
+        state = states.get(lease)
+        if state is None or registry.has_capacity(state.size, size):
             return True
         if lease in self._full:
             return False
-        found = _size((yield from self.keys((lease,), ALL_KEYS, registry.MAX_LEASE_BYTES)))
-        if found + size > registry.MAX_LEASE_BYTES:
+        counted = _size((yield from self.keys((lease,), ALL_KEYS, registry.MAX_LEASE_BYTES)))
+        if counted + size > registry.MAX_LEASE_BYTES:
             yield Start(self._remember_full(lease))
             return False
-        yield from propose(self._ledger, CorrectLeaseSize(lease, known.size.since, known.size.added - found))
+        yield from propose(self._ledger, CorrectLeaseSize(lease, state.size.since, state.size.added - counted))
         return True
 
     def _remember_full(self, lease: LeaseId) -> Work[None]:
@@ -265,11 +265,11 @@ class Leases:
 
     def expire(self) -> Work[None]:
         """Begin to end the leases that are due. The node that leads the ledger calls this every second."""
-        found: DueLeases = yield RunQuery(self._ledger, ReadDueLeases(0, sys.maxsize))
-        if found.total and not self._is_expiring:
+        expiring: DueLeases = yield RunQuery(self._ledger, ReadDueLeases(0, sys.maxsize))
+        if expiring.total and not self._is_expiring:
             yield Start(self._keep_expiring(SECOND))
-        slow, self._seen_ending = self._seen_ending.intersection(found.ending), set(found.ending)
-        abandoned = sorted(slow.difference(self._apart, *[each.leases for each in self._queues.values()]))
+        slow, self._seen_ending = self._seen_ending.intersection(expiring.ending), set(expiring.ending)
+        abandoned = sorted(slow.difference(self._apart, *[queue.leases for queue in self._queues.values()]))
         for first in range(0, len(abandoned), MAX_LEASES_TOGETHER):
             yield from self._enqueue(tuple(abandoned[first : first + MAX_LEASES_TOGETHER]))
             yield Pause(0)
@@ -280,16 +280,16 @@ class Leases:
         self._is_expiring = True
         try:
             now = yield from self._expire_due(())  # The entry also lets cluster time advance in an idle keyspace.
-            found: DueLeases = yield RunQuery(self._ledger, ReadDueLeases(now, MAX_LEASES_TOGETHER))
-            if found.due:
-                yield from self._expire_due(found.due)
-                yield from self._enqueue(found.due)
+            expiring: DueLeases = yield RunQuery(self._ledger, ReadDueLeases(now, MAX_LEASES_TOGETHER))
+            if expiring.due:
+                yield from self._expire_due(expiring.due)
+                yield from self._enqueue(expiring.due)
                 yield from self._serve_queues()
-            if not found.more:
+            if not expiring.more:
                 left -= EXPIRY_INTERVAL
                 if not left or not (yield from ask(self._ledger, ReadDueLeases(now + left, 1))).due:
                     return
-            yield Pause(RETRY_PAUSE if found.more else EXPIRY_INTERVAL)
+            yield Pause(RETRY_PAUSE if expiring.more else EXPIRY_INTERVAL)
         finally:
             self._is_expiring = False
         yield Start(self._keep_expiring(left))
@@ -403,7 +403,7 @@ def _holders_of(writes: list[Write], snapshot: Snapshot) -> Work[frozenset[TxnId
     nobody = TxnId(snapshot.timestamp, RESERVER, 0, 0)
     probes = lock_commands(Footprint((), writes), snapshot, nobody, nobody.start)
     refusals = yield from all_of([ask(group, probe) for group, probe in probes])
-    return frozenset([each.holder for each in refusals if isinstance(each, Busy)])
+    return frozenset([refusal.holder for refusal in refusals if isinstance(refusal, Busy)])
 
 
 def in_session(terms: Terms, session: SessionRequest | None, response: Response | Failure) -> Terms:

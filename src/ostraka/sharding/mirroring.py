@@ -68,8 +68,8 @@ def read_progress(ledger: GroupId, is_current: bool = True) -> Work[MirrorProgre
 
 def current_progress(ledger: GroupId) -> Work[MirrorProgress]:
     """The progress with the present phase, or an earlier open one. An open mirror needs no quorum for this."""
-    known = yield from read_progress(ledger, is_current=False)
-    return known if known.state.phase in OPEN else (yield from read_progress(ledger))
+    progress = yield from read_progress(ledger, is_current=False)
+    return progress if progress.state.phase in OPEN else (yield from read_progress(ledger))
 
 
 def catch_up(ledger: GroupId) -> Work[None]:
@@ -192,6 +192,6 @@ def _write(pair: KeyValue, sub: int) -> Write:
 
 
 def _without_keys(coordinator: Coordinator, leases: list[LeaseId]) -> Work[list[LeaseId]]:
-    while leases and (found := (yield from coordinator.leases.keys(tuple(leases), ALL_KEYS, LEASE_KEYS_BYTES))):
-        leases = sorted({*leases} - {lease for _, lease in found})
+    while leases and (pairs := (yield from coordinator.leases.keys(tuple(leases), ALL_KEYS, LEASE_KEYS_BYTES))):
+        leases = sorted({*leases} - {lease for _, lease in pairs})
     return leases

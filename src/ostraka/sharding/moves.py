@@ -108,7 +108,7 @@ class Moves:
 
         The first pass is one job of a fixed size. From then on, the size is the number of revisions that the copy lags.
         """
-        for owned in [each for each in snapshot.ranges if each.moving_to][:1]:
+        for owned in [owned for owned in snapshot.ranges if owned.moving_to][:1]:
             position, has_passed = self._reached.get((owned.start, owned.epoch), (b"", False))
             lag = snapshot.timestamp - int.from_bytes(position[:8], "big") if has_passed else 1
             return (owned.start, owned.epoch, has_passed), max(lag, 1), position
@@ -195,7 +195,7 @@ class Moves:
                 yield Pause(MOVE_PAUSE)
             copy.loaded = _require(Loaded, reply).index
         if copy.target in self._allowances:
-            self._allowances[copy.target] -= sum([len(each.key) + len(each.value) for each in page.versions])
+            self._allowances[copy.target] -= sum([len(version.key) + len(version.value) for version in page.versions])
         copy.position, copy.more = page.position, page.more
         copy.pages += 1
         copy.by_key &= page.more
@@ -256,8 +256,8 @@ def held_parts(owned: OwnedRange, held: HeldRanges) -> list[tuple[KeyRange, Held
     first = bisect_right(held.ranges, owned.start, key=_start) - 1
     end = bisect_left(held.ranges, owned.end, key=_start) if owned.end else len(held.ranges)
     return [
-        (KeyRange(max(owned.start, each.start), min(owned.end or each.end, each.end or owned.end)), each)
-        for each in held.ranges[first:end]
+        (KeyRange(max(owned.start, part.start), min(owned.end or part.end, part.end or owned.end)), part)
+        for part in held.ranges[first:end]
     ]
 
 
@@ -272,7 +272,7 @@ def _missing_commands(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> lis
     for keys, part in parts:
         if part.holding == Holding.ARRIVING and part.epoch < owned.epoch:
             for limits in held.values():
-                if any(_is_source(each, part) for _, each in held_parts(owned, limits)):
+                if any(_is_source(held, part) for _, held in held_parts(owned, limits)):
                     # If the target has had the same compaction, both retain its changes for watches.
                     retained = limits.retained if held[owners[-1]].compacted >= limits.compacted else 0
                     adopt = Adopt(KeyRange(part.start, part.end), part.epoch, limits.floor, limits.compacted - retained)

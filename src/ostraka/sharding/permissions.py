@@ -84,8 +84,8 @@ def refuse_request(ledger: GroupId, version: int, request: bytes, first_start: T
     """
     yield from require(ledger, version)
     snapshot = yield from fresh_snapshot(ledger)
-    found: Reply | None = yield RunQuery(ledger, ReadRequest(request, first_start or snapshot.timestamp))
-    return found
+    reply: Reply | None = yield RunQuery(ledger, ReadRequest(request, first_start or snapshot.timestamp))
+    return reply
 
 
 def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = False) -> Work[T]:

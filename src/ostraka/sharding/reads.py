@@ -267,22 +267,20 @@ class PageFetcher:
             group, keys = first_subrange(self._snapshot.ranges, wanted, at, backwards)
             subquery = query if keys == wanted else replace(query, key=keys.start, range_end=keys.end or OPEN_END)
             request = ReadAt(subquery, at, backwards, listing.packs, listing.item_depth)
-            found = yield from _read_subrange(ledger, group, self._snapshot, request)
-            if isinstance(found, Failure):
-                return found
-            if isinstance(found, NotMine):  # The keys have just moved to another group.
+            page = yield from _read_subrange(ledger, group, self._snapshot, request)
+            if isinstance(page, Failure):
+                return page
+            if isinstance(page, NotMine):  # The keys have just moved to another group.
                 yield Pause(pause)
                 pause = min(2 * pause, MAX_MOVE_PAUSE)
                 self._snapshot = yield from fresh_snapshot(ledger)
                 yield ReadIndex(group)
-            elif backwards and query.range_end and not isinstance(found, FoundBackwards):
+            elif backwards and query.range_end and not isinstance(page, FoundBackwards):
                 listing.read_forwards()
             else:
-                self._was_full = bool(found.next)
-                bound = found.next or (b"" if keys == wanted else keys.start if backwards else keys.end)
-                return Page(
-                    list(found.kvs), found.packed if isinstance(found, FoundPacked) else b"", found.count, bound
-                )
+                self._was_full = bool(page.next)
+                bound = page.next or (b"" if keys == wanted else keys.start if backwards else keys.end)
+                return Page(list(page.kvs), page.packed if isinstance(page, FoundPacked) else b"", page.count, bound)
 
 
 def _read_subrange(
@@ -291,19 +289,19 @@ def _read_subrange(
     """Read in one group. Committed intents count as versions in a small range; otherwise wait until they are."""
     yield from await_needed(group, snapshot, query.timestamp)
     while True:
-        found: FoundAt | NotMine | Failure = yield RunQuery(group, query)
-        if not isinstance(found, FoundAt) or not found.holders:
-            return found
-        outcomes: tuple[Outcome | Forgotten | None, ...] = yield RunQuery(ledger, ReadOutcomes(found.holders))
+        page: FoundAt | NotMine | Failure = yield RunQuery(group, query)
+        if not isinstance(page, FoundAt) or not page.holders:
+            return page
+        outcomes: tuple[Outcome | Forgotten | None, ...] = yield RunQuery(ledger, ReadOutcomes(page.holders))
         committed = [
             (holder, outcome.for_groups)
-            for holder, outcome in zip(found.holders, outcomes, strict=True)
+            for holder, outcome in zip(page.holders, outcomes, strict=True)
             if isinstance(outcome, Outcome) and _is_visible(holder, outcome, query.timestamp)
         ]
-        if committed and not (query.outcomes or found.next or found.count > intents.MAX_KEYS_WITH_INTENTS):
+        if committed and not (query.outcomes or page.next or page.count > intents.MAX_KEYS_WITH_INTENTS):
             query = replace(query, outcomes=tuple(committed))
-        elif (yield from _are_versions(group, found.holders, outcomes, query.timestamp, _wait_of(snapshot))):
-            return found
+        elif (yield from _are_versions(group, page.holders, outcomes, query.timestamp, _wait_of(snapshot))):
+            return page
 
 
 def _is_visible(holder: TxnId, outcome: Outcome, at: Timestamp) -> bool:
@@ -343,8 +341,8 @@ def _signal_applied(group: GroupId, index: Index, applied: Signal) -> Work[None]
 def read_keys(group: GroupId, query: ReadKeys) -> Work[FoundKeys]:
     """Read many single keys of one group together. It needs no ledger, and waits for no lock."""
     yield Applied(group, query.needed)
-    found: FoundKeys = yield RunQuery(group, query)
-    return found
+    result: FoundKeys = yield RunQuery(group, query)
+    return result
 
 
 def complete_snapshot(ledger: GroupId) -> Work[Snapshot]:

@@ -129,13 +129,13 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
     aborts: list[Reply | Exception] = yield Together(works)
     for position, reply in zip(undecided, aborts, strict=True):
         outcomes[position] = reply
-    known = [
+    decided = [
         (holder, outcome.for_groups)
         for holder, outcome in zip(holders, outcomes, strict=True)
         if isinstance(outcome, Outcome)
     ]
-    if known:
-        yield from resolve(group, Resolve(tuple(known)))
+    if decided:
+        yield from resolve(group, Resolve(tuple(decided)))
     if any(isinstance(outcome, Forgotten) for outcome in outcomes):
         yield ReadIndex(group)  # They were resolved long ago, and only a lagging replica still shows their locks.
     for outcome in outcomes:

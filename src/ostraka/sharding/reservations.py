@@ -112,10 +112,10 @@ def wait_in_order(
     yield Granted(ledger, command.id)
     # The replica has applied the command and the commits of all earlier holders, so it needs no read index.
     snapshot = yield from permitted(ledger, permissions, snapshot_since(ledger, 0), is_local=True)
-    found: list[RangeDone | Failure | Exception] = yield Together(
+    results: list[RangeDone | Failure | Exception] = yield Together(
         tuple([coordinator.read(Range(key), snapshot.timestamp) for key in keys])
     )
-    pairs = [pair for each in found if isinstance(each, RangeDone) for pair in each.kvs]
+    pairs = [pair for result in results if isinstance(result, RangeDone) for pair in result.kvs]
     return Reservation(WITHOUT_LOCKS, snapshot.timestamp, tuple(pairs))
 
 

@@ -30,7 +30,7 @@ def retire(ledger: GroupId, surplus: Sequence[GroupId]) -> Work[None]:
     for group in surplus:
         if group in snapshot.needed and not any(owned.names(group) for owned in snapshot.ranges):
             held: HeldRanges = yield from ask(group, ListHeldRanges(), is_current=True)
-            if all(each.holding in (Holding.NOTHING, Holding.DROPPED) for each in held.ranges):
+            if all(part.holding in (Holding.NOTHING, Holding.DROPPED) for part in held.ranges):
                 yield from propose(ledger, RetireGroup(group))
 
 

@@ -76,8 +76,8 @@ def parts_by_owner(
 ) -> list[tuple[GroupId, tuple[KeyRange, ...], tuple[Item, ...]]]:
     """Each group that owns some of the keys now, with its part of the reads and writes. In the order of groups."""
     parts: dict[GroupId, tuple[list[KeyRange], list[Item]]] = {}
-    for wanted in merged(reads):
-        for group, subrange in subranges_of(ranges, wanted):
+    for keys in merged(reads):
+        for group, subrange in subranges_of(ranges, keys):
             parts.setdefault(group, ([], []))[0].append(subrange)
     for write in writes:
         parts.setdefault(owner_of(ranges, key_of(write)), ([], []))[1].append(write)

@@ -244,16 +244,16 @@ class Execution:
         else:
             # The true revisions of earlier tickets are only known to be above the start.
             if is_dependent and any(
-                each.target in _REVISIONS and each.number > self._start for each in command.compares
+                compare.target in _REVISIONS and compare.number > self._start for compare in command.compares
             ):
                 return
-            succeeded = all(self._holds(ticket, each) for each in command.compares)
+            succeeded = all(self._holds(ticket, compare) for compare in command.compares)
             if not (succeeded or ticket.has_second_branch):
                 ticket.needs_general_way = True
                 return
             responses = [
-                self._execute(ticket, each, before, index)
-                for each in (command.success if succeeded else command.failure)
+                self._execute(ticket, operation, before, index)
+                for operation in (command.success if succeeded else command.failure)
             ]
             self.results[index] = TxnDone(self._revision, succeeded, tuple(responses))
             if not succeeded:
@@ -281,21 +281,21 @@ class Execution:
         return tuple([pair for pair in pairs if pair is not None])
 
     def _holds(self, ticket: Ticket, compare: Compare) -> bool:
-        found = self._found(ticket, compare)
-        return all(holds(compare, pair) for pair in found) if found else holds(compare, None)
+        pairs = self._found(ticket, compare)
+        return all(holds(compare, pair) for pair in pairs) if pairs else holds(compare, None)
 
     def _execute(self, ticket: Ticket, operation: Operation | None, before: Timestamp, index: int) -> Response:
         if isinstance(operation, Put):
             return self._put(operation, before, index)
         assert isinstance(operation, (DeleteRange, Range)), "a ticket has only these operations"
-        found = self._found(ticket, operation)
+        pairs = self._found(ticket, operation)
         if isinstance(operation, Range):
-            return RangeDone(self._revision, found, False, len(found))
-        for pair in found:
+            return RangeDone(self._revision, pairs, False, len(pairs))
+        for pair in pairs:
             self._revision = before + 1
             self._written.add(pair.key)
             self._pairs[pair.key] = None
-        return DeleteDone(self._revision, len(found), found if operation.prev_kv else ())
+        return DeleteDone(self._revision, len(pairs), pairs if operation.prev_kv else ())
 
     def _put(self, operation: Put, before: Timestamp, index: int) -> PutDone:
         key = operation.key

@@ -60,10 +60,10 @@ def read_changes(
 
 
 def _previous(table: TableView, row: bytes) -> KeyValue | None:
-    found = table.get(b"h" + mvcc.linked_change(row)) if row[0] else None  # The first row of a copy has no link.
-    while found is not None and mvcc.revision_of(found) == mvcc.revision_of(row):  # A revision changed it twice.
-        found = table.get(b"h" + mvcc.linked_change(found)) if found[0] else None
-    return None if found is None or not mvcc.version_of(found) else mvcc.decode_pair(found)
+    earlier = table.get(b"h" + mvcc.linked_change(row)) if row[0] else None  # The first row of a copy has no link.
+    while earlier is not None and mvcc.revision_of(earlier) == mvcc.revision_of(row):  # A revision changed it twice.
+        earlier = table.get(b"h" + mvcc.linked_change(earlier)) if earlier[0] else None
+    return None if earlier is None or not mvcc.version_of(earlier) else mvcc.decode_pair(earlier)
 
 
 def sample_keys(table: TableView, newest: Timestamp, count: int) -> list[bytes]:

@@ -53,7 +53,7 @@ def is_plain(command: Put) -> bool:
 
 def plain_writes(command: Txn) -> tuple[Write, ...]:
     """The writes of a valid transaction that has only plain puts, and so needs no execution. Otherwise none."""
-    puts = [each for each in command.success if isinstance(each, Put) and is_plain(each)]
+    puts = [operation for operation in command.success if isinstance(operation, Put) and is_plain(operation)]
     if command.compares or len(puts) < len(command.success) or txns.txn_error(command):
         return ()
     return tuple([Write(put.key, put.value, sub) for sub, put in enumerate(puts)])
@@ -88,15 +88,15 @@ def execute(
     if isinstance(done, Failure):
         return done, ()
     executed = list(_executed_operations(command, done))
-    if any(isinstance(each, Range) and each.revision > start for each in executed):
+    if any(isinstance(operation, Range) and operation.revision > start for operation in executed):
         return error_messages.FUTURE_REVISION, ()
-    kept = {each.key for each in executed if isinstance(each, Put) and each.ignore_value}
-    if kept and not table.keep([len(each.new.value) for each in changes if each.new and each.key in kept]):
+    kept = {operation.key for operation in executed if isinstance(operation, Put) and operation.ignore_value}
+    if kept and not table.keep([len(change.new.value) for change in changes if change.new and change.key in kept]):
         return KEPT_VALUES_TOO_LARGE, ()
     return done, tuple(
         [
-            Write(each.key, value_with(each.new.value, each.new.lease) if each.new else None, sub)
-            for sub, each in enumerate(changes)
+            Write(change.key, value_with(change.new.value, change.new.lease) if change.new else None, sub)
+            for sub, change in enumerate(changes)
         ]
     )
 
@@ -145,10 +145,10 @@ def _shifted(response: Response, shift: int) -> Response:
     if isinstance(response, PutDone):
         return PutDone(revision, response.previous and _shifted_pair(response.previous, shift))
     if isinstance(response, TxnDone):
-        return TxnDone(revision, response.succeeded, tuple([_shifted(each, shift) for each in response.responses]))
+        return TxnDone(revision, response.succeeded, tuple([_shifted(inner, shift) for inner in response.responses]))
     if isinstance(response, RangeDone):
-        return RangeDone(revision, tuple([_shifted_pair(each, shift) for each in response.kvs]), False, response.count)
-    return DeleteDone(revision, response.deleted, tuple([_shifted_pair(each, shift) for each in response.previous]))
+        return RangeDone(revision, tuple([_shifted_pair(pair, shift) for pair in response.kvs]), False, response.count)
+    return DeleteDone(revision, response.deleted, tuple([_shifted_pair(pair, shift) for pair in response.previous]))
 
 
 def _shifted_pair(pair: KeyValue, shift: int) -> KeyValue:
@@ -162,9 +162,9 @@ def committed_at(response: Response, revision: int) -> Response:
     """The result for the client. As in etcd, operations before the first change have the revision before."""
     if not (isinstance(response, TxnDone) and has_changes(response)):
         return with_revision(response, revision)
-    first = next(index for index, each in enumerate(response.responses) if has_changes(each))
-    before = [with_revision(each, revision - 1) for each in response.responses[:first]]
-    after = [with_revision(each, revision) for each in response.responses[first + 1 :]]
+    first = next(index for index, inner in enumerate(response.responses) if has_changes(inner))
+    before = [with_revision(inner, revision - 1) for inner in response.responses[:first]]
+    after = [with_revision(inner, revision) for inner in response.responses[first + 1 :]]
     return TxnDone(revision, response.succeeded, (*before, committed_at(response.responses[first], revision), *after))
 
 
@@ -187,16 +187,16 @@ def with_revision(response: Response, revision: int) -> Response:
         return tuple(
             [
                 KeyValue(
-                    each.key,
-                    decided(each.create_revision),
-                    decided(each.mod_revision),
-                    each.version,
-                    each.value,
-                    each.lease,
+                    pair.key,
+                    decided(pair.create_revision),
+                    decided(pair.mod_revision),
+                    pair.version,
+                    pair.value,
+                    pair.lease,
                 )
-                if each.mod_revision >= UNDECIDED_REVISION - 1
-                else each
-                for each in pairs
+                if pair.mod_revision >= UNDECIDED_REVISION - 1
+                else pair
+                for pair in pairs
             ]
         )
 
@@ -209,5 +209,5 @@ def with_revision(response: Response, revision: int) -> Response:
         case DeleteDone():
             return DeleteDone(decided(response.revision), response.deleted, decided_pairs(response.previous))
         case TxnDone():
-            responses = tuple([with_revision(each, revision) for each in response.responses])
+            responses = tuple([with_revision(inner, revision) for inner in response.responses])
             return TxnDone(decided(response.revision), response.succeeded, responses)

@@ -20,11 +20,11 @@ MAX_BOUND_BYTES: Final = 128  # The span of a longer key contains all keys that 
 
 def spans_by_lease(values: Iterable[tuple[bytes, Value]]) -> dict[LeaseId, Spans]:
     """The spans of the keys that these writes attach to leases."""
-    found: dict[LeaseId, list[KeyRange]] = {}
+    by_lease: dict[LeaseId, list[KeyRange]] = {}
     for key, value in values:
         if isinstance(value, Leased):
-            found.setdefault(value.lease, []).append(_span_of(key))
-    return {lease: joined(spans) for lease, spans in found.items()}
+            by_lease.setdefault(value.lease, []).append(_span_of(key))
+    return {lease: joined(spans) for lease, spans in by_lease.items()}
 
 
 def joined(ranges: Iterable[KeyRange]) -> Spans:

@@ -24,15 +24,15 @@ def leased_version(key: bytes, old: KeyValue | None, write: Leased, timestamp: T
 
 def read_lease_keys(table: Table, query: ReadLeaseKeys) -> list[tuple[bytes, LeaseId]]:
     """Answer a query, whose ranges are in order. The cost does not depend on the keys between the ranges."""
-    found, left = [], query.max_bytes
-    starts = [each.start for each in query.ranges]
+    pairs, left = [], query.max_bytes
+    starts = [keys.start for keys in query.ranges]
     for lease in query.leases if starts else ():
         keys = attached_keys(table, lease, starts[0])
         while left >= 0 and (key := next(keys, None)) is not None:
             following = bisect_right(starts, key)
             if contains(query.ranges[following - 1], key):
-                found.append((key, lease))
+                pairs.append((key, lease))
                 left -= DELETED_KEY_BYTES + len(key)
             else:
                 keys = attached_keys(table, lease, starts[following]) if following < len(starts) else iter(())
-    return found
+    return pairs

@@ -314,14 +314,14 @@ class Ledger(GroupMachine):
         that nothing was done.
         """
         request = command.request
-        known = self._outcome(command.txn)
-        if isinstance(known, Outcome):
-            return known
+        outcome = self._outcome(command.txn)
+        if isinstance(outcome, Outcome):
+            return outcome
         if request and (executed := self.executed(request)):
             return executed
         if permissions < self._permissions:
             return AUTH_OLD_REVISION
-        if known or (request and self.is_too_late(request, command.txn.start, command.first_start)):
+        if outcome or (request and self.is_too_late(request, command.txn.start, command.first_start)):
             return Forgotten()
         if any(group not in self._groups for group, _ in command.prepared):
             return UNKNOWN_GROUP
@@ -436,11 +436,11 @@ class Ledger(GroupMachine):
         self._changed_groups.add(group)
 
     def _abort(self, command: Abort) -> Reply:
-        found = self._outcome(command.txn)
-        if found is None:
-            found = Outcome(ABORTED)
+        outcome = self._outcome(command.txn)
+        if outcome is None:
+            outcome = Outcome(ABORTED)
             self._outcomes.add(encode_txn(command.txn), encode(ABORTED))
-        return found
+        return outcome
 
     def _abort_request(self, command: AbortRequest) -> Reply:
         if command.start >= self._state.forgotten:  # Older attempts are refused in any case.
@@ -451,8 +451,8 @@ class Ledger(GroupMachine):
         """The outcome of a transaction; None if it is undecided."""
         row = self._outcomes.get(encode_txn(txn))
         if row is not None:
-            found = _decode_outcome(row)
-            return found if isinstance(found, Outcome) else Outcome(found)
+            outcome = _decode_outcome(row)
+            return outcome if isinstance(outcome, Outcome) else Outcome(outcome)
         return Forgotten() if txn.start < self._state.forgotten else None
 
     def executed(self, request: bytes) -> ExecutedBefore | None:
@@ -466,7 +466,7 @@ class Ledger(GroupMachine):
             return self._stop
         is_open = self._permissions != CLOSED and FINISHED_FENCE not in self._mirror.fences
         return LeaseRenewed(
-            self._state.clock, tuple([self._registry.renew(each) if is_open else 0 for each in command.ids])
+            self._state.clock, tuple([self._registry.renew(lease) if is_open else 0 for lease in command.ids])
         )
 
     def _expire_leases(self, command: ExpireLeases, takes_revision: bool = True) -> Reply:
@@ -530,16 +530,16 @@ class Ledger(GroupMachine):
 
     def _forget(self) -> None:
         """Forget the transactions below all floors, and the former owners that only they need."""
-        self._state.forgotten = min(each.floor for each in self._groups.values())
+        self._state.forgotten = min(state.floor for state in self._groups.values())
         # A move without a revision holds from the next commit on. An idle keyspace must forget its source, too.
         moved = self._table.get(b"zo")
         is_over = moved is not None and self._now - _decode_number(moved) >= TRANSACTION_TIME
         upto = self._state.forgotten + is_over
-        for each in self._ranges.all():
-            if len(each.owners) > 1 and each.owners[1][0] <= upto:
-                owners = [owner for owner in each.owners if owner[0] > upto]
-                before = each.owners[-len(owners) - 1]
-                self._ranges.replace(replace(each, owners=((0, before[1]), *owners)))
+        for owned in self._ranges.all():
+            if len(owned.owners) > 1 and owned.owners[1][0] <= upto:
+                owners = [owner for owner in owned.owners if owner[0] > upto]
+                before = owned.owners[-len(owners) - 1]
+                self._ranges.replace(replace(owned, owners=((0, before[1]), *owners)))
 
     # ---- Range map ---------------------------------------------------------------------------------------------------
 
@@ -564,52 +564,52 @@ class Ledger(GroupMachine):
         return Done()
 
     def _split(self, command: Split) -> Reply:
-        found = self._ranges.at(command.key)
-        if found.start != command.key:
-            if found.moving_to:
+        owned = self._ranges.at(command.key)
+        if owned.start != command.key:
+            if owned.moving_to:
                 return RANGE_CHANGED
-            self._ranges.replace(replace(found, start=command.key))
-        return RangeChanged(found.epoch, self._state.clock)
+            self._ranges.replace(replace(owned, start=command.key))
+        return RangeChanged(owned.epoch, self._state.clock)
 
     def _merge(self, command: Merge) -> Reply:
-        found = self._ranges.at(command.key)
-        if found.start == command.key != b"":
+        owned = self._ranges.at(command.key)
+        if owned.start == command.key != b"":
             before = self._ranges.overlapping(KeyRange(b"", command.key))[-1]
-            if found.moving_to or before.moving_to:
+            if owned.moving_to or before.moving_to:
                 return RANGE_CHANGED
-            if found.owners != before.owners:
+            if owned.owners != before.owners:
                 return DIFFERENT_OWNERS
-            found = replace(before, end=found.end, epoch=max(before.epoch, found.epoch))
-            self._ranges.replace(found)
-        return RangeChanged(found.epoch, self._state.clock)
+            owned = replace(before, end=owned.end, epoch=max(before.epoch, owned.epoch))
+            self._ranges.replace(owned)
+        return RangeChanged(owned.epoch, self._state.clock)
 
     def _begin_move(self, command: BeginMove) -> Reply:
         """A move raises the epoch twice, or three times if it is cancelled. So old commands are always recognised."""
-        found = self._ranges.at(command.start)
+        owned = self._ranges.at(command.start)
         if command.to not in self._groups:
             return UNKNOWN_GROUP
-        if (found.start, found.epoch, found.moving_to) != (command.start, command.epoch + 1, command.to):
-            if (found.start, found.epoch, found.moving_to) != (command.start, command.epoch, 0):
+        if (owned.start, owned.epoch, owned.moving_to) != (command.start, command.epoch + 1, command.to):
+            if (owned.start, owned.epoch, owned.moving_to) != (command.start, command.epoch, 0):
                 return RANGE_CHANGED
-            if any(group == command.to for _, group in found.owners):
+            if any(group == command.to for _, group in owned.owners):
                 return RECENT_OWNER
-            found = replace(found, epoch=found.epoch + 1, moving_to=command.to)
-            self._ranges.replace(found)
-        return RangeChanged(found.epoch, self._state.clock)
+            owned = replace(owned, epoch=owned.epoch + 1, moving_to=command.to)
+            self._ranges.replace(owned)
+        return RangeChanged(owned.epoch, self._state.clock)
 
     def _end_move(self, command: EndMove, takes_revision: bool = True) -> Reply:
-        found = self._ranges.at(command.start)
+        owned = self._ranges.at(command.start)
         epoch = command.epoch + (2 if command.cancel else 1)
-        if (found.start, found.epoch, found.moving_to) != (command.start, epoch, 0):
-            if found.start != command.start or found.epoch != command.epoch or not found.moving_to:
+        if (owned.start, owned.epoch, owned.moving_to) != (command.start, epoch, 0):
+            if owned.start != command.start or owned.epoch != command.epoch or not owned.moving_to:
                 return RANGE_CHANGED
-            owners = found.owners
+            owners = owned.owners
             if not command.cancel:
-                owners = (*owners, (self._tick(takes_revision), found.moving_to))
-                self._need(found.moving_to, command.loaded)
-            found = replace(found, epoch=epoch, owners=owners, moving_to=0)
-            self._ranges.replace(found)
-        return RangeChanged(found.epoch, found.owners[-1][0])
+                owners = (*owners, (self._tick(takes_revision), owned.moving_to))
+                self._need(owned.moving_to, command.loaded)
+            owned = replace(owned, epoch=epoch, owners=owners, moving_to=0)
+            self._ranges.replace(owned)
+        return RangeChanged(owned.epoch, owned.owners[-1][0])
 
 
 def _refusals_of_own_parts(command: CommitBatch, shard: Shard) -> dict[int, SkipReason]:
@@ -674,18 +674,18 @@ class LedgerShard(GroupMachine):
         If the command is repeated, the ledger knows the outcome. So the data group need not remember the transaction.
         """
         ledger, shard, own = self._ledger, self._shard, command.prepare
-        found = ledger.earlier_reply_or_refusal(command.decide, command.permissions)
-        found = found or shard.earlier_reply_or_refusal(own, is_instant=True)
-        if found is not None:
-            return found
+        reply = ledger.earlier_reply_or_refusal(command.decide, command.permissions)
+        reply = reply or shard.earlier_reply_or_refusal(own, is_instant=True)
+        if reply is not None:
+            return reply
         outcome = ledger.commit(command.decide, shard.would_change(own.writes))
         shard.write(own.writes, outcome.timestamp)
         return outcome
 
     def _commit_batch(self, command: CommitBatch) -> Reply:
-        found = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
-        return found or self._ledger.commit_batch(command, self._shard)
+        reply = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
+        return reply or self._ledger.commit_batch(command, self._shard)
 
     def _decide_batch(self, command: DecideBatch) -> Reply:
-        found = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
-        return found or self._ledger.earlier.decide(command, self._shard.earlier)
+        reply = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
+        return reply or self._ledger.earlier.decide(command, self._shard.earlier)

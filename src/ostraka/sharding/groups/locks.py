@@ -39,7 +39,7 @@ def overlap(one: KeyRange, other: KeyRange) -> bool:
 def overlaps_any(keys: KeyRange, ranges: Sequence[KeyRange]) -> bool:
     """True if a range overlaps one of these, which are `merged`."""
     index = bisect_left(ranges, keys)
-    return any(overlap(keys, each) for each in ranges[max(index - 1, 0) : index + 1])
+    return any(overlap(keys, other) for other in ranges[max(index - 1, 0) : index + 1])
 
 
 def is_one_key(keys: KeyRange) -> bool:
@@ -48,15 +48,15 @@ def is_one_key(keys: KeyRange) -> bool:
 
 def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
     """The same keys as ranges that don't overlap, in their order. So the work for each key is done only once."""
-    found: list[KeyRange] = []
+    disjoint: list[KeyRange] = []
     for keys in sorted(ranges):
         if keys.end and keys.end <= keys.start:
             continue
-        if not found or not contains(found[-1], keys.start):
-            found.append(keys)
-        elif found[-1].end and (not keys.end or keys.end > found[-1].end):
-            found[-1] = KeyRange(found[-1].start, keys.end)
-    return found
+        if not disjoint or not contains(disjoint[-1], keys.start):
+            disjoint.append(keys)
+        elif disjoint[-1].end and (not keys.end or keys.end > disjoint[-1].end):
+            disjoint[-1] = KeyRange(disjoint[-1].start, keys.end)
+    return disjoint
 
 
 def intersection(some: Iterable[KeyRange], others: Sequence[KeyRange]) -> list[KeyRange]:
@@ -107,8 +107,12 @@ class Locks:
 
     def holders_in(self, ranges: Sequence[KeyRange]) -> set[TxnId]:
         """The transactions with locks on keys of these ranges, which are `merged`."""
-        found = {txn for txn, each in self._prepared.items() if any(overlaps_any(keys, ranges) for keys in each.reads)}
-        return found.union(*map(self.writers, ranges))
+        readers = {
+            txn
+            for txn, prepared in self._prepared.items()
+            if any(overlaps_any(keys, ranges) for keys in prepared.reads)
+        }
+        return readers.union(*map(self.writers, ranges))
 
     def add(self, txn: TxnId, prepared: PreparedTxn) -> None:
         """Lock the keys that the transaction reads and writes. No other transaction may have a conflicting lock."""
@@ -143,23 +147,23 @@ class Locks:
         """
         if not self._prepared:
             return None
-        found: set[TxnId] = set()
+        holders: set[TxnId] = set()
         ranges: set[Interval] = set()
         for write in writes:
             key = write.key
             if key in self._writers:
-                found.add(self._writers[key])
+                holders.add(self._writers[key])
             if key in self._readers:
-                found |= self._readers[key]
+                holders |= self._readers[key]
             if self._deleted:
-                found |= self._deleters(range_of(key))
+                holders |= self._deleters(range_of(key))
             if self._range_readers:
-                ranges.update([each.interval for each in self._ranges.containing(key)])
+                ranges.update([node.interval for node in self._ranges.containing(key)])
         for interval in ranges:
-            found |= self._range_readers[interval]
-        for each in merged(reads):
-            found |= self.writers(each)
-        return min(found, key=lambda txn: (self._prepared[txn].first_start, txn)) if found else None
+            holders |= self._range_readers[interval]
+        for keys in merged(reads):
+            holders |= self.writers(keys)
+        return min(holders, key=lambda txn: (self._prepared[txn].first_start, txn)) if holders else None
 
     def is_free(self, key: bytes) -> bool:
         """True if this key has no lock of any kind."""
@@ -173,12 +177,12 @@ class Locks:
 
     def writers(self, keys: KeyRange) -> set[TxnId]:
         """The transactions that will write keys of this range."""
-        found = self._deleters(keys)
+        holders = self._deleters(keys)
         if not is_one_key(keys):
-            found.update([self._writers[key] for key in self.keys_with_intents(keys)])
+            holders.update([self._writers[key] for key in self.keys_with_intents(keys)])
         elif keys.start in self._writers:
-            found.add(self._writers[keys.start])
-        return found
+            holders.add(self._writers[keys.start])
+        return holders
 
     def keys_with_intents(self, keys: KeyRange) -> list[bytes]:
         return self._written_keys.between(keys.start, keys.end)
@@ -192,13 +196,13 @@ class Locks:
     def _index(self, txn: TxnId, prepared: PreparedTxn) -> None:
         self._prepared[txn] = prepared
         if prepared.deletions:
-            self._deleted[txn] = [each.keys for each in prepared.deletions]
+            self._deleted[txn] = [deletion.keys for deletion in prepared.deletions]
         for write in prepared.writes:
             self._writers[write.key] = txn
             self._written_keys.add(write.key)
-        for each in prepared.reads:
-            if is_one_key(each):
-                self._readers.setdefault(each.start, set()).add(txn)
+        for keys in prepared.reads:
+            if is_one_key(keys):
+                self._readers.setdefault(keys.start, set()).add(txn)
         for interval in _intervals(prepared.reads):
             self._range_readers.setdefault(interval, set()).add(txn)
             self._ranges.get_or_add(interval)

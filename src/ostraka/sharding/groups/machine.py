@@ -162,7 +162,7 @@ class AgingRows:
 
     def has_at_least(self, count: int, timestamp: Timestamp) -> bool:
         """True if there are this many rows with this timestamp."""
-        first, stop = [self._prefix + encode_timestamp(each) for each in (timestamp, timestamp + 1)]
+        first, stop = [self._prefix + encode_timestamp(bound) for bound in (timestamp, timestamp + 1)]
         return next(islice(self._table.scan(first, stop), count - 1, None), None) is not None
 
     def delete_before(self, limit: Timestamp) -> list[bytes]:

@@ -124,7 +124,7 @@ def read_older_versions(table: TableView, query: ReadOlderVersions) -> VersionPa
 def is_valid(command: Load) -> bool:
     """True if all versions can be stored: they belong to the range, and each has a `sub`."""
     return len(command.versions) == len(command.subs) and all(
-        contains(command.range, each.key) and 0 < each.mod_revision < 1 << 63 for each in command.versions
+        contains(command.range, version.key) and 0 < version.mod_revision < 1 << 63 for version in command.versions
     )
 
 

@@ -34,15 +34,15 @@ class RangeMap(Generic[RangeT]):
         self._unsaved: set[bytes] = set()  # The starts of ranges that were changed or removed.
         if not self._ranges:
             self._ranges = list(first)
-            self._unsaved = {each.start for each in first}
-        self._starts = [each.start for each in self._ranges]
+            self._unsaved = {owned.start for owned in first}
+        self._starts = [owned.start for owned in self._ranges]
 
     def save(self) -> None:
         """Write the changed ranges to the table."""
         for start in sorted(self._unsaved):
-            found = self.at(start)
-            if found.start == start:
-                self._table.put(b"o" + start, encode(found))
+            owned = self.at(start)
+            if owned.start == start:
+                self._table.put(b"o" + start, encode(owned))
             else:
                 self._table.delete(b"o" + start)
         self._unsaved.clear()
@@ -69,7 +69,7 @@ class RangeMap(Generic[RangeT]):
             ranges.insert(0, msgspec.structs.replace(old[0], end=new.start))  # type: ignore[type-var]
         if new.end and new.end != old[-1].end:
             ranges.append(msgspec.structs.replace(old[-1], start=new.end))  # type: ignore[type-var]
-        self._unsaved |= {each.start for each in (*old, *ranges)}
+        self._unsaved |= {owned.start for owned in (*old, *ranges)}
         first = self._ranges.index(old[0])
         self._ranges[first : first + len(old)] = ranges
-        self._starts[first : first + len(old)] = [each.start for each in ranges]
+        self._starts[first : first + len(old)] = [owned.start for owned in ranges]

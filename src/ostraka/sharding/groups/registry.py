@@ -128,13 +128,13 @@ class Registry:
 
     def add_keys(self, lease: LeaseId, size: int, spans: dict[LeaseId, Spans] | None) -> None:
         """Count keys for a lease as `attach` does, without its conditions."""
-        known = self._size(lease)
+        recorded = self._size(lease)
         if spans is None:
             self._table.delete(_spans_key(lease))
         else:
             self._table.put(_spans_key(lease), encode(joined(self._spans(lease) + spans.get(lease, ()))))
         self._table.put(
-            _size_key(lease), encode(LeaseSize(known.since or self._index, known.added + size, known.removed))
+            _size_key(lease), encode(LeaseSize(recorded.since or self._index, recorded.added + size, recorded.removed))
         )
 
     def remove(self, lease: LeaseId) -> None:
@@ -145,9 +145,11 @@ class Registry:
         self._ending.pop(lease, None)
 
     def correct_size(self, command: CorrectLeaseSize) -> None:
-        known = self._size(command.lease)
-        if known.since == command.since and known.removed < command.removed:
-            self._table.put(_size_key(command.lease), encode(LeaseSize(known.since, known.added, command.removed)))
+        recorded = self._size(command.lease)
+        if recorded.since == command.since and recorded.removed < command.removed:
+            self._table.put(
+                _size_key(command.lease), encode(LeaseSize(recorded.since, recorded.added, command.removed))
+            )
 
     def _size(self, lease: LeaseId) -> LeaseSize:
         row = self._table.get(_size_key(lease))
@@ -177,14 +179,14 @@ class Registry:
         """The answer to `ReadLeases`."""
         return {
             lease: LeaseState(
-                known.ttl,
-                known.deadline,
+                record.ttl,
+                record.deadline,
                 self._ending.get(lease, 0),
                 self._size(lease) if leases else LeaseSize(),
                 self._spans(lease) if leases else (),
             )
             for lease in (self._leases.by_deadline() if leases is None else leases)
-            if (known := self._leases.get(lease)) is not None
+            if (record := self._leases.get(lease)) is not None
         }
 
     def due(self, query: ReadDueLeases) -> DueLeases:

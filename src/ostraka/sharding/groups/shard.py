@@ -293,9 +293,9 @@ class Shard(GroupMachine):
         for key, timestamp in zip(query.keys, query.timestamps, strict=True):
             pairs: tuple[KeyValue, ...] | None = None
             if bytes_left > 0 and not self._may_lack_version(key, needed):
-                found = self._unchanged_since(key, timestamp, False) or self._read_at(ReadAt(Range(key), timestamp))
-                if isinstance(found, FoundAt):
-                    pairs = found.kvs
+                result = self._unchanged_since(key, timestamp, False) or self._read_at(ReadAt(Range(key), timestamp))
+                if isinstance(result, FoundAt):
+                    pairs = result.kvs
                     bytes_left -= len(pairs[0].value) if pairs else 0
             results.append(pairs)
         return results
@@ -376,21 +376,21 @@ class Shard(GroupMachine):
     # ---- Locks and intents -------------------------------------------------------------------------------------------
 
     def _prepare(self, command: Prepare) -> Reply:
-        if found := self.earlier_reply_or_refusal(command):
-            return found
+        if reply := self.earlier_reply_or_refusal(command):
+            return reply
         return self._lock(command, command.reads, _in_order(command.writes), Prepared(self._index))
 
     def earlier_reply_or_refusal(self, command: Prepare, is_instant: bool = False) -> Reply | None:
         """The reply to a `Prepare` that gets no locks now, or None. `is_instant`: see `WaitQueue.refusal`."""
-        if known := self.earlier_reply(command.txn):
-            return known
+        if reply := self.earlier_reply(command.txn):
+            return reply
         if not all(write.key for write in command.writes):
             return error_messages.EMPTY_KEY
         return self._prepare_refusal(command, is_instant)
 
     def _lock_first(self, command: LockFirst) -> Reply:
         locks, reads, writes = self._locks, command.reads, _in_order(command.writes)
-        deleted = [each.keys for each in command.deletions]
+        deleted = [deletion.keys for deletion in command.deletions]
         refused = self.earlier_reply(command.txn) or self.not_lockable([*reads, *deleted], writes)
         if found := refused or self.busy((), writes) or self._waiter_before(command, writes, deleted):
             return found
@@ -522,8 +522,8 @@ class Shard(GroupMachine):
 
     def _reserve(self, command: Reserve) -> Reply:
         """Lock ranges even if transactions are writing there. Otherwise, new writers could always come first."""
-        if known := self.earlier_reply(command.txn):
-            return known
+        if reply := self.earlier_reply(command.txn):
+            return reply
         if refused := self._holdings.refusal([*command.reads, *map(range_of, command.writes)], LOCKABLE):
             return refused
         locks = self._locks
@@ -762,7 +762,7 @@ class Shard(GroupMachine):
                 elif (first := first_unswept(command, state.removable)) is not None:
                     state.kept_from = min(state.kept_from or first, first)
             load_versions(self._table, command, min(state.sweep_from or swept, swept))
-            self._newest = max([self._newest, *[each.mod_revision for each in command.versions]])
+            self._newest = max([self._newest, *[version.mod_revision for version in command.versions]])
         self._state.prepared = self._index
         return Loaded(self._index)
 

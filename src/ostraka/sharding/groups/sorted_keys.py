@@ -37,6 +37,6 @@ class SortedKeys:
                     keys.insert(index, key)
         self._added.clear()
         first, stop = bisect_left(keys, start), bisect_left(keys, end) if end else len(keys)
-        found = [key for key in keys[first:stop] if key in self._items]
-        keys[first:stop] = found
-        return found
+        existing = [key for key in keys[first:stop] if key in self._items]
+        keys[first:stop] = existing
+        return existing

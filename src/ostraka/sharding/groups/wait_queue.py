@@ -62,9 +62,9 @@ class _Claims:
         if not self._ranges:
             return found
         for keys in ranges:
-            for each in self._wide if is_one_key(keys) else set(self._ranges):
-                if overlaps_any(keys, self._ranges[each]):
-                    found.add(each)
+            for waiter in self._wide if is_one_key(keys) else set(self._ranges):
+                if overlaps_any(keys, self._ranges[waiter]):
+                    found.add(waiter)
             if (waiters := self._by_key.get(keys.start)) is not None:
                 found.update(waiters)
         return found
@@ -98,7 +98,7 @@ class WaitQueue:
 
     def expire(self, now: ClusterTime) -> None:
         """Remove the places that were not renewed. In a recovered group, the time may have gone back."""
-        for waiter in sorted([each for each, at in self._renewed.items() if abs(now - at) >= ENTRY_LIFETIME]):
+        for waiter in sorted([txn for txn, at in self._renewed.items() if abs(now - at) >= ENTRY_LIFETIME]):
             self.remove(waiter)
 
     def refusal(
@@ -120,7 +120,7 @@ class WaitQueue:
         return self._writes.waiters_in([*reads, *writes]) | self._reads.waiters_in(writes)
 
     def _last_before(self, contenders: set[TxnId], waiter: TxnId, age: Age | None) -> Busy | None:
-        ranks = [(self.ages[each], each) for each in contenders]
+        ranks = [(self.ages[contender], contender) for contender in contenders]
         older = [rank for rank in ranks if age is None or rank < (age, waiter)]
         if not older:
             return None

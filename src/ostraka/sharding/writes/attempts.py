@@ -183,7 +183,7 @@ class Attempts:
     def _run(
         self, attempt: _Attempt, commands: _Commands, request: bytes, reevaluate: Reevaluate | None
     ) -> Work[Reply]:
-        locks_first = any(isinstance(each, LockFirst) for each in commands.values())
+        locks_first = any(isinstance(command, LockFirst) for command in commands.values())
         has_puts = any(map(_has_puts, commands.values()))
         if self._cautious and not locks_first and (expected := (yield from self._expected_refusal(commands))):
             return expected

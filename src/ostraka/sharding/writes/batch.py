@@ -44,7 +44,7 @@ class Batch:
 
     def send_before(self) -> Instant:
         """See `Requester`. If one caller leaves, the decision is dropped, and the other tickets try again."""
-        times = [each.committer.send_before() for each in self.tickets if each.is_in_doubt and each.committer]
+        times = [ticket.committer.send_before() for ticket in self.tickets if ticket.is_in_doubt and ticket.committer]
         return min(times, default=NO_DEADLINE)
 
     @property

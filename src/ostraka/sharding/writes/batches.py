@@ -220,7 +220,7 @@ class Batches:
         The locks stay meanwhile, so that their release needs no entry of its own. Callers that read first would wait
         for these locks.
         """
-        callers = len([each for each in batch.tickets if not each.reads])
+        callers = len([ticket for ticket in batch.tickets if not ticket.reads])
         if callers < MIN_TICKETS_TO_WAIT or self._under_way - len(batch.tickets) >= MIN_TICKETS_TO_WAIT:
             return
         if self._callers.begin_wait(callers):
@@ -431,16 +431,18 @@ def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRang
 
 
 def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, index: int, ticket: Ticket) -> BatchPart:
-    found = parts.setdefault(group, [])
-    if not found or found[-1].place != index:
-        found.append(BatchPart(index, [], [], ticket.needs_values, [], ticket.request.start if ticket.request else 0))
-    return found[-1]
+    own_parts = parts.setdefault(group, [])
+    if not own_parts or own_parts[-1].place != index:
+        own_parts.append(
+            BatchPart(index, [], [], ticket.needs_values, [], ticket.request.start if ticket.request else 0)
+        )
+    return own_parts[-1]
 
 
 def _indexes_by_lease(leased: list[tuple[int, bytes, Leased]]) -> tuple[tuple[LeaseId, tuple[int, ...], int], ...]:
-    found: dict[LeaseId, list[int]] = {}
+    by_lease: dict[LeaseId, list[int]] = {}
     sizes: dict[LeaseId, int] = {}
     for index, key, value in leased:
-        found.setdefault(value.lease, []).append(index)
+        by_lease.setdefault(value.lease, []).append(index)
         sizes[value.lease] = sizes.get(value.lease, 0) + DELETED_KEY_BYTES + len(key)
-    return tuple([(lease, tuple(indexes), sizes[lease]) for lease, indexes in found.items()])
+    return tuple([(lease, tuple(indexes), sizes[lease]) for lease, indexes in by_lease.items()])

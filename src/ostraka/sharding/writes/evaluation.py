@@ -81,9 +81,9 @@ class Evaluation:
     def delete_whole_ranges(self, even_small: bool) -> Work[None]:
         """Use a `DeletedRange` where that is possible, if the ranges have many keys. This needs command version 13."""
         deletions, count = separate_deletions(self._command), 0
-        for each in () if even_small else deletions:
-            found = yield from self._read(Range(each.key, each.range_end, count_only=True))
-            count += found.count if isinstance(found, RangeDone) else 0
+        for deletion in () if even_small else deletions:
+            result = yield from self._read(Range(deletion.key, deletion.range_end, count_only=True))
+            count += result.count if isinstance(result, RangeDone) else 0
         if even_small or count > footprints.MAX_LISTED_KEYS:
             self._whole = deletions
 
@@ -111,11 +111,11 @@ class Evaluation:
         for keys_only in (False, True):
             for start, end in merged([keys_of(part) for part in needed if _needs_values(part) != keys_only]):
                 query = Range(start, b"" if end == start + b"\0" else end or OPEN_END, keys_only=keys_only)
-                found = yield from self._read(query)
-                if isinstance(found, Failure):
+                result = yield from self._read(query)
+                if isinstance(result, Failure):
                     is_deletion = keys_only and any(isinstance(part, DeleteRange) for part in needed)
-                    return DELETION_TOO_LARGE if is_deletion and found is RESULTS_TOO_LARGE else found, Footprint()
-                for pair in found.kvs:
+                    return DELETION_TOO_LARGE if is_deletion and result is RESULTS_TOO_LARGE else result, Footprint()
+                for pair in result.kvs:
                     if loaded.get(b"c" + pair.key) is None:
                         append_change(loaded, pair, 0)
         txn, table, budget = as_txn(self._command), Overlay(loaded), ResultBudget()
@@ -144,11 +144,11 @@ class Evaluation:
             return None
         indexes: dict[GroupId, list[int]] = {}
         keys: list[bytes] = []
-        for each in command.success:
-            if not (isinstance(each, Range) and each.key and is_point_read(each)) or each.revision:
+        for operation in command.success:
+            if not (isinstance(operation, Range) and operation.key and is_point_read(operation)) or operation.revision:
                 return None
-            indexes.setdefault(owner_of(self._snapshot.ranges, each.key), []).append(len(keys))
-            keys.append(each.key)
+            indexes.setdefault(owner_of(self._snapshot.ranges, operation.key), []).append(len(keys))
+            keys.append(operation.key)
         responses: list[Response] = [RangeDone(at)] * len(keys)
         for group, some in indexes.items():
             query = ReadKeys([keys[index] for index in some], [at] * len(some), self._snapshot.needed.get(group, 0))
@@ -161,10 +161,10 @@ class Evaluation:
                 if pairs is not None:
                     responses[position] = RangeDone(at, pairs, False, len(pairs))
                     continue
-                found = yield from self._read(Range(keys[position]))
-                if isinstance(found, Failure):
-                    return found
-                responses[position] = found
+                result = yield from self._read(Range(keys[position]))
+                if isinstance(result, Failure):
+                    return result
+                responses[position] = result
         return TxnDone(at, True, tuple(responses))
 
     def _goes_to_groups(self, part: object) -> bool:
@@ -176,17 +176,19 @@ class Evaluation:
     def _delete(self, deletion: DeleteRange) -> Work[DeleteDone | Failure]:
         only_counts = self._only_counts and not deletion.prev_kv
         query = Range(deletion.key, deletion.range_end, keys_only=not deletion.prev_kv, count_only=only_counts)
-        found = yield from self._read(query)
-        if isinstance(found, Failure):
-            return DELETION_TOO_LARGE if found is RESULTS_TOO_LARGE and query.keys_only else found
+        result = yield from self._read(query)
+        if isinstance(result, Failure):
+            return DELETION_TOO_LARGE if result is RESULTS_TOO_LARGE and query.keys_only else result
         self._deletions.append(DeletedRange(keys_of(deletion)))
-        self._deleted_bytes += overlay.DELETED_KEY_BYTES * found.count + sum([len(pair.key) for pair in found.kvs])
-        return DeleteDone(UNDECIDED_REVISION, found.count, found.kvs if deletion.prev_kv else ())
+        self._deleted_bytes += overlay.DELETED_KEY_BYTES * result.count + sum([len(pair.key) for pair in result.kvs])
+        return DeleteDone(UNDECIDED_REVISION, result.count, result.kvs if deletion.prev_kv else ())
 
     def _read(self, query: Range) -> Work[RangeDone | Failure]:
         at = query.revision if query.revision > 0 else self._snapshot.timestamp
-        found = yield from read_snapshot(self._ledger, self._snapshot, query, at, self._share, results.MAX_RESULT_BYTES)
-        return RESULTS_TOO_LARGE if found is RANGE_TOO_LARGE else found
+        result = yield from read_snapshot(
+            self._ledger, self._snapshot, query, at, self._share, results.MAX_RESULT_BYTES
+        )
+        return RESULTS_TOO_LARGE if result is RANGE_TOO_LARGE else result
 
     def _with_independent_reads(self, command: Txn, done: TxnDone) -> Work[TxnDone | Failure]:
         """Answer the reads and deletions whose keys were not loaded."""
@@ -194,18 +196,18 @@ class Evaluation:
         for operation, response in zip(
             command.success if done.succeeded else command.failure, done.responses, strict=True
         ):
-            found: Response | Failure = response
+            result: Response | Failure = response
             if isinstance(operation, Range) and self._goes_to_groups(operation):
-                found = yield from self._read(operation)
-                if isinstance(found, RangeDone):
-                    found = replace(found, revision=response.revision)
+                result = yield from self._read(operation)
+                if isinstance(result, RangeDone):
+                    result = replace(result, revision=response.revision)
             elif isinstance(operation, DeleteRange) and self._goes_to_groups(operation):
-                found = yield from self._delete(operation)
+                result = yield from self._delete(operation)
             elif isinstance(operation, Txn) and isinstance(response, TxnDone):
-                found = yield from self._with_independent_reads(operation, response)
-            if isinstance(found, Failure):
-                return found
-            responses.append(found)
+                result = yield from self._with_independent_reads(operation, response)
+            if isinstance(result, Failure):
+                return result
+            responses.append(result)
         return TxnDone(done.revision, done.succeeded, tuple(responses))
 
 

@@ -108,12 +108,12 @@ class Executor:
         for query in (command.success if done.succeeded else command.failure)[len(responses) :]:
             assert isinstance(query, Range), "only reads were left out"
             try:
-                found = yield from self._memory.run(partial(read, self._ledger, query, done.revision))
+                result = yield from self._memory.run(partial(read, self._ledger, query, done.revision))
             except NotExecuted:
                 raise OutcomeUnknown(RESULT_LOST) from None
-            if isinstance(found, Failure):
+            if isinstance(result, Failure):
                 raise OutcomeUnknown(RESULT_LOST)
-            responses.append(replace(found, revision=done.revision))
+            responses.append(replace(result, revision=done.revision))
         return TxnDone(done.revision, done.succeeded, tuple(responses))
 
     def _write(
@@ -202,14 +202,16 @@ def _read_of_own_queue(command: Txn) -> Range | None:
     last = command.success[-1] if command.success else None
     if not (isinstance(last, Range) and last.range_end and last.limit == 1) or last.revision or txn_error(command):
         return None
-    joins = any(isinstance(each, Put) and contains(keys_of(last), each.key) for each in command.success)
+    joins = any(isinstance(operation, Put) and contains(keys_of(last), operation.key) for operation in command.success)
     return last if joins else None
 
 
 def _only_puts(command: Put | DeleteRange | Txn) -> bool:
     txn = as_txn(command)
     return (
-        bool(txn.success) and not txn.compares and all(isinstance(each, Put) and is_plain(each) for each in txn.success)
+        bool(txn.success)
+        and not txn.compares
+        and all(isinstance(operation, Put) and is_plain(operation) for operation in txn.success)
     )
 
 
@@ -230,4 +232,4 @@ def _contended_key(command: Put | DeleteRange | Txn) -> bytes | None:
         return command.key
     if command.compares:
         return command.compares[0].key
-    return next((each.key for each in command.success if isinstance(each, Put)), None)
+    return next((operation.key for operation in command.success if isinstance(operation, Put)), None)

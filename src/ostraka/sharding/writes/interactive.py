@@ -176,7 +176,7 @@ class Committer:
         if retries.refusal is not None:
             is_moving = isinstance(retries.refusal, NotMine)
             snapshot = yield from (fresh_snapshot(self._ledger) if is_moving else snapshot_since(self._ledger, start))
-        leases = tuple(sorted({each.value.lease for each in footprint.writes if isinstance(each.value, Leased)}))
+        leases = tuple(sorted({write.value.lease for write in footprint.writes if isinstance(write.value, Leased)}))
         txn, terms = self._attempts.queuing.new_txn(start, retries.turn), self._leases.terms(leases, footprint.writes)
         reply = yield from self._attempts.run(txn, retries, snapshot, footprint, terms, request.id)
         if isinstance(reply, Busy | NotMine) or (isinstance(reply, Outcome) and reply.timestamp):
@@ -235,10 +235,10 @@ class Committer:
         keys: list[bytes] = []
         for start, end in merged(ranges):
             query = Range(start, end or OPEN_END, keys_only=True)
-            found = yield from read_snapshot(self._ledger, snapshot, query, at, share, results.MAX_RESULT_BYTES)
-            if isinstance(found, Failure):
-                return overlay.DELETION_TOO_LARGE if found is RANGE_TOO_LARGE else found
-            keys += [pair.key for pair in found.kvs]
+            page = yield from read_snapshot(self._ledger, snapshot, query, at, share, results.MAX_RESULT_BYTES)
+            if isinstance(page, Failure):
+                return overlay.DELETION_TOO_LARGE if page is RANGE_TOO_LARGE else page
+            keys += [pair.key for pair in page.kvs]
         size = sum(map(len, keys)) + overlay.DELETED_KEY_BYTES * len(keys)
         return overlay.DELETION_TOO_LARGE if size > overlay.MAX_DELETED_BYTES else keys
 

@@ -31,10 +31,10 @@ def ticket_with_ranges(ledger: GroupId, command: Txn, session: SessionRequest | 
     snapshot: Snapshot = yield RunQuery(ledger, READ_CLOCK)
     for keys in ranges:
         for group, subrange in subranges_of(snapshot.ranges, keys):
-            found: list[bytes] = yield RunQuery(group, ListKeys(subrange, MAX_PART_KEYS + 1))
-            if len(found) > MAX_PART_KEYS:
+            listed: list[bytes] = yield RunQuery(group, ListKeys(subrange, MAX_PART_KEYS + 1))
+            if len(listed) > MAX_PART_KEYS:
                 return None
-            known.update(found)
+            known.update(listed)
     return _ticket(command, session, ranges, known)
 
 
@@ -47,12 +47,12 @@ def _ticket(command: Txn, session: SessionRequest | None, ranges: list[KeyRange]
 def _ranges_of(command: Txn) -> list[KeyRange]:
     """The ranges of the comparisons and of the first branch."""
     parts = [*command.compares, *command.success]
-    return [keys_of(each) for each in parts if isinstance(each, (Compare, DeleteRange, Range)) and each.range_end]
+    return [keys_of(part) for part in parts if isinstance(part, (Compare, DeleteRange, Range)) and part.range_end]
 
 
 def _writes_outside(command: Txn, ranges: list[KeyRange]) -> bool:
     """True if it writes a key outside its ranges. Otherwise rivals of its kind would outdate each other's listings."""
-    for each in command.success:
-        if isinstance(each, (Put, DeleteRange)) and not any(contains(keys, each.key) for keys in ranges):
+    for operation in command.success:
+        if isinstance(operation, (Put, DeleteRange)) and not any(contains(keys, operation.key) for keys in ranges):
             return True
     return False

@@ -125,7 +125,7 @@ def _may_share(batch: Batch, ticket: Ticket) -> bool:
 
 
 def _age_of(batch: Batch) -> Age:
-    return min([each.age for each in batch.tickets if each.age is not None])
+    return min([ticket.age for ticket in batch.tickets if ticket.age is not None])
 
 
 def _claim_of(tickets: list[Ticket]) -> Claim:

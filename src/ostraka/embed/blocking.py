@@ -80,7 +80,7 @@ class Node:
     def __init__(self, *objects: Replicated[Any] | Replicable, **options: Any) -> None:
         """See `ostraka.Node`."""
         self._objects: Final = node._checked_objects(objects, Replicated, "ostraka.blocking")
-        self._wrapped: Final = self._wrapped_class(*(each._wrapped for each in self._objects), **options)
+        self._wrapped: Final = self._wrapped_class(*(obj._wrapped for obj in self._objects), **options)
         self._thread: ThreadShare | None = None
         self._client: Client | None = None
         self._holder: Final = Holder(self._wrapped)
@@ -105,8 +105,8 @@ class Node:
         acquisition = Acquisition()
         try:
             thread.wait(self._holder.acquire(acquisition, self._wrapped.start))
-            for each in self._objects:
-                each._thread = thread
+            for obj in self._objects:
+                obj._thread = thread
             atexit.register(self.close)  # A clean stop saves the objects for the next code.
             self._thread = thread
         except BaseException:

@@ -37,15 +37,15 @@ log = logging.getLogger("ostraka.server")
 
 def release_members(directories: Collection[Path]) -> None:
     """Call this in a new child."""
-    directories = [each.resolve() for each in directories]
+    directories = [directory.resolve() for directory in directories]
     listening = listening_addresses()
     for descriptor, status in _open_descriptors().items():
         if stat.S_ISSOCK(status.st_mode):
             own, other = _addresses(descriptor)
-            if _is_peer(other) or any(_is_served_at(each, own) for each in listening):
+            if _is_peer(other) or any(_is_served_at(address, own) for address in listening):
                 _release(descriptor)
         elif stat.S_ISREG(status.st_mode):
-            locked = [each for each in directories if _is_lock(status, each)]
+            locked = [directory for directory in directories if _is_lock(status, directory)]
             _inherited.update(locked)
             if locked or _holds_data(descriptor, directories):
                 _release(descriptor)
@@ -75,11 +75,11 @@ def report_preloaded_greenlet() -> None:
 
 
 def _open_descriptors() -> dict[int, os.stat_result]:
-    found = {}
+    statuses = {}
     for descriptor in map(int, os.listdir("/dev/fd")):
         with suppress(OSError):  # The listing has had one, too.
-            found[descriptor] = os.fstat(descriptor)
-    return found
+            statuses[descriptor] = os.fstat(descriptor)
+    return statuses
 
 
 def _release(descriptor: int) -> None:
@@ -124,5 +124,5 @@ def _holds_data(descriptor: int, directories: Collection[Path]) -> bool:
     with suppress(OSError):
         path = Path(f"/dev/fd/{descriptor}").readlink()
         is_segment = path.parent in directories and SEGMENT_NAME.match(path.name) is not None
-        return is_segment or any(path.is_relative_to(each / STORE_DIRECTORY) for each in directories)
+        return is_segment or any(path.is_relative_to(directory / STORE_DIRECTORY) for directory in directories)
     return False

@@ -218,8 +218,8 @@ class Node:
         """
         self.data_dir: Final = Path(require_local(os.fspath(data_dir or f"{name}.ostraka"), "data_dir")).absolute()
         self._objects: Final = _checked_objects(objects, Replicated, "ostraka")
-        definitions = [each._definition for each in self._objects]
-        if len({each.name for each in definitions}) < len(definitions):
+        definitions = [obj._definition for obj in self._objects]
+        if len({definition.name for definition in definitions}) < len(definitions):
             raise ConfigurationError("two replicated objects have the same name: choose one with replicate(…, name=…)")
         self._definitions: Final = definitions
         self._is_shared = shared
@@ -290,10 +290,10 @@ class Node:
         """Raise ConfigurationError if PBFT's first format changes an object. A test would not notice the log."""
         queue = self._queue
         if self._config.consensus == "pbft" and queue is not None and queue.refusal is None and not queue.deploys.is_on:
-            for each in queue.application.objects.values():
-                each.stored(is_exact=False)
-                if each.change:
-                    raise ConfigurationError(each.change)
+            for obj in queue.application.objects.values():
+                obj.stored(is_exact=False)
+                if obj.change:
+                    raise ConfigurationError(obj.change)
 
     async def start(self) -> Self:
         """Start the member. If it is alone, it is ready afterwards. Others may still have to wait for a quorum.
@@ -332,8 +332,8 @@ class Node:
                 await self._worker.start(in_background)
             else:
                 await self._start_member()
-            for each in self._objects:
-                each._attach(self._caller(), None if self._is_shared else asyncio.get_running_loop())
+            for obj in self._objects:
+                obj._attach(self._caller(), None if self._is_shared else asyncio.get_running_loop())
             self._has_seen_database = not is_new(self._config)
             self._new_files.give_to_owner()
         except BaseException as error:
@@ -363,7 +363,7 @@ class Node:
         if self._objects:
             server.member.call_object = ObjectService(server.member, queue, secret).call
         if self._server is None:
-            warn_of_outside_inputs(each.cls for each in self._definitions)
+            warn_of_outside_inputs(definition.cls for definition in self._definitions)
         self._server, self._queue = server, queue
         self._previous_handler = loop.get_exception_handler()
         loop.set_exception_handler(self._on_exception)
@@ -508,9 +508,9 @@ class Node:
         url = _checked_url("address", address, self._scheme)
         if not self._config.listen_peer_urls:
             raise NotExecuted("other members can't reach this one: start it again with Node(address='host:port')")
-        while learners := [each for each in await client.members() if each.learner]:
+        while learners := [member for member in await client.members() if member.learner]:
             if clocks.monotonic() >= deadline:
-                urls = ", ".join(url for each in learners for url in each.peer_urls)
+                urls = ", ".join(url for learner in learners for url in learner.peer_urls)
                 raise NotExecuted(f"the last added member, at {urls}, is not up to date yet: start it first")
             await clocks.sleep(LEARNER_INTERVAL)
         await client.call("/etcdserverpb.Cluster/MemberAdd", etcd.MemberAddRequest(peerURLs=[url]))
@@ -592,7 +592,7 @@ def _after_fork() -> None:
     for node in list(_nodes):
         node._forked()
     if _nodes:
-        forks.release_members([each for node in _nodes for each in node._config.directories])
+        forks.release_members([directory for node in _nodes for directory in node._config.directories])
 
 
 def _note_fork() -> None:
@@ -619,9 +619,9 @@ def _is_own(error: BaseException | None) -> bool:
 
 def _checked_objects(objects: Sequence[object], kind: type[T], module: str) -> Sequence[T]:
     """The objects of a `Node` of this module. Raises ConfigurationError unless all are of this kind."""
-    for each in objects:
-        if not isinstance(each, kind):
-            raise ConfigurationError(f"{module}.Node can't use {each!r}: pass the result of {module}.replicate(…)")
+    for obj in objects:
+        if not isinstance(obj, kind):
+            raise ConfigurationError(f"{module}.Node can't use {obj!r}: pass the result of {module}.replicate(…)")
     return cast(Sequence[T], objects)
 
 
@@ -641,10 +641,10 @@ def _cluster(name: str, peers: Sequence[str], own_url: str, scheme: str) -> dict
         return {name: (own_url,)}
     if isinstance(peers, str):
         raise ConfigurationError(f'peers must be a list: ["{peers}"]')
-    for each in peers:
-        if "=" not in each:
-            raise ConfigurationError(f"peers: {each!r} is not of the form name=host:port")
-    members = [each.partition("=") for each in peers]
+    for peer in peers:
+        if "=" not in peer:
+            raise ConfigurationError(f"peers: {peer!r} is not of the form name=host:port")
+    members = [peer.partition("=") for peer in peers]
     cluster = parse_cluster("peers", ",".join(f"{member}={_url(address, scheme)}" for member, _, address in members))
     if name not in cluster:
         raise ConfigurationError(f"peers has no member {name!r}, but {', '.join(cluster)}: give this member's name")

@@ -131,7 +131,7 @@ class _Request:
                         "it, including those that are down; nothing was done"
                     )
                 )
-        self.calls = [each for each in self.calls if each[1].key not in missing]
+        self.calls = [call for call in self.calls if call[1].key not in missing]
 
     def fail(self, error: Exception) -> None:
         """End all calls with this error, or with OutcomeUnknown if they may have been executed."""
@@ -432,7 +432,7 @@ class CallQueue:
             self._host.clock.call_at(self._host.clock.now() + RETRY_PAUSE, attempt)
 
     def _watch_deadlines(self) -> Waits[None]:
-        while deadlines := [each.deadline for each in (*self._requests.values(), *self._reads)]:
+        while deadlines := [request.deadline for request in (*self._requests.values(), *self._reads)]:
             yield Pause(min(deadlines) - self._host.clock.now())
             self._end_late_requests()
 

@@ -94,17 +94,23 @@ class Method:
         self._signature: Final = signature.replace(parameters=list(signature.parameters.values())[1:])
         if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
             raise ConfigurationError(f"{self.full_name} must be an ordinary function, not a coroutine or generator")
-        for each in self._signature.parameters.values():
-            if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
-                raise ConfigurationError(f"{self.full_name}: give each argument a name, instead of *{each.name}")
-        named = [each.name for each in self._signature.parameters.values() if each.kind is each.KEYWORD_ONLY]
+        for parameter in self._signature.parameters.values():
+            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+                raise ConfigurationError(f"{self.full_name}: give each argument a name, instead of *{parameter.name}")
+        named = [
+            parameter.name
+            for parameter in self._signature.parameters.values()
+            if parameter.kind is parameter.KEYWORD_ONLY
+        ]
         self.function: Final[Callable[..., Any]] = _with_positions(function, named) if named else function
-        self.parameters: Final = {name: _encoded_default(each) for name, each in self._signature.parameters.items()}
+        self.parameters: Final = {
+            name: _encoded_default(parameter) for name, parameter in self._signature.parameters.items()
+        }
         # The number of arguments that need no binding to the signature.
         self._count: Final = -1 if named else len(self._signature.parameters)
         hints = get_type_hints(function, include_extras=True)
         self.types: Final = [hints.get(name, Any) for name in self._signature.parameters]  # Of its arguments.
-        self._fits: Final = _exact_check(self.types) if all(each in _EXACT for each in self.types) else _never
+        self._fits: Final = _exact_check(self.types) if all(kind in _EXACT for kind in self.types) else _never
         # The type of an encoded call: `[key, arguments]`. Many calls of different methods are decoded at once.
         self.call_type: Final[type[msgspec.Struct]] = msgspec.defstruct(
             "Call",
@@ -175,26 +181,26 @@ class Method:
 
         Parts that other members can't build, such as an enum without annotation, arrive as msgpack decodes them.
         """
-        found: list[Difference] = []
+        changes: list[Difference] = []
         for position, types in enumerate(self._argument_types):
-            found += differences(arguments[position], decoded[position], types, (position,))
-        if not found:
+            changes += differences(arguments[position], decoded[position], types, (position,))
+        if not changes:
             return encoded
 
         def with_parts(parts: list[Difference]) -> bytes:
             return encode((self.key + CORRECTED, arguments, encode_corrections(parts))) if parts else encoded
 
-        corrections = [each for each in found if _can_be_corrected(each)]
-        declared = [each for each in corrections if is_declared(each)]
+        corrections = [change for change in changes if _can_be_corrected(change)]
+        declared = [correction for correction in corrections if is_declared(correction)]
         call = CorrectedCall(with_parts(corrections))
         call.uncorrected, call.plain = encoded, bytes(call) if declared == corrections else with_parts(declared)
-        call.refusal = next((str(each) for each in found if _loses_fields(each)), "")
+        call.refusal = next((str(change) for change in changes if _loses_fields(change)), "")
         for form in {call, call.plain}:
             self._decode_call(form)  # A call that can't be decoded would stop all members.
-        for each in found:
-            if not is_declared(each) and type(each.before) is not tuple:
-                name = [*self._signature.parameters][int(each.path[0])]
-                before, after = type(each.before).__name__, type(each.after).__name__
+        for change in changes:
+            if not is_declared(change) and type(change.before) is not tuple:
+                name = [*self._signature.parameters][int(change.path[0])]
+                before, after = type(change.before).__name__, type(change.after).__name__
                 warn_once(
                     f"{self.full_name} gets a {before} without annotation in `{name}`. It may arrive as {after}, "
                     f"depending on the cluster's age and engine: declare it as {before} or as {after}"
@@ -241,7 +247,7 @@ def _can_be_corrected(found: Difference) -> bool:
 
 
 def _loses_fields(found: Difference) -> bool:
-    own, declared = (fields_of(type(each)) for each in (found.before, found.after))
+    own, declared = (fields_of(type(value)) for value in (found.before, found.after))
     return own is not None and declared is not None and not own.keys() <= declared.keys()
 
 
@@ -282,14 +288,14 @@ class Definition(StateFormat):
         self.name: Final = name or cls.__name__
         self.has_own_name: Final = bool(name)
         functions = {
-            each: function
+            method_name: function
             for owner in reversed(cls.__mro__[:-1])
-            for each, function in vars(owner).items()
-            if isinstance(function, FunctionType) and not each.startswith("_")
+            for method_name, function in vars(owner).items()
+            if isinstance(function, FunctionType) and not method_name.startswith("_")
         }
         self.methods: Final = {
-            each: Method(cls.__name__, self.name, each, function, cls.__module__)
-            for each, function in functions.items()
+            method_name: Method(cls.__name__, self.name, method_name, function, cls.__module__)
+            for method_name, function in functions.items()
         }
         if not self.methods:
             raise ConfigurationError(f"{cls.__name__} has no public methods that could be called")
@@ -318,7 +324,9 @@ class Definition(StateFormat):
     @functools.cached_property
     def values(self) -> dict[str, str]:
         """The digests of the values that may decide the state. A read may well return its member's site."""
-        return reached_values(self.code, ["__init__", *[name for name, each in self.methods.items() if not each.reads]])
+        return reached_values(
+            self.code, ["__init__", *[name for name, method in self.methods.items() if not method.reads]]
+        )
 
     def modules(self) -> set[str]:
         return self.code.loaded.modules
@@ -336,8 +344,8 @@ def failure_of(error: BaseException, is_exact: bool = True) -> Failed:
     arguments, message = None, ""
     try:
         has_sets = Shape(error.args).has_sets
-        plain = [_ADDRESS.sub("", each) if isinstance(each, str) else each for each in error.args]
-        plain = in_order([_printable(each) if type(each) is str else each for each in plain], is_exact, True)
+        plain = [_ADDRESS.sub("", arg) if isinstance(arg, str) else arg for arg in error.args]
+        plain = in_order([_printable(arg) if type(arg) is str else arg for arg in plain], is_exact, True)
         with contextlib.suppress(TypeError, OverflowError, UnicodeEncodeError):
             arguments = encode(plain)
         is_unchanged = plain == [*error.args] or (arguments is None and not (has_sets and is_exact))

@@ -129,13 +129,13 @@ class Walk:
         """The digest of each part. `unnamed`: modules whose names may differ between members."""
         texts: dict[str, list[object]] = defaultdict(list)
         marks = {}
-        for (module, name), each in self.texts.items():
+        for (module, name), text in self.texts.items():
             full_name = self.full_name("" if module in unnamed else module, name)
-            texts[full_name] += self._distinct(each)
+            texts[full_name] += self._distinct(text)
             if (module, name) in self.logic:
                 marks[full_name] = LOGIC
         # After `A = B = []`, calls have other effects than with two lists. That belongs to neither of the two parts.
-        if shared := sorted(sorted(each) for each in self._locations.values() if len(each) > 1):
+        if shared := sorted(sorted(location) for location in self._locations.values() if len(location) > 1):
             texts[SHARED] += shared
         return {name: marks.get(name, "") + digest_of(texts[name]) for name in sorted(texts)}
 
@@ -205,7 +205,9 @@ class Walk:
         if issubclass(kind, ModuleType):
             if self.is_library(value.__name__):
                 return [value.__name__, *version_of(value.__name__)]
-            return [Part(value.__name__, name, each) for name, each in vars(value).items() if not name.startswith("__")]
+            return [
+                Part(value.__name__, name, member) for name, member in vars(value).items() if not name.startswith("__")
+            ]
         for wrapper, names in _WRAPPED.items():
             if issubclass(kind, wrapper):
                 return [getattr(value, name) for name in names]
@@ -223,33 +225,39 @@ class Walk:
 
     def _code_children(self, code: CodeType) -> list[Any]:
         """A docstring is a constant that no instruction loads, and shifts the numbers of the others."""
-        steps = [each for each in dis.get_instructions(code) if each.opname not in ("NOP", "EXTENDED_ARG")]
-        operations = [(each.opcode, None if each.opcode in dis.hasconst else each.arg) for each in steps]
-        constants = [code.co_consts[each.arg or 0] for each in steps if each.opcode in dis.hasconst]
+        steps = [
+            instruction
+            for instruction in dis.get_instructions(code)
+            if instruction.opname not in ("NOP", "EXTENDED_ARG")
+        ]
+        operations = [(step.opcode, None if step.opcode in dis.hasconst else step.arg) for step in steps]
+        constants = [code.co_consts[step.arg or 0] for step in steps if step.opcode in dis.hasconst]
         self.names.update(code.co_names, [code.co_name])
-        self.strings.update(each for each in constants if type(each) is str)
+        self.strings.update(constant for constant in constants if type(constant) is str)
         arguments = code.co_varnames, code.co_argcount, code.co_kwonlyargcount
         return [repr(operations), code.co_exceptiontable, tuple(constants), code.co_names, arguments]
 
     def _class_body(self, cls: type, parts: list[Part]) -> Sequence[object]:
         """A new method must not change the part of its class, which each call reaches."""
-        methods = [each for each in parts if type(each.value) in METHODS]
-        return [*[each for each in parts if type(each.value) not in METHODS], _Unlisted(methods)]
+        methods = [part for part in parts if type(part.value) in METHODS]
+        return [*[part for part in parts if type(part.value) not in METHODS], _Unlisted(methods)]
 
     def class_part(self, cls: type) -> Part:
         module, scope = cls.__module__, cls.__qualname__.rpartition("<locals>.")[2]
         members: dict[str, Any] = dict(cls.__members__) if issubclass(cls, Enum) else {}  # They may come from data.
         # Python keeps line numbers and caches under names such as __firstlineno__ and _value2member_map_.
         body = [
-            (name, each)
-            for name, each in sorted(vars(cls).items())
-            if not (name[0] == name[-1] == "_") or (type(each) is FunctionType and "annotate" not in name)
+            (name, member)
+            for name, member in sorted(vars(cls).items())
+            if not (name[0] == name[-1] == "_") or (type(member) is FunctionType and "annotate" not in name)
         ]
-        defaults = [getattr(each, "factory", each) for each in getattr(cls, "__struct_defaults__", ())]
+        defaults = [getattr(default, "factory", default) for default in getattr(cls, "__struct_defaults__", ())]
         attributes = dict(body)
         for name, default in _with_names(getattr(cls, "__struct_fields__", ()), defaults):
             attributes[name] = attributes.get(name), default
-        parts = [Part(module, f"{scope}.{name}", each, cls) for name, each in attributes.items() if name not in members]
+        parts = [
+            Part(module, f"{scope}.{name}", member, cls) for name, member in attributes.items() if name not in members
+        ]
         self.classes[module, scope] = cls
         contents = (cls.__name__, cls.__bases__, *self._class_body(cls, parts), *members.items(), *_hints(cls))
         return Part(module, scope, contents, cls)
@@ -267,37 +275,37 @@ class Walk:
                 cells.append(value if is_code else Part(module, f"{factory}.{name}", value, cell))
         if self.is_library(module):  # It may be a decorator's wrapper of the program's function.
             registered = getattr(function, "registry", None)  # By `functools.singledispatch`.
-            wrapped = [each for each in cells if type(each) is FunctionType]
+            wrapped = [cell for cell in cells if type(cell) is FunctionType]
             own = None if is_standard(module) else Part(module, code.co_qualname, code, code)
             return [scope, *version_of(module), own, registered, *wrapped]
         positional = _with_names(code.co_varnames[: code.co_argcount], function.__defaults__ or ())
         defaults = [
-            Part(module, f"{scope}({name})", each, function)
-            for name, each in (*positional, *(function.__kwdefaults__ or {}).items())
+            Part(module, f"{scope}({name})", default, function)
+            for name, default in (*positional, *(function.__kwdefaults__ or {}).items())
         ]
         named = self._named_values(code, function.__globals__)
         return [code, *defaults, vars(function), *_hints(function), *cells, *named]
 
     def _named_values(self, code: CodeType, namespace: dict[str, Any]) -> Iterator[Any]:
         """The globals and imports that some code reads. Of `settings.FEE`, only this attribute counts."""
-        steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
-        variables = {"__name__", "__file__", *[each.argval for each in steps if each.opname == "STORE_GLOBAL"]}
+        steps = [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
+        variables = {"__name__", "__file__", *[step.argval for step in steps if step.opname == "STORE_GLOBAL"]}
         logged_until = 0
         for at, step in enumerate(steps):
             if step.opname in ("LOAD_GLOBAL", "LOAD_NAME") and step.argval not in variables and at >= logged_until:
                 value = namespace.get(step.argval, print if step.argval == "print" else None)
                 if value is print or value is logging or issubclass(type(value), logging.Logger):
                     logged_until = at + self._log_call_length(steps[at:])
-                chain = takewhile(lambda each: each.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :])
+                chain = takewhile(lambda step: step.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :])
                 part = Part(namespace.get("__name__", ""), step.argval, value, namespace)
-                yield attribute(part, [each.argval for each in chain]) if step.argval in namespace else value
+                yield attribute(part, [link.argval for link in chain]) if step.argval in namespace else value
             elif step.opname == "IMPORT_NAME":
                 with suppress(Exception):  # Then the method fails, too.
                     level, names = steps[at - 2].argval, steps[at - 1].argval
                     module = __import__(step.argval, namespace, None, names or ("__name__",), level)
                     if not is_standard(module.__name__):
-                        found = [name for name in names or code.co_names if hasattr(module, name)]
-                        yield tuple(Part(module.__name__, name, getattr(module, name)) for name in found)
+                        imported = [name for name in names or code.co_names if hasattr(module, name)]
+                        yield tuple(Part(module.__name__, name, getattr(module, name)) for name in imported)
         for inner in code.co_consts:
             if isinstance(inner, CodeType):
                 yield from self._named_values(inner, namespace)
@@ -320,14 +328,14 @@ def attribute(part: Part, names: Sequence[str]) -> Part:
         if kind is ModuleType and is_standard(part.value.__name__):
             break
         try:
-            found = getattr(part.value, name)
+            value = getattr(part.value, name)
         except Exception:  # noqa: BLE001 - this runs the user's properties.
             break
         # A module under another name may be a member's own, as in `config = import_module(sys.argv[1])`.
         if kind is ModuleType and part.value.__name__.rpartition(".")[2] == part.name:
-            part = Part(part.value.__name__, name, found)
+            part = Part(part.value.__name__, name, value)
         else:
-            part = part._replace(name=f"{part.name}.{name}", value=found)
+            part = part._replace(name=f"{part.name}.{name}", value=value)
     return part
 
 

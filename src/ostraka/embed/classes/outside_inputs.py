@@ -72,13 +72,13 @@ def _locations(cls: type) -> Iterator[str]:
                 pending += _named_in(value.__code__, _scope_of(value))
             elif issubclass(kind, type) and not is_library(value.__module__):
                 pending += _members_of(value)
-            pending += [(location, each) for each in _behind(value)]
+            pending += [(location, inner) for inner in _behind(value)]
 
 
 def _input_name(value: Any) -> str:
     is_comparable = type(value) in (BuiltinFunctionType, MethodType)  # Each access creates a new bound method.
     for name, sources in _INPUTS.items():
-        if any(value is each or (is_comparable and value == each) for each in sources):
+        if any(value is source or (is_comparable and value == source) for source in sources):
             return name
     return ""
 
@@ -88,7 +88,10 @@ def _members_of(cls: type) -> Iterator[tuple[str, Any]]:
         yield f"{cls.__qualname__}.{name}", member
     for name, field in vars(cls).get("__dataclass_fields__", {}).items():
         yield f"{cls.__qualname__}.{name}", field.default_factory
-    for each in (*cls.__bases__, *[getattr(each, "factory", None) for each in getattr(cls, "__struct_defaults__", ())]):
+    for each in (
+        *cls.__bases__,
+        *[getattr(default, "factory", None) for default in getattr(cls, "__struct_defaults__", ())],
+    ):
         yield cls.__qualname__, each
 
 
@@ -114,8 +117,8 @@ def _named_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[str, Any]
     """The values that some code names. For `os.environ.get`, these are all three."""
     if code.co_qualname.startswith("__create_fn__"):  # A generated method of a dataclass has no place.
         return
-    scope = {name: each for name, each in scope.items() if name not in code.co_varnames + code.co_cellvars}
-    steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    scope = {name: bound for name, bound in scope.items() if name not in code.co_varnames + code.co_cellvars}
+    steps = [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
     module = None
     for at, step in enumerate(steps):
         if step.opname == "IMPORT_NAME":
@@ -127,8 +130,8 @@ def _named_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[str, Any]
             location = f"{code.co_qualname} ({code.co_filename}:{line})"
             value = scope[step.argval]
             yield location, value
-            for each in takewhile(lambda each: each.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :]):
-                value = _attribute(value, each.argval)
+            for load in takewhile(lambda load: load.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :]):
+                value = _attribute(value, load.argval)
                 yield location, value
     for inner in code.co_consts:
         if isinstance(inner, CodeType):

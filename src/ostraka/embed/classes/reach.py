@@ -47,7 +47,7 @@ def changed_parts(
     add_named_items(walk)
     hashed = Walk(code.cls.__module__)
     _ReachedSources(hashed, code.cls.__module__, walk.skipped).add(list(walk.classes))
-    parts = {code.sources.part_name(*each) for each in hashed.texts}
+    parts = {code.sources.part_name(*text) for text in hashed.texts}
     values = _changed(old_values, code.values, walk.parts(), walk)
     return _changed(old_parts, code.parts, parts, walk), values
 
@@ -79,7 +79,7 @@ def _is_implicit(name: str) -> bool:
 def _passes_self(code: CodeType) -> bool:
     """True if a method, or a function in it, uses `self` for anything but an attribute."""
     own = "self" if "self" in code.co_freevars or not code.co_argcount else code.co_varnames[0]
-    steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    steps = [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
     for step, following in pairwise(steps):
         if own.isidentifier() and ("LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF"):
             *earlier, last = step.argval if type(step.argval) is tuple else (step.argval,)
@@ -122,20 +122,20 @@ class _ReachedCode(ValueWalk):
         return super()._children(value)
 
     def _class_body(self, cls: type, parts: list[Part]) -> Sequence[object]:
-        self.skipped.update({(each.module, each.name): each for each in parts if type(each.value) in METHODS})
-        return [each for each in parts if type(each.value) not in METHODS]
+        self.skipped.update({(part.module, part.name): part for part in parts if type(part.value) in METHODS})
+        return [part for part in parts if type(part.value) not in METHODS]
 
     def _is_reached(self, method: Part) -> bool:
         name, is_own = _last_name(method.name), method.owner in self._cls.__mro__
         bases = (self._cls if is_own else method.owner).__mro__
-        foreign = [each for each in bases if self.is_library(each.__module__)]
-        if any(each.__module__.partition(".")[0] not in _PASSIVE_BASES for each in foreign):
+        foreign = [base for base in bases if self.is_library(base.__module__)]
+        if any(base.__module__.partition(".")[0] not in _PASSIVE_BASES for base in foreign):
             return True
         if is_own and name == "__init__":
             return name in self._called or self.reflects or self._calls_init
         if name in self._called or name in self.strings or _is_implicit(name):
             return True
-        is_new = name not in self._old_names and not any(hasattr(each, name) for each in foreign)
+        is_new = name not in self._old_names and not any(hasattr(base, name) for base in foreign)
         if is_new and type(method.value) is FunctionType:
             # The old code's `self.rows.get` did not mean a new method `get`, unless it has caught an AttributeError.
             return self.reflects or (self._catches and name in self.names)
@@ -148,7 +148,7 @@ class _ReachedCode(ValueWalk):
         if code.co_name != "__init__" and not {"__init__", self._cls.__name__}.isdisjoint(code.co_names):
             self._calls_init = True
         self._catches |= bool(code.co_exceptiontable)
-        if any(code.co_qualname.startswith(f"{each.__qualname__}.") for each in self._cls.__mro__):
+        if any(code.co_qualname.startswith(f"{base.__qualname__}.") for base in self._cls.__mro__):
             self._passes_self |= _passes_self(code)
         return super()._code_children(code)
 
@@ -160,8 +160,8 @@ class _ReachedSources(Sources):
 
     def _statements(self, module: str) -> list[ast.stmt]:
         statements = super()._statements(module)
-        for cls in [each for each in statements if isinstance(each, ast.ClassDef)]:
-            methods = [each for each in cls.body if isinstance(each, FUNCTIONS)]
+        for cls in [statement for statement in statements if isinstance(statement, ast.ClassDef)]:
+            methods = [statement for statement in cls.body if isinstance(statement, FUNCTIONS)]
             for method in methods:
                 if (module, f"{cls.name}.{method.name}") in self._skipped:
                     cls.body.remove(method)

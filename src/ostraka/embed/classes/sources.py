@@ -71,7 +71,7 @@ class Sources:
         tree = parse(module)
         for node in ast.walk(tree):
             if isinstance(node, _DEFINITIONS):
-                node.body = [each for each in node.body if not _does_nothing(each)]
+                node.body = [statement for statement in node.body if not _does_nothing(statement)]
         return tree.body
 
     def _is_listed(self, node: Any, scope: str) -> bool:
@@ -111,16 +111,16 @@ class Sources:
             yield from self._hash_global(module, path[0], writers)
             if stars:
                 yield from self._hash_global(module, "*", stars)
-            self._loaded.add(*[Part(module, *each) for each in _loaded_values(writers, path[0], value)])
-            found = _registered(value) + (_subclasses(value) if _lists_subclasses(writers, path) else [])
-            yield from sorted({(each.__module__, each.__qualname__) for each in found})
+            self._loaded.add(*[Part(module, *value) for value in _loaded_values(writers, path[0], value)])
+            targets = _registered(value) + (_subclasses(value) if _lists_subclasses(writers, path) else [])
+            yield from sorted({(target.__module__, target.__qualname__) for target in targets})
         elif path[0] in namespace and type(value) is not ModuleType:
             self._loaded.add(attribute(Part(module, path[0], value), path[1:]))
 
     def _origins(self, statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> list[Reference]:
         origins = list(imported_by(statement, namespace, path))
         if isinstance(statement, ast.Import | ast.ImportFrom):
-            self._named.update(each[0] for each in origins)
+            self._named.update(origin[0] for origin in origins)
         return origins
 
     def _hash_global(self, module: str, name: str, writers: list[ast.stmt]) -> Iterator[Reference]:
@@ -140,15 +140,15 @@ class Sources:
     def _outline(self, node: Any, module: str, scope: str = "") -> str:
         """The text of a node, with only the names of the parts in it. Their texts are added to these parts."""
         if isinstance(node, list):
-            texts = [(each, self._outline(each, module, scope)) for each in node]
-            return digest_of([text for each, text in texts if self._is_listed(each, scope)])
+            texts = [(item, self._outline(item, module, scope)) for item in node]
+            return digest_of([text for item, text in texts if self._is_listed(item, scope)])
         if not isinstance(node, ast.AST):
             return repr(node)
         if isinstance(node, (*FUNCTIONS, ast.expr)):
             text = ast.dump(node)
         else:
             inner = f"{scope}{node.name}." if isinstance(node, ast.ClassDef) else scope
-            text = type(node).__name__ + self._outline([each for _, each in ast.iter_fields(node)], module, inner)
+            text = type(node).__name__ + self._outline([field for _, field in ast.iter_fields(node)], module, inner)
         if name := _part_name(node):
             self._loaded.texts[module, scope + name].append(text)
             if module == self._module or isinstance(node, FUNCTIONS):
@@ -160,11 +160,11 @@ class Sources:
         namespace = vars(sys.modules[module])
         if isinstance(statement, _DEFINITIONS):  # Its calls count, too, such as `configure(fee=2)`.
             yield module, statement.name
-        imports = [each for each in ast.walk(statement) if isinstance(each, ast.Import | ast.ImportFrom)]
+        imports = [node for node in ast.walk(statement) if isinstance(node, ast.Import | ast.ImportFrom)]
         for path in read_by(statement, namespace):
             yield module, *path
-            for each in imports:
-                yield from self._origins(each, namespace, path)
+            for node in imports:
+                yield from self._origins(node, namespace, path)
 
 
 def parse(module: str) -> ast.Module:
@@ -197,7 +197,7 @@ def _sets_only_in_calls(writer: ast.stmt, name: str) -> bool:
     if not isinstance(writer, _DEFINITIONS) or writer.name == name:
         return False
     body = writer.body if isinstance(writer, ast.ClassDef) else []
-    return not any(name in written_by(each) for each in body if not isinstance(each, FUNCTIONS))
+    return not any(name in written_by(statement) for statement in body if not isinstance(statement, FUNCTIONS))
 
 
 def _loaded_values(writers: list[ast.stmt], name: str, value: Any) -> list[tuple[str, Any]]:
@@ -208,8 +208,10 @@ def _loaded_values(writers: list[ast.stmt], name: str, value: Any) -> list[tuple
         case [ast.FunctionDef(name=defined), *_] if defined == name and type(value) is FunctionType:
             return [(name, value.__code__)]
         case [ast.ClassDef(name=defined, body=body), *_] if defined == name and isinstance(value, type):
-            methods = {each.name: vars(value).get(each.name) for each in body if isinstance(each, FUNCTIONS)}
-            return [(f"{name}.{key}", each.__code__) for key, each in methods.items() if type(each) is FunctionType]
+            methods = {node.name: vars(value).get(node.name) for node in body if isinstance(node, FUNCTIONS)}
+            return [
+                (f"{name}.{key}", method.__code__) for key, method in methods.items() if type(method) is FunctionType
+            ]
     return []
 
 
@@ -218,18 +220,20 @@ def _registered(value: Any) -> list[Any]:
     if type(value) is FunctionType:
         value = getattr(value, "registry", None)  # By `functools.singledispatch`.
     items = list(value.values()) if type(value) in (dict, MappingProxyType) else value if type(value) is list else []
-    return [each for each in items if issubclass(type(each), FunctionType | type) and each.__module__]
+    return [item for item in items if issubclass(type(item), FunctionType | type) and item.__module__]
 
 
 def _lists_subclasses(writers: list[ast.stmt], path: tuple[str, ...]) -> bool:
     """True if a class is a registry of its subclasses. Others don't count, since members may import different ones."""
-    names = {getattr(node, "attr", None) or getattr(node, "name", None) for each in writers for node in ast.walk(each)}
+    names = {
+        getattr(node, "attr", None) or getattr(node, "name", None) for writer in writers for node in ast.walk(writer)
+    }
     return not {"__subclasses__", "__init_subclass__"}.isdisjoint({*names, *path})
 
 
 def _subclasses(value: Any) -> list[type]:
     direct: list[type] = type.__subclasses__(value) if issubclass(type(value), type) else []
-    return direct + [indirect for each in direct for indirect in _subclasses(each)]
+    return direct + [indirect for subclass in direct for indirect in _subclasses(subclass)]
 
 
 def path_of(node: ast.AST) -> tuple[str, ...]:
@@ -265,7 +269,7 @@ def written_by(node: ast.AST, is_top: bool = True) -> Iterator[str]:
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
             if is_top:
                 yield node.name
-            yield from {name for each in node.body for name in written_by(each, False)} - locals_of(node)
+            yield from {name for statement in node.body for name in written_by(statement, False)} - locals_of(node)
         case _ if not isinstance(node, ast.comprehension):
             for child in ast.iter_child_nodes(node):
                 yield from written_by(child, is_top)
@@ -284,7 +288,7 @@ def read_by(node: ast.AST, namespace: dict[str, Any]) -> Iterator[tuple[str, ...
         own = locals_of(node) if isinstance(node, FUNCTIONS) else ()
         for child in (*ast.iter_child_nodes(node), *_quoted_types(node)):
             yield from [
-                each for each in read_by(child, namespace) if each[0] not in own or not isinstance(child, ast.stmt)
+                path for path in read_by(child, namespace) if path[0] not in own or not isinstance(child, ast.stmt)
             ]
 
 
@@ -302,7 +306,7 @@ def _is_plain_log_call(node: ast.AST, namespace: dict[str, Any]) -> bool:
         return False
     owner = namespace.get(path[0])
     is_log = path == ("print",) or owner is logging or issubclass(type(owner), logging.Logger)
-    return is_log and sum(isinstance(each, ast.Call | ast.NamedExpr) for each in ast.walk(node)) == 1
+    return is_log and sum(isinstance(child, ast.Call | ast.NamedExpr) for child in ast.walk(node)) == 1
 
 
 def imported_by(statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> Iterator[Reference]:

@@ -97,7 +97,7 @@ def _items(value: Any, walk: Walk) -> list[Any]:
         return [(name, getattr(value, name, None)) for name in fields]
     is_record = kind.__name__ in ("Namespace", "SimpleNamespace") or not walk.is_library(kind.__module__)
     if issubclass(kind, dict | MappingProxyType) or (is_record and not issubclass(kind, type)):
-        return [each for each in first_contents(value) if type(each) is tuple and len(each) == 2]
+        return [content for content in first_contents(value) if type(content) is tuple and len(content) == 2]
     return []
 
 

@@ -56,7 +56,7 @@ class Checkpointer:
     def needs_state(self) -> bool:
         """True if a member that executes no calls must get a checkpoint from the others."""
         objects = self._context.objects
-        if self._context.group.byzantine or any(each.objection for each in objects.codes.counted().values()):
+        if self._context.group.byzantine or any(report.objection for report in objects.codes.counted().values()):
             return False
         is_long = objects.journal.size > max(MAX_PASSIVE_BYTES, objects.journal.checkpoint_size)
         return is_long or isinstance(objects.executor.failure, UnknownMethods | Diverged)

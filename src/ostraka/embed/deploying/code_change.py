@@ -151,9 +151,9 @@ class CodeChange:
         if self._context.objects.codes.active() != active or self.objection or transfer.complete_offer():
             return False
         offers, runners = transfer.offers(), self._runners(active)
-        if any(transfer.is_confirmed(each) for each in offers if each.member in self._context.reachable()):
+        if any(transfer.is_confirmed(offer) for offer in offers if offer.member in self._context.reachable()):
             return False
-        return len(runners) <= self._context.max_faulty or runners <= {each.member for each in offers}
+        return len(runners) <= self._context.max_faulty or runners <= {offer.member for offer in offers}
 
     def _saved_state(self, active: ActiveCode) -> Offer | None:
         """A state from the active code that the change can use. All members prefer the same one."""
@@ -193,7 +193,7 @@ class CodeChange:
         if self._is_unaffected():
             return True
         # A faulty member's offer must not decide while a correct one is still busy with its own.
-        offering = {each.member for each in self._context.transfer().offers()}
+        offering = {offer.member for offer in self._context.transfer().offers()}
         return self._context.max_faulty > 0 and bool(offering) and self._runners(active) <= offering
 
     def _reason_for_replay(self, active: ActiveCode) -> Replay:
@@ -204,7 +204,7 @@ class CodeChange:
     def _is_unaffected(self) -> bool:
         changes = self._step.changes_in_reach
         has_failed = self._step.replayed.get(Replay.UNAFFECTED, True) is None
-        return changes is not None and all(each.startswith(VALUE) for each in changes) and not has_failed
+        return changes is not None and all(change.startswith(VALUE) for change in changes) and not has_failed
 
     def _runners(self, active: ActiveCode) -> set[int]:
         """The voters that run the active code, and that this member can reach."""
@@ -229,7 +229,7 @@ class CodeChange:
         replayed = attempts[reason]
         if replayed is None or reason is not Replay.VOUCHING:
             return replayed
-        outcomes = {each.outcome for each in self._context.transfer().offers()}
+        outcomes = {offer.outcome for offer in self._context.transfer().offers()}
         return replayed if outcomes == {replayed.command.outcome} else None
 
     def _tentative_replay(self, active: ActiveCode, reason: Replay) -> Offer | None:
@@ -251,7 +251,7 @@ class CodeChange:
         if not changes or not rows or replayed.executor.verified_row == rows[-1]:
             return True
         # Values that are known to be code need proof. Any other may be a process id, which no operator can bring back.
-        agreed = agreed_names([each.fingerprint for each in replayed.codes.counted().values()])
+        agreed = agreed_names([report.fingerprint for report in replayed.codes.counted().values()])
         if replayed.executor.has_other_outcome or (agreed | replayed.program.former_values()).intersection(changes):
             return False
         what = f"calls of replicated objects were repeated with another {self._step.named_changes()}"
@@ -283,7 +283,7 @@ class CodeChange:
         if self._context.max_faulty:
             way_out = f"run it on {self._context.max_faulty + 1} members until calls work again"
         transfer = self._context.transfer()
-        newest = [each for each in transfer.offers() if each.position == active.position]
+        newest = [offer for offer in transfer.offers() if offer.position == active.position]
         if len(newest) > self._context.max_faulty and not any(map(transfer.is_confirmed, newest)):
             way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
         changes = self._step.named_changes()

@@ -81,9 +81,9 @@ class ObjectComparison:
         return self._proposal(CompareObjects(self._host.identity.member))
 
     def _report_rollbacks(self) -> None:
-        for name, each in self._deploys.objects.objects.items():
-            if each.rollback_error:
-                what = f"a failed call of {name} was not rolled back: repeating its past raised {each.rollback_error}"
+        for name, obj in self._deploys.objects.objects.items():
+            if obj.rollback_error:
+                what = f"a failed call of {name} was not rolled back: repeating its past raised {obj.rollback_error}"
                 self._host.report(f"objects rollback {name}", Problem(what, _ROLLBACK_ADVICE))
 
     def _is_due(self) -> bool:
@@ -137,7 +137,7 @@ class ObjectComparison:
         is_replaced = self._executor is None or self._executor() is not objects.executor
         if is_replaced or not objects.executes or objects.mode.rules is not Rules.ACTIVE_CODE:
             return False
-        return 2 * sum(self._reported.get(each) == report.checksums for each in voters) > len(voters)
+        return 2 * sum(self._reported.get(voter) == report.checksums for voter in voters) > len(voters)
 
     def _report(self) -> None:
         members = self._group.meta.members
@@ -153,8 +153,8 @@ class ObjectComparison:
 
 
 def _checksums(objects: ReplicatedObjects) -> dict[str, int]:
-    found: dict[str, int] = {}
-    for each in objects.objects.values():
-        own = each.checksums()
-        found |= {"the checksum of all results": objects.checksum} if own is None else own
-    return found
+    checksums: dict[str, int] = {}
+    for obj in objects.objects.values():
+        own = obj.checksums()
+        checksums |= {"the checksum of all results": objects.checksum} if own is None else own
+    return checksums

@@ -80,7 +80,7 @@ class LoadTrial:
     def _may_ask(self, active: ActiveCode) -> bool:
         """True if another member can be expected to send the objects. Calls wait meanwhile."""
         context, objects = self._context, self._context.objects
-        if context.group.byzantine or any(each.objection for each in objects.codes.counted().values()):
+        if context.group.byzantine or any(report.objection for report in objects.codes.counted().values()):
             return False
         if objects.journal.is_postponed or objects.stops.last().is_unstorable:
             return False

@@ -158,8 +158,8 @@ class DirectoryNode(Node):
         )
 
     def _check_server(self, server: Server) -> None:
-        data_nodes = [each for each in server.group.query(ListNodes()) if not each.is_member]
-        if len(server.group.status().everyone) > 1 or any(each.state is not NodeState.REMOVED for each in data_nodes):
+        data_nodes = [node for node in server.group.query(ListNodes()) if not node.is_member]
+        if len(server.group.status().everyone) > 1 or any(node.state is not NodeState.REMOVED for node in data_nodes):
             server.close()
             raise self._lacks("the other nodes of its cluster")
 

@@ -61,12 +61,12 @@ class Checkpoint(msgspec.Struct):
         self, definitions: Sequence[Definition], code: str, byzantine: bool, outcome_record: OutcomeRecord | None
     ) -> list[Snapshot]:
         """The state of each object for this code. Raises ConfigurationError, and what the class's conversion raises."""
-        added = [each for each in definitions if each.name not in self.snapshots]
-        for name in sorted(self.snapshots.keys() - {each.name for each in definitions}):
-            for each in added:
-                self._refuse_renamed_class(name, each)
+        added = [definition for definition in definitions if definition.name not in self.snapshots]
+        for name in sorted(self.snapshots.keys() - {definition.name for definition in definitions}):
+            for definition in added:
+                self._refuse_renamed_class(name, definition)
             log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
-        return [self._snapshot_for(each, code, byzantine, outcome_record) for each in definitions]
+        return [self._snapshot_for(definition, code, byzantine, outcome_record) for definition in definitions]
 
     def _refuse_renamed_class(self, removed: str, added: Definition) -> None:
         """A program may replace one object by another. Only the same class under a new name is a mistake."""
@@ -98,7 +98,7 @@ def _of_other_code(definition: Definition, saved: Snapshot, header: Header) -> S
     value = definition.restore(saved, foreign=removed, is_exact=True)
     attributes = getattr(value, "__dict__", {})
     initial = getattr(definition.restore(definition.initial), "__dict__", {})
-    added = {name: each for name, each in initial.items() if name not in known and name not in attributes}
+    added = {name: value for name, value in initial.items() if name not in known and name not in attributes}
     attributes.update(added)
     if saved.version == definition.version:
         changed = attributes.keys() - set(header.unchanged.get(definition.name, ()))

@@ -69,4 +69,4 @@ class CallDecoder:
         if self._mode.rules is not Rules.CONFIRMED or self._program.reads.isdisjoint(map(type, calls)):
             return calls
         unfit = Unfit("this method is a read in the cluster's active code")
-        return [unfit if type(each) in self._program.reads else each for each in calls]
+        return [unfit if type(call) in self._program.reads else call for call in calls]

@@ -88,13 +88,16 @@ class Executor:
         """Restore the objects of a checkpoint. Raises ConfigurationError, NewerFormat, and the class's own errors."""
         definitions = self._program.definitions
         snapshots = checkpoint.snapshots_for(definitions, self._mode.code, self._mode.byzantine, self._outcome_record)
-        return {each.name: ReplicatedObject(each, saved) for each, saved in zip(definitions, snapshots, strict=True)}
+        return {
+            definition.name: ReplicatedObject(definition, saved)
+            for definition, saved in zip(definitions, snapshots, strict=True)
+        }
 
     def take_objects(self, checkpoint: Checkpoint) -> None:
         assert self._mode.may_execute, "only the active code executes calls"
         objects = self.objects_in(checkpoint)
         self.instances = Instances(self._program, self._mode, objects)
-        self.unused = {name: each for name, each in checkpoint.snapshots.items() if name not in objects}
+        self.unused = {name: snapshot for name, snapshot in checkpoint.snapshots.items() if name not in objects}
         self.role = Role.EXECUTING
         self.failure = None
 
@@ -161,10 +164,10 @@ class Executor:
 
     def answer(self, request: bytes, calls: bytes, copies: Sequence[Results]) -> bytes:
         """Execute a request, which is these calls or their envelope."""
-        awaited = [each for each in self._awaited if each.calls == calls]
+        awaited = [waiter for waiter in self._awaited if waiter.calls == calls]
         replies = encode(self.instances.execute(request, [*awaited, *copies]))
-        for each in awaited:
-            each.end_execution(replies)
+        for waiter in awaited:
+            waiter.end_execution(replies)
         self.checksum = crc32(replies, self.checksum)
         self.journal_checksum = crc32(replies, self.journal_checksum)
         return replies

@@ -43,26 +43,26 @@ class Instances:
         self._executed: Final[list[bytes]] = []
 
     def values(self) -> dict[str, Any]:
-        return {name: each.value for name, each in self.objects.items()}
+        return {name: obj.value for name, obj in self.objects.items()}
 
     def checksums(self) -> dict[str, int] | None:
         """`ReplicatedObject.checksums` of all objects. None: one can't be stored."""
-        found: dict[str, int] = {}
-        for each in self.objects.values():
-            if (checksums := each.checksums()) is None:
+        combined: dict[str, int] = {}
+        for obj in self.objects.values():
+            if (checksums := obj.checksums()) is None:
                 return None
-            found |= checksums
-        return found
+            combined |= checksums
+        return combined
 
     def stored(self, is_exact: bool) -> dict[str, tuple[Snapshot, Any]] | None:
         """`ReplicatedObject.stored` of each object. None: one can't be stored."""
-        stored = {name: found for name, each in self.objects.items() if (found := each.stored(is_exact)) is not None}
+        stored = {name: state for name, obj in self.objects.items() if (state := obj.stored(is_exact)) is not None}
         return stored if len(stored) == len(self.objects) else None
 
     def continue_with(self, stored: dict[str, tuple[Snapshot, Any]]) -> None:
         """Replace the objects by restored ones, as a start does."""
-        for name, each in self.objects.items():
-            each.continue_with(stored[name], (0, 0))
+        for name, obj in self.objects.items():
+            obj.continue_with(stored[name], (0, 0))
         self._executed.clear()
 
     def execute(self, encoded: bytes, awaited: Sequence[LocalResults | Results] = ()) -> Replies[Any]:
@@ -105,8 +105,8 @@ class Instances:
                 kind = None  # The object was replaced.
             else:
                 if awaited and type(result) not in SCALARS:
-                    for each in awaited:
-                        each.add(len(results) - 1, method, result, results[-1])
+                    for waiter in awaited:
+                        waiter.add(len(results) - 1, method, result, results[-1])
         return Replies(results, failures)
 
     def _roll_back(self, target: ReplicatedObject, current: list[Any], failed: int, is_exact: bool) -> list[Any]:

@@ -112,9 +112,9 @@ class ReplicatedObjects:
 
         recovery = Recovery(self.program, mode, table.table, self.outcome_record)
         first_checksum = self._stored_checksum if active is None else active.first_checksum
-        found = recovery.load_checkpoint(self.codes.rows, first_checksum)
-        self.journal.start_from(found.checkpoint.size(), found.code)
-        self.executor.start_from(found.checkpoint, found.checksum, found.kept)
+        loaded = recovery.load_checkpoint(self.codes.rows, first_checksum)
+        self.journal.start_from(loaded.checkpoint.size(), loaded.code)
+        self.executor.start_from(loaded.checkpoint, loaded.checksum, loaded.kept)
         self.storing = StoringCheck(self.executor, self.journal)
 
         repeater = JournalRepeater(mode, self.executor, self.journal, self.writer, self.confirmed)
@@ -252,8 +252,8 @@ class StoringCheck:
         if self.refusal:  # A call that was on its way may have removed the cause.
             self.limit_journal()
         elif self._trial_bytes < TRIAL_BYTES:  # Small programs write no checkpoint, and must see their mistakes, too.
-            for each in self._executor.instances.objects.values():
-                stored = each.stored(is_exact)
+            for obj in self._executor.instances.objects.values():
+                stored = obj.stored(is_exact)
                 self._trial_bytes += max(row_bytes, len(stored[0].state) if stored else 0, MIN_TRIAL_BYTES)
 
     def limit_journal(self) -> None:
@@ -261,13 +261,13 @@ class StoringCheck:
         self.refusal = ""
         if self._journal.postponed_until < 2 * MAX_UNSTORED_BYTES:
             return
-        for each in self._executor.instances.objects.values():
-            if each.stored(is_exact=True) is None:
+        for obj in self._executor.instances.objects.values():
+            if obj.stored(is_exact=True) is None:
                 self.refusal = (
-                    f"{each.mistake}, and the journal of calls is full: mend the class, for example with __getstate__, "
+                    f"{obj.mistake}, and the journal of calls is full: mend the class, for example with __getstate__, "
                     "and start the members again; nothing was done"
                 )
 
     def mistakes(self) -> str:
         """The reasons why objects could not be stored."""
-        return "; ".join(each.mistake for each in self._executor.instances.objects.values() if each.mistake)
+        return "; ".join(obj.mistake for obj in self._executor.instances.objects.values() if obj.mistake)

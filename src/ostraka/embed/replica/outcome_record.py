@@ -60,7 +60,7 @@ class OutcomeRecord:
         fingerprint = fingerprint_of(definitions, given_code)
         self._name: Final = fingerprint.name
         self._source: Final = given_code or code_of(definitions)
-        loaded = sorted(digest_of(each.code.former.loaded_parts) for each in definitions if not given_code)
+        loaded = sorted(digest_of(definition.code.former.loaded_parts) for definition in definitions if not given_code)
         self._loaded: Final = given_code or digest_of(loaded)
         self._replay = replay
         self._file: int | None = None
@@ -100,11 +100,11 @@ class OutcomeRecord:
     def has_same_state(self, row: bytes, checksums: Callable[[], dict[str, int] | None]) -> bool | None:
         """Compare the objects after a repeated row with the recorded ones. None: this row has no checksums."""
         recorded = self._last.state
-        if row != recorded.row or self._last.code == self._replay or (found := checksums()) is None:
+        if row != recorded.row or self._last.code == self._replay or (current := checksums()) is None:
             return None
         if self._last.source != self._source:  # An edit may add attributes.
-            return recorded.checksums.items() <= found.items()
-        return recorded.checksums == found
+            return recorded.checksums.items() <= current.items()
+        return recorded.checksums == current
 
     def check(self, row: bytes, checksum: int, total: int | None, objects: Mapping[str, Any]) -> bool:
         """False if this code had another outcome after this row. Raises ConfigurationError if another code had.
@@ -150,8 +150,8 @@ class OutcomeRecord:
         if row <= self._last.row or now < self._next_checksum:
             return
         began = time.thread_time()
-        if (found := checksums()) is not None:
-            self._state = _State(row, found)
+        if (current := checksums()) is not None:
+            self._state = _State(row, current)
         cost = time.thread_time() - began
         self._next_checksum = max(self._next_checksum, now - CHECKSUM_BURST / CHECKSUM_SHARE) + cost / CHECKSUM_SHARE
 
@@ -209,20 +209,20 @@ def _read(path: Path) -> bytes:
 
 def _values(objects: Mapping[str, Any]) -> dict[str, Any]:
     """The attributes that belong to the state. Those of different state versions can't be compared."""
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for owner, value in objects.items():
         with suppress(Exception):  # This runs the user's `__getstate__`.
             version = getattr(value, "state_version", 1)
-            found |= {f"{owner}.{name} (version {version})": each for name, each in value.__getstate__().items()}
-    return found
+            values |= {f"{owner}.{name} (version {version})": field for name, field in value.__getstate__().items()}
+    return values
 
 
 def _attributes(objects: Mapping[str, Any]) -> dict[str, bytes]:
-    found = {}
+    encoded = {}
     for name, value in _values(objects).items():
         with suppress(Exception):  # It can't be stored.
-            found[name] = encode(value)
-    return found
+            encoded[name] = encode(value)
+    return encoded
 
 
 def _is_same(before: Any, value: Any) -> bool:
@@ -237,5 +237,5 @@ def _is_same(before: Any, value: Any) -> bool:
     if isinstance(value, dict):
         return type(before) is dict and all(map(_is_same, before.items(), value.items()))
     if isinstance(value, set | frozenset):  # Their order differs between processes.
-        return {encode(each) for each in before if type(each) in SCALARS} <= set(map(encode, value))
+        return {encode(item) for item in before if type(item) in SCALARS} <= set(map(encode, value))
     return all(map(_is_same, before, value))

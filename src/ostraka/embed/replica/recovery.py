@@ -93,10 +93,12 @@ class Recovery:
 
     def _with_foreign_fields(self, saved: dict[str, Snapshot]) -> dict[str, Snapshot]:
         """The states at another code's stop. The repeated calls have skipped the fields that this code lacks."""
-        own = [each for each in self._program.definitions if each.name in saved]
+        own = [definition for definition in self._program.definitions if definition.name in saved]
         return {
-            each.name: with_foreign_fields(each, saved[each.name], self._mode.byzantine, self._outcome_record)
-            for each in own
+            definition.name: with_foreign_fields(
+                definition, saved[definition.name], self._mode.byzantine, self._outcome_record
+            )
+            for definition in own
         }
 
 
@@ -104,4 +106,4 @@ def _has_reached(executor: Executor, stop: Stop, saved: dict[str, Snapshot]) -> 
     if not executor.executes or executor.journal_checksum != stop.journal_checksum:
         return False
     objects = executor.instances.objects
-    return all(each.agrees_with(saved[name]) for name, each in objects.items() if name in saved)
+    return all(obj.agrees_with(saved[name]) for name, obj in objects.items() if name in saved)

@@ -36,11 +36,11 @@ def copy_of(method: Method, result: Any, encoded: Any, is_plain: bool) -> Any:
     decoded = method.decode_result(encoded)
     if is_plainly_same(result, decoded):
         return decoded
-    for each in list(differences(result, decoded, method.result_types)):
-        if is_declared(each) or not is_plain:
+    for difference in list(differences(result, decoded, method.result_types)):
+        if is_declared(difference) or not is_plain:
             with suppress(TypeError, copy.Error):
-                if not any(differences(each.before, part := copy.deepcopy(each.before), each.types)):
-                    decoded = with_part(decoded, each.path, part)
+                if not any(differences(difference.before, part := copy.deepcopy(difference.before), difference.types)):
+                    decoded = with_part(decoded, difference.path, part)
     return decoded
 
 
@@ -147,7 +147,7 @@ class KeptResults:
 
     def keep(self, client: int, number: int, acked: int, results: Results) -> None:
         kept = self._by_client.pop(client, {})
-        for earlier in [each for each in kept if each <= acked or each == number]:
+        for earlier in [earlier for earlier in kept if earlier <= acked or earlier == number]:
             self._size -= kept.pop(earlier).size()
         if len(kept) >= MAX_REPLIES:
             self._size -= kept.pop(min(kept)).size()
@@ -158,16 +158,16 @@ class KeptResults:
     def trim(self) -> None:
         while self._size > MAX_KEPT_BYTES:
             _, evicted = self._by_client.popitem(last=False)
-            self._size -= sum(each.size() for each in evicted.values())
+            self._size -= sum(results.size() for results in evicted.values())
 
     def newest(self) -> list[tuple[int, int, Results]]:
         """The results for a checkpoint."""
-        found, bytes_left = [], MAX_STORED_BYTES
+        newest, bytes_left = [], MAX_STORED_BYTES
         for client, kept in reversed(self._by_client.items()):
             for number, results in reversed(kept.items()):
                 if results.size() <= bytes_left:
                     bytes_left -= results.size()
-                    found.append((client, number, results))
+                    newest.append((client, number, results))
             if bytes_left < 2 * RESULTS_OVERHEAD_BYTES:
                 break
-        return found[::-1]
+        return newest[::-1]

@@ -65,9 +65,9 @@ class CheckpointWriter:
         assert executor.executes, "a checkpoint without the objects would lose them"
         snapshots = {name: snapshot for name, (snapshot, _) in stored.items()}
         header = Header(self._mode.code, executor.checksum, {}, executor.kept.newest())
-        for name, each in executor.instances.objects.items():
-            header.attributes[name] = each.definition.initial_attributes
-            header.layouts[name] = each.definition.layout(each.value, snapshots[name])
-            header.methods[name] = list(each.definition.methods)
-            header.unchanged[name] = each.definition.unchanged_attributes(snapshots[name])
+        for name, obj in executor.instances.objects.items():
+            header.attributes[name] = obj.definition.initial_attributes
+            header.layouts[name] = obj.definition.layout(obj.value, snapshots[name])
+            header.methods[name] = list(obj.definition.methods)
+            header.unchanged[name] = obj.definition.unchanged_attributes(snapshots[name])
         return Checkpoint(executor.unused | snapshots, header)

@@ -65,12 +65,12 @@ def _undo_hooks(stored: Any, value: Any) -> None:
                     _reset_field(value, attribute, values[name])
                 _undo_hooks(values[name], getattr(value, attribute))
     elif isinstance(value, set | frozenset):  # Its records can't be changed.
-        has_hooks = any(_has_hook(type(each)) for each in _all_parts(value))
+        has_hooks = any(_has_hook(type(part)) for part in _all_parts(value))
         if has_hooks and not _extends(msgspec.msgpack.decode(_encode(in_order(value, True, False))), stored):
             raise _loss("a set", ["the fields that __post_init__ sets"])
     elif type(stored) is dict and kind is dict and value.keys() < stored.keys():  # A `TypedDict`.
-        for name, each in value.items():
-            _undo_hooks(stored[name], each)
+        for name, item in value.items():
+            _undo_hooks(stored[name], item)
     else:
         for before, after in zip(_parts(stored), _parts(value), strict=False):
             _undo_hooks(before, after)
@@ -79,7 +79,7 @@ def _undo_hooks(stored: Any, value: Any) -> None:
 def _extends(loaded: Any, stored: Any) -> bool:
     """True if two plain values are equal, except for new fields in the records of the first."""
     if type(loaded) is type(stored) is dict:
-        return all(name in loaded and _extends(loaded[name], each) for name, each in stored.items())
+        return all(name in loaded and _extends(loaded[name], item) for name, item in stored.items())
     if type(loaded) is type(stored) is list:
         return len(loaded) == len(stored) and all(map(_extends, loaded, stored))
     return _encode(loaded) == _encode(stored)
@@ -100,7 +100,7 @@ def _keep(stored: Any, value: Any) -> None:
     """`stored`: the plain data from which `value` was decoded."""
     kind, own = type(value), _fields(type(value))
     if own and type(stored) is dict:
-        if foreign := {name: _encode(each) for name, each in stored.items() if name not in own}:
+        if foreign := {name: _encode(item) for name, item in stored.items() if name not in own}:
             refuse_renaming(kind.__name__, foreign, own.keys() - stored.keys())
             if not hasattr(value, "__dict__") or "<locals>" in kind.__qualname__:
                 raise _loss(kind.__name__, foreign)
@@ -108,17 +108,17 @@ def _keep(stored: Any, value: Any) -> None:
         for name, attribute in own.items():
             _keep(stored.get(name), getattr(value, attribute, None))
     elif type(stored) is dict and kind is dict and value.keys() < stored.keys():  # A `TypedDict`.
-        for name, each in stored.items():
-            _keep(each, value.setdefault(name, each))
+        for name, item in stored.items():
+            _keep(item, value.setdefault(name, item))
     elif type(stored) is list and isinstance(value, set | frozenset):  # Two of its records may have become one.
-        known = {name for each in set(map(type, value)) for name in _fields(each)}
-        if lost := {name for each in stored if type(each) is dict for name in each} - known:
+        known = {name for kind in set(map(type, value)) for name in _fields(kind)}
+        if lost := {name for item in stored if type(item) is dict for name in item} - known:
             raise _loss("a set", lost)
     elif type(stored) is list and own:  # A struct that is stored as an array.
         if len(stored) > len(own):
             raise _loss(kind.__name__, ["its last fields"])
-        for each, attribute in zip(stored, own.values(), strict=False):
-            _keep(each, getattr(value, attribute, None))
+        for item, attribute in zip(stored, own.values(), strict=False):
+            _keep(item, getattr(value, attribute, None))
     elif type(stored) in (list, dict):
         for before, after in zip(_parts(stored), _parts(value), strict=False):
             if type(before) not in SCALARS:

@@ -58,7 +58,7 @@ class Layout(msgspec.Struct, array_like=True):
             )
             if inspect.AnyType not in map(type, parts):
                 layout.fully_typed.append(name)
-            classes |= {each.cls for each in parts if isinstance(getattr(each, "cls", None), type)}
+            classes |= {part.cls for part in parts if isinstance(getattr(part, "cls", None), type)}
         for kind in sorted(classes, key=lambda kind: (kind.__qualname__, kind.__module__)):
             if names := _stored_names(kind):
                 layout.names[kind.__qualname__] = names
@@ -92,7 +92,7 @@ class Layout(msgspec.Struct, array_like=True):
 
 def declared_parts(hint: Any) -> list[Any]:
     """msgspec's descriptions of a type and of all its parts. Raises TypeError."""
-    found: dict[int, Any] = {}
+    parts: dict[int, Any] = {}
     pending: list[Any] = [inspect.type_info(hint)]
     while pending:
         part = pending.pop()
@@ -100,10 +100,10 @@ def declared_parts(hint: Any) -> list[Any]:
             pending += part
         elif isinstance(part, inspect.Field):
             pending.append(part.type)
-        elif isinstance(part, inspect.Type) and id(part) not in found:
-            found[id(part)] = part
+        elif isinstance(part, inspect.Type) and id(part) not in parts:
+            parts[id(part)] = part
             pending += msgspec.structs.astuple(part)
-    return list(found.values())
+    return list(parts.values())
 
 
 def _stored_value(member: Enum) -> str:
@@ -116,7 +116,7 @@ def _stored_value(member: Enum) -> str:
 
 def _stored_names(kind: Any) -> dict[str, str]:
     if issubclass(kind, Enum):
-        return {_stored_value(each): each.name for each in kind}
+        return {_stored_value(member): member.name for member in kind}
     if issubclass(kind, msgspec.Struct) and kind.__struct_config__.array_like:
         fields = field_names(kind) or ()
     else:

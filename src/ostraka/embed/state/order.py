@@ -24,9 +24,9 @@ def in_order(value: Any, is_exact: bool, is_declared: bool) -> Any:
         if type(value) in SCALARS or not (sorts_numbers or _has_other_sets(value)):
             return value
         if isinstance(value, dict):
-            return {convert(key, is_exact, tuple): convert(each, sorts_numbers, list) for key, each in value.items()}
+            return {convert(key, is_exact, tuple): convert(item, sorts_numbers, list) for key, item in value.items()}
         if isinstance(value, list | tuple | set | frozenset):
-            items = [convert(each, sorts_numbers, sequence) for each in value]
+            items = [convert(item, sorts_numbers, sequence) for item in value]
             if isinstance(value, set | frozenset):
                 items.sort(key=_encode)
             return sequence(items)
@@ -57,13 +57,13 @@ def _has_other_sets(value: Any) -> bool:
 
 def _are_numbers(values: Iterable[Any]) -> bool:
     """True if the hashes of these values are the same in each process. The hash of NaN is its address."""
-    for each in values:
-        if names := field_names(type(each)):
-            is_number = hash(each) != object.__hash__(each) and _are_numbers(getattr(each, name) for name in names)
-        elif isinstance(each, tuple | frozenset):
-            is_number = _are_numbers(each)
+    for value in values:
+        if names := field_names(type(value)):
+            is_number = hash(value) != object.__hash__(value) and _are_numbers(getattr(value, name) for name in names)
+        elif isinstance(value, tuple | frozenset):
+            is_number = _are_numbers(value)
         else:
-            is_number = isinstance(each, int | float) and each == each
+            is_number = isinstance(value, int | float) and value == value
         if not is_number:
             return False
     return True

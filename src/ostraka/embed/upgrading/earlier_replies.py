@@ -40,4 +40,4 @@ def _contradicts_sessions(table: Table, index: bytes, replies: list[bytes]) -> b
             if isinstance(done, CallsDone) and done.payload:
                 stored.append(Counter(done.payload))
     # A list that was made from a set has another order in each process. A retry may belong to an earlier entry.
-    return bool(stored and replies) and not any(Counter(each) in stored for each in replies)
+    return bool(stored and replies) and not any(Counter(reply) in stored for reply in replies)

@@ -39,7 +39,7 @@ class FormerFingerprint:
         self.loaded_parts: Final = _FormerWalk(module).add_class(cls).parts()  # This imports what methods import.
         hashed = _FormerWalk(module)
         self.parts: Final = _FormerSources(hashed, module).parts(cls) or self.loaded_parts
-        self.counted_values: Final = {hashed.full_name(each.module, each.name) for each in hashed.added.values()}
+        self.counted_values: Final = {hashed.full_name(part.module, part.name) for part in hashed.added.values()}
 
 
 class _FormerWalk(Walk):
@@ -81,11 +81,11 @@ class _FormerSources(Sources):
 
 def _operands(statement: ast.stmt) -> Iterator[tuple[str, ...]]:
     """Globals that a function applies to its arguments, as in `amount - FEE` or `if amount > LIMIT: raise …`."""
-    for function in [each for each in ast.walk(statement) if isinstance(each, FUNCTIONS)]:
-        arguments = {each.arg for each in ast.walk(function.args) if isinstance(each, ast.arg)}
+    for function in [node for node in ast.walk(statement) if isinstance(node, FUNCTIONS)]:
+        arguments = {node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg)}
         variables = {*locals_of(function), *written_by(function, is_top=False)} - {"self"}  # As in `self.FEE`.
         for pair in _operations(function):
-            if any(arguments.intersection(root_of(each)) for each in pair):
+            if any(arguments.intersection(root_of(operand)) for operand in pair):
                 yield from [path for path in map(path_of, pair) if path and path[0] not in variables]
 
 

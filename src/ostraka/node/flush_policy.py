@@ -26,7 +26,7 @@ class FlushPolicy(msgspec.Struct, frozen=True):
     flush_time: Duration = 3 * SECOND
     check_interval: Duration = SECOND
     segment_size: int = SEGMENT_SIZE  # Bytes of a segment of the write-ahead log.
-    chunk_bytes: int = 256 << 10  # Size of one piece of a snapshot.
+    chunk_bytes: int = 256 << 10  # Size of one chunk of a snapshot.
     log_per_snapshot: float = 1.0  # A lagging member gets the log while that is at most this part of a snapshot.
 
 

@@ -88,7 +88,7 @@ class Flusher:
         self._flushed_at = self._host.clock.now() - self._host.flush_policy.flush_interval
 
     def compact(self, done: Compacted) -> None:
-        """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""
+        """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no space."""
         for driver in self._host.drivers.values():
             self._host.attempt(driver.commit_table)
         self._host.store.compact(done)

@@ -204,7 +204,7 @@ class Group(Driver):
     def change_members(self, members: Members, done: OperationDone, base: Members | None = None) -> None:
         """Change the configuration. The change is refused if another change has replaced `base` before.
 
-        `base`: the configuration that the caller has seen; None: the present one.
+        `base`: the configuration that the caller has seen; None: the current one.
         """
         if refusal := self.change_refusal(members):
             self._host.clock.call_soon(lambda: done(MembersChanged(refusal)))

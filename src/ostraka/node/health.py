@@ -15,13 +15,13 @@ from typing import Final
 from ostraka.model.ids import SECOND, Duration, Instant, NodeId
 
 MIN_QUARANTINE: Final[Duration] = 5 * SECOND
-"""The time for which a node is avoided after it was last sick. Each relapse doubles it."""
+"""The time for which a node is avoided after it was last degraded. Each relapse doubles it."""
 MAX_QUARANTINE: Final[Duration] = 64 * MIN_QUARANTINE
 """The longest quarantine. A node that stays healthy for this long begins again with the shortest."""
 
 
 class Condition(StrEnum):
-    """The state of a node. It is sick only in comparison: if all nodes are equally slow, all are healthy."""
+    """The state of a node. It is degraded only in comparison: if all nodes are equally slow, all are healthy."""
 
     HEALTHY = "healthy"
     SLOW_DISK = "slow disk"  # It gives up its leaderships, as in the next two states.
@@ -41,7 +41,7 @@ class NodeHealth:
     def __init__(self) -> None:
         self.condition = Condition.HEALTHY
         self.is_stalled = False  # A copy for the path of each call.
-        self.avoided: frozenset[NodeId] = frozenset()  # The nodes that are sick, or were so lately. Also this one.
+        self.avoided: frozenset[NodeId] = frozenset()  # The nodes that are degraded, or were so lately. Also this one.
         self.on_changed: Final[list[Callable[[], None]]] = []  # Called after a change of the condition.
         self._quarantines: Final[dict[NodeId, _Quarantine]] = {}
 
@@ -51,7 +51,7 @@ class NodeHealth:
             changed()
 
     def avoid(self, node: NodeId, now: Instant) -> None:
-        """Note that a node is sick now."""
+        """Note that a node is degraded now."""
         last = self._quarantines.get(node)
         if last is None or now >= last.until + MAX_QUARANTINE:
             length = MIN_QUARANTINE

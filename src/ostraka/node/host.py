@@ -61,7 +61,7 @@ class Host(HostCore):
     ) -> None:
         """Open the log, and write the identity into a new directory. `addresses`: the initial peer URLs.
 
-        `signer`: for engines that sign. `largest_row`: size of the largest request in bytes, if known; a piece of a
+        `signer`: for engines that sign. `largest_row`: size of the largest request in bytes, if known; a chunk of a
         snapshot may be as large. `call_last`: see `Turns`. `say` gets messages for the operator. `on_failure` gets the
         error that ends this member.
 

@@ -120,7 +120,7 @@ class HostCore:
             self.fail(failure)
 
     def unless_stalled(self, act: Callable[[], None]) -> None:
-        """Call `act`, which leads to more writes, once the store has room for them; see `Store.stalled`."""
+        """Call `act`, which leads to more writes, once the store has space for them; see `Store.stalled`."""
         if not self.stopped and self.store.stalled():
             self.clock.call_at(self.clock.now() + COMMIT_INTERVAL, partial(self.unless_stalled, act))
         else:

@@ -83,7 +83,7 @@ class Links:
         """Keep links to the members of all groups, and to the needed nodes. Let all data nodes call.
 
         A new member without a log uses the initial addresses. A removed leader stays connected until leadership has
-        been transferred. Members call all data nodes, since one that was down for long may know no present member.
+        been transferred. Members call all data nodes, since one that was down for long may know no current member.
         """
         if not self._host.started or self._host.stopped:
             return
@@ -178,7 +178,7 @@ class Links:
                 group.snapshots.received(sender, message, group.meta)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self._host.metrics.frames_undecodable += 1
-        except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
+        except StorageError as failure:  # The store has failed while a chunk of a snapshot was read or written.
             self._host.fail(failure)
 
     def _may_use(self, sender: NodeId, message: wire.AnyFrame) -> bool:

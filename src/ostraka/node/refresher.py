@@ -23,7 +23,7 @@ class Refresher:
     def __init__(self, host: HostCore, driver: Driver, table: Callable[[], MvccTable]) -> None:
         self._host: Final = host
         self._driver: Final = driver
-        self._table: Final = table  # Returns the present table of the group.
+        self._table: Final = table  # Returns the current table of the group.
         self._waiting: list[Callable[[], None]] = []  # The callers that wait for the next pass.
         self._task: Final = Task(host, self._refresh)
 

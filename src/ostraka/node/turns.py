@@ -31,7 +31,7 @@ class Turns:
         self._alarm_at: Final[dict[GroupId, Instant]] = {}  # The time of the next check of each replica's deadline.
 
     def schedule(self, driver: Driver) -> None:
-        """Step this replica at the end of the present turn, or after `start`."""
+        """Step this replica at the end of the current turn, or after `start`."""
         self._scheduled[driver.log_id] = driver
         if not self._turn_is_due and self._host.started:
             self._turn_is_due = True

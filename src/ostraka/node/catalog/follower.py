@@ -64,7 +64,7 @@ class CatalogFollower:
         self._leader: NodeId = 0
         self._leader_until: Instant = 0
         self._pending: Final[dict[Token, _Pending]] = {}
-        self._checked: Final[dict[NodeId, int]] = {}  # For each member, the life whose lineage fits the copy.
+        self._checked: Final[dict[NodeId, int]] = {}  # For each member, the incarnation whose lineage fits the copy.
         self._effects: list[Effect] = []
         self._saves = 0
         self._is_recovering = False
@@ -211,7 +211,7 @@ class CatalogFollower:
             self._host.turns.schedule(self.group)
 
     def _has_better_source(self, member: NodeId) -> bool:
-        """True if this member is sick, and a healthy one is known to have a leader."""
+        """True if this member is degraded, and a healthy one is known to have a leader."""
         avoided = self._host.health.avoided
         return member in avoided and self._leader in self._host.connected and self._leader not in avoided
 

@@ -34,8 +34,8 @@ _ADVICE: Final = (
 class _Linked(msgspec.Struct):
     life: int
     started_at: Instant  # By this node's clock.
-    probed_at: dict[int, Instant] = {}  # The unanswered probes, by the life of the process that waits.
-    contender: int = 0  # The last process during whose life this one has answered.
+    probed_at: dict[int, Instant] = {}  # The unanswered probes, by the incarnation of the process that waits.
+    contender: int = 0  # The last process during whose incarnation this one has answered.
     is_at_url: bool | None = None
 
 

@@ -1,6 +1,6 @@
-"""Strangers: nodes of another lineage or authority. A node reports them, and suspends the service that is in doubt.
+"""Foreign nodes: nodes of another lineage or authority. A node reports them, and suspends the service that is in doubt.
 
-| the stranger | this node refuses | until |
+| the foreign node | this node refuses | until |
 |---|---|---|
 | has taken a member's place, and no leader is left | all calls | a leader of its own lineage answers |
 | leads a cluster in which this node has taken a member's place | all calls | it stops calling |
@@ -30,7 +30,7 @@ from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.transport.peers.wire import Greeting, Rejection
 
 STRANGER_TIMEOUT: Final[Duration] = 10 * SECOND
-"""The time without a handshake after which a stranger counts as stopped."""
+"""The time without a handshake after which a foreign node counts as stopped."""
 MAX_NAMED: Final = 8  # Maximum number of names in a message.
 
 _ORPHANED_KEY: Final = b"orphaned"  # A row among the descriptors, so that a restart does not end the suspension.
@@ -50,7 +50,7 @@ class _ForeignNode(NamedTuple):
 
 
 class ForeignNodes:
-    """The strangers that this node has met, and the forked nodes in its catalog."""
+    """The foreign nodes that this node has met, and the forked nodes in its catalog."""
 
     def __init__(self, host: Host, catalog: Group) -> None:
         self._host: Final = host
@@ -113,10 +113,10 @@ class ForeignNodes:
         return {peer: name for peer, name in names.items() if not nodes.is_removed(table, peer)}
 
     def _has_lost_members(self) -> bool:
-        """True if a stranger has a voter's place, and the other voters that can be reached could elect no leader."""
+        """True if a foreign node has a voter's place, and the other reachable voters could elect no leader."""
         host, catalog, voters = self._host, self._catalog, set(self._catalog.meta.members.voters)
         if voters.isdisjoint(self._met) or catalog.byzantine or nodes.find(catalog.table, host.identity.member) is None:
-            return False  # The last case: a founder without data has other flags than the rest.
+            return False  # The last case: an initial member without data has other flags than the rest.
         reached = voters.intersection({host.identity.member, *host.connected}).difference(self._met)
         return catalog.leader not in reached and 2 * len(reached) <= len(voters)
 

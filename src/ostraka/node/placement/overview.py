@@ -14,7 +14,7 @@ from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.placement import Placement, Placements
 
-UNKNOWN_FREE_BYTES: Final = 1 << 60  # The room of a node that has not reported it.
+UNKNOWN_FREE_BYTES: Final = 1 << 60  # The free space of a node that has not reported it.
 FULL_SHARE: Final = 0.1
 """A node gives replicas away if less than this part of its capacity is free."""
 AMPLE_SHARE: Final = 0.2

@@ -110,7 +110,7 @@ class Placer:
         return Spreading.FOR_SPACE
 
     def min_free_bytes(self, group: GroupId) -> int:
-        """The reported room of a group's fullest node, as bytes of files."""
+        """The reported free space of a group's fullest node, as bytes of files."""
         placement = self.placements.groups.get(group)
         if placement is None:
             return UNKNOWN_FREE_BYTES
@@ -215,8 +215,8 @@ class Placer:
             if not all(_can_lose(overview, nodes, ending) for nodes in (placement.source, placement.target)):
                 return (
                     f"group {placement.group} of a sharded keyspace would have no quorum without "
-                    f"{overview.names(ending.intersection(placement.nodes))}; nothing was done; try again when its other "
-                    "replicas are complete and running, or first move this one with `ostraka node drain`"
+                    f"{overview.names(ending.intersection(placement.nodes))}; nothing was done; try again when its "
+                    "other replicas are complete and running, or first move this one with `ostraka node drain`"
                 )
         if additional := overview.alive(ending - removed):
             return (

@@ -41,7 +41,7 @@ def plan(overview: Overview) -> list[Command]:
 
 
 def first_nodes(overview: Overview, groups: int, replicas: int) -> list[tuple[NodeId, ...]]:
-    """The nodes for the groups of a new keyspace. There are fewer groups if the nodes have no room for all."""
+    """The nodes for the groups of a new keyspace. There are fewer groups if the nodes have no space for all."""
     planned, chosen = _Plan(overview), list[tuple[NodeId, ...]]()
     while len(chosen) < groups and (nodes := planned.new_group(_NEW_KEYSPACE, replicas, MAX_GROUPS, planned.usable)):
         chosen.append(nodes)
@@ -140,7 +140,7 @@ class _Plan:
     def _full_nodes(self) -> tuple[NodeId, ...]:
         """The nodes that must get no more puts.
 
-        Others without room use up their reserve while their data moves away. If they fail, their groups go on.
+        Others without space use up their reserve while their data moves away. If they fail, their groups go on.
         """
         full = [node for node, view in self._nodes.items() if not view.free_bytes and view.contact is not Contact.DEAD]
         sources = [set(placement.source) for placement in self._overview.placements.groups.values()]
@@ -235,7 +235,7 @@ class _Plan:
         return "is full" if view.free_share(-self._on_disk(self._outgoing, node)) < FULL_SHARE else ""
 
     def _on_disk(self, moving: Counter[NodeId], node: NodeId) -> int:
-        """The moving bytes that change this node's room."""
+        """The moving bytes that change this node's free space."""
         return sum(moving[process] for process in self._nodes[node].sharing or (node,))
 
     def _shares_machine(self, node: NodeId, group: Sequence[NodeId]) -> bool:
@@ -335,7 +335,7 @@ class _Plan:
         return len(self.usable) <= self._overview.possible_replicas(wanted)
 
     def new_group(self, keyspace: int, wanted: int, max_groups: int, among: Sequence[NodeId]) -> tuple[NodeId, ...]:
-        """Choose and count the nodes of a new group; (): too few have room. Nodes with a flaw are the last choice."""
+        """Choose and count the nodes of a new group; (): too few have space. Nodes with a defect come last."""
         nodes: list[NodeId] = []
         for _ in range(self._overview.possible_replicas(wanted)):
             ranked = self._ranked(keyspace, nodes, [node for node in among if self._held[node] < max_groups])

@@ -34,7 +34,7 @@ def reconfigure(host: Host, catalog: Group, group: Group, placement: Placement) 
 
 
 def _while_leading(group: Group, steps: Iterator[Wait]) -> Waits[None]:
-    """Take the steps, while the replica leads in its present epoch."""
+    """Take the steps, while the replica leads in its current epoch."""
     leading = "leader", group.epoch
     while (group.status().role, group.status().epoch) == leading and (step := next(steps, None)) is not None:
         yield step

@@ -1,4 +1,4 @@
-"""Reports: each node tells all members its size and its room. So a new leader can plan at once, without log entries."""
+"""Reports: each node tells all members its size and free space. So a new leader can plan without log entries."""
 
 from __future__ import annotations
 
@@ -44,9 +44,12 @@ class Reports:
     def __init__(self, host: Host, catalog: Group, election_timeout: Duration) -> None:
         # The server and the buckets set these five.
         self.repair_after = REPAIR_AFTER
-        self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_FREE_BYTES)  # Size and room: see `wire.Usage`.
+        self.space: Callable[[], tuple[int, int]] = lambda: (
+            0,
+            UNKNOWN_FREE_BYTES,
+        )  # Size, free space: see `wire.Usage`.
         self.shares_room = False
-        self.counted_size: Callable[[Callable[[], int]], int] = lambda size: size()  # The room that these files take.
+        self.counted_size: Callable[[Callable[[], int]], int] = lambda size: size()  # The space that these files take.
         self.bucket_size: Callable[[], int] = lambda: 0
         self._host: Final = host
         self._catalog: Final = catalog
@@ -101,7 +104,7 @@ class Reports:
         self._usage.clear()
 
     def free_bytes(self, node: NodeId) -> int:
-        """A node's last reported room. Only a member knows that of other nodes."""
+        """A node's last reported free space. Only a member knows that of other nodes."""
         return self._last.get(node, (0, _UNKNOWN))[1].room
 
     def overview(self) -> Overview:

@@ -1,7 +1,7 @@
 """The planner of the buckets' ring: a pure function from an overview of the cluster to the next ring.
 
 New nodes join the ring, and draining ones leave it. In a cluster with data nodes, full nodes leave it, too. They
-join again when they have room.
+join again when they have space.
 
 A dead node stays until the operator drops it. It may only be cut off, and acknowledge writes with durable W = 1.
 
@@ -49,7 +49,7 @@ def _absent(overview: Overview) -> list[NodeId]:
 
 
 def _can_spare(overview: Overview, nodes: Collection[NodeId]) -> bool:
-    """True if the other members of the ring are enough for all replicas, and have room for them."""
+    """True if the other members of the ring are enough for all replicas, and have space for them."""
     # A bucket that has grown with its cluster shrinks with it, but only because an operator drains nodes.
     may_shrink = all(node in overview.nodes and overview.nodes[node].is_draining for node in nodes)
     others = [holder for holder in overview.ring.members if holder.member not in nodes]

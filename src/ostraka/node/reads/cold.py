@@ -23,7 +23,7 @@ class KeyLoader:
         self._missing = 0  # Keys whose rows are not all in memory yet.
 
     def load(self, keys: Sequence[tuple[bytes, int]], done: Callable[[], None]) -> None:
-        """Load these keys, each at its revision (0: the present one). `done` may be called at once."""
+        """Load these keys, each at its revision (0: the current one). `done` may be called at once."""
         self._missing = len(keys)
         for key, revision in keys:
             self._load_next(key, revision, MAX_LOADS_PER_KEY, done)

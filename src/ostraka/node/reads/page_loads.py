@@ -75,7 +75,7 @@ class PageLoad:
         return bool(self._keys or self._keys_ahead)
 
     def cover(self, current: Iterator[Pair]) -> bool:
-        """Cover the first two pages of these present rows. Returns False if the first one needs no load."""
+        """Cover the first two pages of these current rows. Returns False if the first one needs no load."""
         keys, self.rows = self._take_page(current)
         if not keys or self.rows < MIN_LOADED_ROWS:
             return False

@@ -47,7 +47,7 @@ class RollbackRecovery:
         if self._host.peers_may_lie:
             voters = self._groups[DEFAULT_GROUP].status().members.voters
             if own.was_told or not weak(voters)(self._accusers):
-                return  # Once is enough, and a liar could send many reports.
+                return  # Once is enough, and a Byzantine node could send many reports.
         own.was_told = True
         damage = f"{OLDER_COPY}: member {reporter:x} has seen later records of this member's log"
         if copy.damage:

@@ -1,7 +1,7 @@
-"""The scheduler of a node's event loop. It runs the work for clients in short pieces, and charges their accounts.
+"""The scheduler of a node's event loop. It runs the work for clients in short slices, and charges their accounts.
 
 Each turn of the loop has only a little of this work. Consensus and timers never pass the scheduler, so they wait for
-one turn at most. A piece runs at once if its turn has room, and otherwise waits in a `FairQueue`.
+one turn at most. A slice runs at once if its turn has time left, and otherwise waits in a `FairQueue`.
 
 Design: docs/decisions/0070-one-scheduler-with-accounts.md. Evidence: tests/node/test_scheduling.py.
 """
@@ -18,7 +18,7 @@ from ostraka.node.scheduling.accounts import NODE, Account, Accounts, Flow
 from ostraka.node.scheduling.fair_queue import FairQueue
 
 TURN_TIME: Final[Duration] = 4 * MILLISECOND  # The clients' time in a turn. Longer turns give larger batches.
-SLICE_TIME: Final[Duration] = MILLISECOND // 2  # The time of one piece of long work.
+SLICE_TIME: Final[Duration] = MILLISECOND // 2  # The time of one slice of long work.
 ROWS_PER_TURN: Final = 250  # Reads end a turn after this many rows, since they gain nothing from longer turns.
 ROWS_PER_CALL: Final = 20  # The fixed cost of a read, in rows.
 MIN_PAGE_ROWS: Final = 100
@@ -56,13 +56,13 @@ class Scheduler:
         self.charged: Duration = 0  # The sum of all charges by `finish`.
         self.page_rows = MAX_PAGE_ROWS // 2  # The rows of a sharded keyspace that can be read in a slice.
         self._queue: Final[FairQueue[_Slice]] = FairQueue()
-        self._capped: Final[dict[Account, FairQueue[_Slice]]] = {}  # The pieces that wait for their callers' caps.
+        self._capped: Final[dict[Account, FairQueue[_Slice]]] = {}  # The slices that wait for their callers' caps.
         self._sources: Final[dict[InputSource, Flow]] = {}
         self._is_running = False
         self._is_in_turn = False  # True if `_next_turn` will be called.
         self._turn_began: Instant = 0
         self._charged_before_turn: Duration = 0
-        self._queue_time: Duration = 0  # The time of pieces in this turn.
+        self._queue_time: Duration = 0  # The time of slices in this turn.
         self._rows = 0  # The rows that this turn has read.
         self._max_rows = ROWS_PER_TURN
 
@@ -73,7 +73,7 @@ class Scheduler:
         return self._now() - self.charged
 
     def finish(self, flow: Flow, began: int, limit: Duration = SECOND) -> Duration:
-        """Charge the time since `begin`, and return it. `limit`: a longer time means that the process stood still."""
+        """Charge the time since `begin`, and return it. `limit`: a longer time means that the process was paused."""
         now = self._now()
         took = now - self.charged - began
         self.charged += took
@@ -89,7 +89,7 @@ class Scheduler:
         return took
 
     def count_rows(self, rows: int) -> None:
-        """Report the rows that a piece has read."""
+        """Report the rows that a slice has read."""
         self._rows += rows
 
     def note_full_page(self, took: Duration) -> None:
@@ -104,9 +104,9 @@ class Scheduler:
         return not (self._queue.size or self._is_running)
 
     def run(self, flow: Flow, work: Callable[[], None], used: Duration = 0) -> None:
-        """Run a piece of work, in this call or later. `used`: the time of its call's earlier pieces."""
+        """Run a slice of work, in this call or later. `used`: the time of its call's earlier slices."""
         self._begin_turn()
-        # The caller may be in the middle of anything, so no piece of another one may run in this call.
+        # The caller may be in the middle of anything, so no slice of another one may run in this call.
         if self.is_idle and self._has_capacity() and not self.must_wait_for_cap(flow.account):
             self._run_slice(flow, work)
         else:
@@ -172,9 +172,9 @@ class Scheduler:
             self._clock.call_soon(release)
 
     def _release(self, account: Account, time_before: Duration) -> None:
-        """Run the next piece of a capped caller. `time_before`: the account's time before the last one."""
+        """Run the next slice of a capped caller. `time_before`: the account's time before the last one."""
         held = self._capped[account]
-        held.charge(account.time - time_before)  # This includes work that has followed the piece, such as events.
+        held.charge(account.time - time_before)  # This includes work that has followed the slice, such as events.
         work_slice = held.first()
         if work_slice is None or not account.cap:
             for work in self._capped.pop(account).items():
@@ -212,7 +212,7 @@ class Scheduler:
             if work_slice.lane != _UNCAPPED_LANE and self.must_wait_for_cap(work_slice.flow.account):
                 self._hold(work_slice)
             else:
-                # A longer time mostly means that the process stood still, which is no fault of this flow.
+                # A longer time mostly means that the process was paused, which is no fault of this flow.
                 queue.charge(min(self._run_slice(work_slice.flow, work_slice.run), TURN_TIME))
 
     def _run_slice(self, flow: Flow, work: Callable[[], None]) -> Duration:

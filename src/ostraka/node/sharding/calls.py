@@ -244,7 +244,7 @@ class Callee:
 
 
 class _Caller:
-    """Another node, and the answers to the calls of its present session."""
+    """Another node, and the answers to the calls of its current session."""
 
     def __init__(self, host: HostCore, node: NodeId, session: int) -> None:
         self.session: Final = session

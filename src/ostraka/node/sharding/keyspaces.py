@@ -247,7 +247,7 @@ class Keyspaces:
             self.compact()
 
     def compact(self) -> None:
-        """Return the disk space of deleted rows, as soon as the disk has room for that."""
+        """Return the disk space of deleted rows, as soon as the disk has space for that."""
         self._compaction.start()
 
     def _open_replicas(self, holdings: NodeHoldings) -> None:
@@ -319,7 +319,7 @@ class Keyspaces:
                 self.delete(keyspace, _ignore)
 
     def _follow_default_group(self) -> None:
-        """Choose the preferred leaders again, and give the present members to all groups that are not placed."""
+        """Choose the preferred leaders again, and give the current members to all groups that are not placed."""
         keyspaces = [
             keyspace for keyspace in self.open() if keyspace.keyspace.number not in self.placer.placements.keyspaces
         ]

@@ -87,7 +87,7 @@ class LocalReplica:
     def is_voter(self) -> bool:
         """False for a replica that is still being filled, or that knows of its removal."""
         if self.group.meta.members is not self._voter_in:
-            members, own = self.group.engine.status().members, self.group.ids.own  # Its node may be a founder.
+            members, own = self.group.engine.status().members, self.group.ids.own  # Its node may be an initial member.
             if own not in members.voters and own not in members.outgoing:
                 return False
             self._voter_in = self.group.meta.members

@@ -19,7 +19,7 @@ from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, within
 
 MAX_GROUP_WAIT: Final[Duration] = 100 * MILLISECOND
-"""The time after which the next group goes on without a reply of the present one, which may have no leader."""
+"""The time after which the next group goes on without a reply of the current one, which may have no leader."""
 
 
 class LongProposals:

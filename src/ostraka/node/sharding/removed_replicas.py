@@ -1,7 +1,7 @@
 """Removed replicas: a node keeps each until its group proves that it has all entries of that replica.
 
 The catalog only says that the group had them at the end of the move. The node may learn that much later, when its copy
-is the last one. The proof is a read index, which needs a quorum of the present replicas, and the era of the
+is the last one. The proof is a read index, which needs a quorum of the current replicas, and the era of the
 copy's last entry (`node.divergence.forks`).
 
 Evidence: tests/node/test_lineages.py.

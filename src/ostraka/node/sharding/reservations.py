@@ -27,7 +27,7 @@ from ostraka.node.clock import Clock
 
 RESERVATION_TIMEOUT: Final[Duration] = 2 * SECOND  # Maximum time to await a reservation, and again to hold it.
 MAX_RESERVATIONS: Final = 256  # Further transactions run without one.
-MAX_PASSES: Final = 16  # Younger rivals that may go first. With none, most keys would be idle behind a few waiters.
+MAX_PASSES: Final = 16  # Younger contenders that may go first. With none, most keys would be idle behind a few waiters.
 MAX_RANGES: Final = 256  # Above this number of keys and ranges, neighbours are joined with all keys between them.
 MAX_KEY_BYTES: Final = 256  # A longer key stands for all keys with the same beginning.
 
@@ -67,9 +67,9 @@ class _Reservation:
         self.id: Final = command.id
         self.age: Final = command.first_revision, command.id
         self.reads = self.writes = _Keys(())
-        self.contenders: Final[dict[_Reservation, None]] = {}  # One of two rivals writes what the other reads.
+        self.contenders: Final[dict[_Reservation, None]] = {}  # One of two contenders writes what the other reads.
         self.is_held = False
-        self.passes = 0  # The number of younger rivals that went first.
+        self.passes = 0  # The number of younger contenders that went first.
         self.deadline: Instant = 0
         self.waiting: list[Callable[[], None]] = []  # Called when it is granted, or when it ends.
 
@@ -83,7 +83,7 @@ class Reservations:
     def __init__(self, clock: Clock) -> None:
         self._clock: Final = clock
         self.by_id: Final[dict[bytes, _Reservation]] = {}
-        self._unblocked: Final[dict[_Reservation, None]] = {}  # They are new, or a rival has ended.
+        self._unblocked: Final[dict[_Reservation, None]] = {}  # They are new, or a contender has ended.
         self._has_timer = False
 
     def applied(self, entry: Entry, outcome: Outcome) -> None:
@@ -98,7 +98,7 @@ class Reservations:
         self._grant()
 
     def is_queued(self, reservation: bytes) -> bool:
-        """True if the reservation with this id waits for its rivals."""
+        """True if the reservation with this id waits for its contenders."""
         return reservation in self.by_id and not self.by_id[reservation].is_held
 
     def when_granted(self, reservation: bytes, answer: Callable[[], None]) -> None:
@@ -109,7 +109,7 @@ class Reservations:
             answer()
 
     def when_free(self, command: Command | None, propose: Callable[[], None]) -> None:
-        """Call `propose` when the present holders of the command's written keys have ended.
+        """Call `propose` when the current holders of the command's written keys have ended.
 
         It does not wait for later holders, so that it can't starve. A holder never waits, so there is no deadlock.
         """

@@ -147,16 +147,16 @@ class _Run(Resumable):
         self._payer = payer
         self._page: RunQuery | None = None  # A read of a range that waits for its turn.
         self._limit = 0  # That of the last such read.
-        self._has_turn = False  # True if the scheduler resumes the present step.
+        self._has_turn = False  # True if the scheduler resumes the current step.
         self._is_long = False
         self._runner = runner
         self._done = done
         self._timed_out = False
         self._root: _Run | None = None  # For a child: the work that has the time limit.
-        self._children: list[_Run] = []  # The works of the present `Together`.
+        self._children: list[_Run] = []  # The works of the current `Together`.
 
     def time_out(self) -> None:
-        """Raise TimedOut in the present step, and in all later ones that would wait."""
+        """Raise TimedOut in the current step, and in all later ones that would wait."""
         self._timed_out = True
         if self._children:
             for child in self._children:

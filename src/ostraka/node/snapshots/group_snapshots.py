@@ -54,7 +54,7 @@ class GroupSnapshots:
 
     @property
     def prefix(self) -> bytes:
-        """Prefix of the store's keys with the group's present state."""
+        """Prefix of the store's keys with the group's current state."""
         return self._descriptor.prefix(self._group.id)
 
     @property
@@ -105,7 +105,7 @@ class GroupSnapshots:
     # Snapshots for other members.
 
     def _answer(self, sender: NodeId, request: wire.ChunkRequest) -> Waits[None]:
-        """Send the requested pieces as background work, until their receiver makes another request."""
+        """Send the requested chunks as background work, until their receiver makes another request."""
         host, rest = self._host, request
         while self._asked[sender] is request and host.runs(self._group):
             held = self.held_at(request.index)
@@ -121,7 +121,7 @@ class GroupSnapshots:
             if following is None:
                 return
             rest = following
-            yield Pause(0)  # A piece is longer than a slice, so a turn has only one.
+            yield Pause(0)  # A chunk is longer than a slice, so a turn has only one.
 
     def hold(self, meta: SnapshotMeta, pieces: bytes | None = None) -> None:
         """Take a snapshot of the applied state, which `meta` describes, and release the earlier ones.
@@ -170,7 +170,7 @@ class GroupSnapshots:
         self.stop_pull()
         prefix = self._descriptor.next().prefix(self._group.id)
         self._host.store.drop(prefix)
-        # A certified pull rebuilds the present rows. Any other stores them exactly as they arrive.
+        # A certified pull rebuilds the current rows. Any other stores them exactly as they arrive.
         store = self._host.store
         table = MvccTable(store, prefix, is_plain=True) if effect.meta.digest else store.table(prefix)
         self.guard.begin(effect.sources, store.live_size(self.prefix))
@@ -211,7 +211,7 @@ class GroupSnapshots:
             self._drop_pulled()
 
     def _abandon(self, meta: SnapshotMeta, needed: int) -> Waits[None]:
-        """End a pull that has no room. The engine is told later, since it would begin the next one at once."""
+        """End a pull that has no space. The engine is told later, since it would begin the next one at once."""
         self._drop_pulled()
         yield from self.guard.wait_for_room(needed)
         self._group.add_event(events.SnapshotFetched(meta, False))

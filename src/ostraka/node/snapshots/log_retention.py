@@ -1,4 +1,4 @@
-"""Log retention: the log stays on disk for a lagging member while it is smaller than a snapshot, and there is room.
+"""Log retention: the log stays on disk for a lagging member while it is smaller than a snapshot, and there is space.
 
 This is the only rule, for all engines and groups. An engine compacts its log without regard to absent members, which
 bounds its memory and the time of a start. The write-ahead log retains the released segments, and the engine reads them
@@ -140,7 +140,7 @@ class LogRetention:
 
 
 def limit_retained(host: HostCore, wal: Wal, groups: Collection[LogRetention]) -> None:
-    """Let the retained segments take at most half of the disk's room, so that they yield to growing data."""
+    """Let the retained segments take at most half of the disk's free space, so that they yield to growing data."""
     size = wal.retained_size()
     limit = (host.free_disk_bytes() + size) // 2
     if size and not any(group.is_pulled() for group in groups):

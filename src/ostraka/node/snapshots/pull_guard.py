@@ -3,7 +3,7 @@
 A pull never fills the disk, because the alarm NOSPACE of one lagging member would stop the puts of all.
 
 A source's refusal is not final. Its estimate may be far too high, since groups share files, and with PBFT it may lie.
-So a refused replica sometimes makes a *trial*: a pull that ignores estimates, and may take half of the room.
+So a refused replica sometimes makes a *trial*: a pull that ignores estimates, and may take half of the free space.
 
 Evidence: tests/node/test_room_for_snapshots.py.
 """
@@ -18,7 +18,7 @@ from ostraka.node.host_core import HostCore, Problem
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport.peers import wire
 
-MIN_SPACE_WAIT: Final[Duration] = 10 * SECOND  # Without room, a replica asks again after this time: data may shrink.
+MIN_SPACE_WAIT: Final[Duration] = 10 * SECOND  # Without space, a replica asks again after this time: data may shrink.
 SPACE_WAIT_FACTOR: Final = 10  # After an abandoned pull, it waits at least this multiple of the pull's time.
 FIRST_TRIAL_WAIT: Final[Duration] = 30 * SECOND  # Each later trial waits `SPACE_WAIT_FACTOR` times as long.
 MAX_FUTILE_PULLS: Final = 3  # Pulls in a row that no applied entry has followed, until that is reported.
@@ -46,7 +46,7 @@ class PullGuard:
         self._sources: tuple[NodeId, ...] = ()
         self._began: Instant = 0
         self._received = 0  # Bytes.
-        self._refusals: Final[dict[NodeId, int]] = {}  # The room that each source has demanded.
+        self._refusals: Final[dict[NodeId, int]] = {}  # The free space that each source has demanded.
 
     def begin(self, sources: tuple[NodeId, ...], old_size: int) -> None:
         self.check_progress()
@@ -89,7 +89,7 @@ class PullGuard:
         return 0
 
     def wait_for_room(self, needed: int) -> Waits[None]:
-        """Report the lack of room, and wait until another pull is worth trying."""
+        """Report the lack of space, and wait until another pull is worth trying."""
         host = self._host
         now = host.clock.now()
         if self.is_trial:

@@ -1,10 +1,10 @@
-"""Transfer of snapshots between nodes: one node holds a snapshot, the other pulls it piece by piece.
+"""Transfer of snapshots between nodes: one node holds a snapshot, the other pulls it chunk by chunk.
 
-A piece is a run of rows in key order, with a CRC32C. The puller requests the pieces after its last key. So a lost, late
+A chunk is a run of rows in key order, with a CRC32C. The puller requests the chunks after its last key. So a lost, late
 or doubled answer costs only a repetition, and the transfer resumes after a broken connection. Snapshots are held in
 memory only: after a crash of either side, another one is pulled from the beginning.
 
-The size of a piece is bounded, and so is the time for which it blocks an event loop. The number of pieces for each
+The size of a chunk is bounded, and so is the time for which it blocks an event loop. The number of chunks for each
 request follows the link: see `Window`. A request is repeated only if no bytes arrive.
 
 If sources may lie, the snapshot's digest is certified: see `CertifiedPull`.
@@ -39,16 +39,16 @@ if TYPE_CHECKING:
     from ostraka.storage.table.backing import Pinned
     from ostraka.storage.table.table import Table
 
-MAX_CHUNK_ROWS: Final = 2000  # Rows in one piece at most; reading a row takes about a microsecond.
-MAX_CHUNKS_PER_REQUEST: Final = 16  # Maximum pieces in one answer. It bounds the memory of both sides.
-REQUEST_TIME: Final[Duration] = SECOND  # The time that a request's further pieces may add.
-CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time without progress after which a piece is requested again.
+MAX_CHUNK_ROWS: Final = 2000  # Rows in one chunk at most; reading a row takes about a microsecond.
+MAX_CHUNKS_PER_REQUEST: Final = 16  # Maximum chunks in one answer. It bounds the memory of both sides.
+REQUEST_TIME: Final[Duration] = SECOND  # The time that a request's further chunks may add.
+CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time without progress after which a chunk is requested again.
 CHUNK_TIMEOUT_BYTES: Final = 4 << 20  # Above this size of the largest row, the timeout grows in proportion to the row.
 UNUSED_TIMEOUT: Final[Duration] = 60 * SECOND  # A snapshot without requests for this time is released.
 PULL_TIMEOUT: Final[Duration] = 15 * SECOND  # A snapshot counts as being pulled for this time after each request.
 MAX_CHUNK_TIME: Final[Duration] = PULL_TIMEOUT
 """The longest wait despite progress: a faulty source may send useless bytes."""
-MAX_ATTEMPTS: Final = 5  # Requests for one piece before the next source is tried.
+MAX_ATTEMPTS: Final = 5  # Requests for one chunk before the next source is tried.
 SILENCE_DIVISOR: Final = 10  # The last source may also be silent for this fraction of the time that a pull has run.
 MAX_HOPELESS_ATTEMPTS: Final = 2  # The same for a source that is not connected, or if others released the snapshot.
 
@@ -70,11 +70,11 @@ class HeldSnapshot:
         self._pinned: Final = pinned
 
     def chunk(self, request: wire.ChunkRequest, now: Instant) -> wire.Chunk:
-        """The piece after the key `ask.after`, with at least one row if there is any."""
+        """The chunk after the key `request.after`, with at least one row if there is any."""
         return self.chunk_and_rest(request, now)[0]
 
     def chunk_and_rest(self, request: wire.ChunkRequest, now: Instant) -> tuple[wire.Chunk, wire.ChunkRequest | None]:
-        """The first piece of a request, and the request for its other pieces."""
+        """The first chunk of a request, and the request for its other chunks."""
         self.used = now
         if request.after is None and self._pieces is not None:
             data = _encode([(b"", self._pieces)])
@@ -82,7 +82,7 @@ class HeldSnapshot:
         start = b"" if request.after is None else request.after + b"\x00"
         pairs, size, last = self._pinned.page(start, MAX_CHUNK_ROWS, self._chunk_bytes)
         data = _encode(pairs)
-        # A piece with a huge row counts as several.
+        # A chunk with a huge row counts as several.
         left = 0 if last else min(request.pieces, MAX_CHUNKS_PER_REQUEST) - max(1, size // MIN_WINDOW_BYTES)
         rest = msgspec.structs.replace(request, after=pairs[-1][0], pieces=left) if left > 0 else None
         return wire.Chunk(
@@ -108,13 +108,13 @@ class SnapshotPull:
         self.free_bytes: int | None = None  # See `ChunkRequest.room`.
         self._host: Final = host
         self._group: Final = group
-        self._sources: Final = list(wanted.sources)  # The first one is the present source.
+        self._sources: Final = list(wanted.sources)  # The first one is the current source.
         self._number: Final = host.rng.getrandbits(63)
         self._window: Final = Window(REQUEST_TIME)
         self._began: Final = host.clock.now()
         self._patient_until: Instant = self._began
         self._after: bytes | None = None
-        self._answers = False  # True if the present source has answered.
+        self._answers = False  # True if the current source has answered.
         self._refused = False  # True if a source no longer holds this snapshot.
         # The answers to the open request, by the key after which they continue. They may overtake each other.
         self._arrived: Final[dict[bytes | None, wire.Chunk | wire.NoChunk]] = {}
@@ -143,7 +143,7 @@ class SnapshotPull:
             self._wake()
 
     def run(self, pause: Duration) -> Waits[None]:
-        """Pull until the table is complete, or no source is left. `pause`: the time left free for each piece."""
+        """Pull until the table is complete, or no source is left. `pause`: the time left free for each chunk."""
         while self._sources and not self.complete:
             try:
                 yield from self._use_source(pause)
@@ -153,7 +153,7 @@ class SnapshotPull:
             self._drop_source()
 
     def _use_source(self, pause: Duration) -> Waits[None]:
-        """Request pieces until the table is complete, or the present source fails."""
+        """Request chunks until the table is complete, or the current source fails."""
         host, attempts = self._host, 0
         while True:
             self._ask(everybody=not self._answers and (attempts > 0 or self._refused))
@@ -180,7 +180,7 @@ class SnapshotPull:
                 return
 
     def _note_progress(self) -> None:
-        """Giving up the last source loses all pieces. So the longer a pull has run, the longer it waits for it."""
+        """Giving up the last source loses all chunks. So the longer a pull has run, the longer it waits for it."""
         if len(self._sources) == 1:
             now = self._host.clock.now()
             self._patient_until = now + min((now - self._began) // SILENCE_DIVISOR, UNUSED_TIMEOUT)
@@ -190,7 +190,7 @@ class SnapshotPull:
         self._answers = False
 
     def _ask(self, everybody: bool) -> None:
-        """Request the next pieces, from the present source or from all."""
+        """Request the next chunks, from the current source or from all."""
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
         free_bytes = self.free_bytes if self._after is None else None
@@ -203,7 +203,7 @@ class SnapshotPull:
     def _next_response(self) -> Waits[wire.Chunk | wire.NoChunk | None]:
         """The answer that continues the table. None: it is missing or damaged.
 
-        Wait longer if bytes arrive: they belong to the piece, or to those of other groups before it.
+        Wait longer if bytes arrive: they belong to the chunk, or to those of other groups before it.
         """
         clock = self._host.clock
         deadline, has_progress = clock.now() + MAX_CHUNK_TIME, True
@@ -228,7 +228,7 @@ class SnapshotPull:
         return MAX_ATTEMPTS if is_linked and (self._answers or not self._refused) else MAX_HOPELESS_ATTEMPTS
 
     def _take(self, chunk: wire.Chunk) -> bool:
-        """Add a piece to the table. Returns True if the next one comes without another request."""
+        """Add a chunk to the table. Returns True if the next one comes without another request."""
         pairs = _decode_pairs(chunk.pairs)
         self.table.put_all(pairs)
         if chunk.allows_stubs or self.table.get(HAS_STUBS) is not None:

@@ -20,7 +20,7 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 
 MIN_REST: Final[Duration] = 3 * MILLISECOND
-"""The time for requests between any two pieces of long work, each of which takes about a millisecond."""
+"""The time for requests between any two slices of long work, each of which takes about a millisecond."""
 
 
 Round = Waits[Any] | Wait | None
@@ -32,7 +32,7 @@ class Resumable:
 
     def __init__(self, steps: Generator[Any, Any, Any] | None) -> None:
         self.steps = steps
-        self.number = 0  # The number of the present step. Late results of earlier steps are ignored.
+        self.number = 0  # The number of the current step. Late results of earlier steps are ignored.
 
     def resume(self, number: int, value: Any = None, error: Exception | None = None) -> None:
         """Continue with the result or the error of the step with this number."""
@@ -84,7 +84,7 @@ class Task(Resumable):
         self._retry: Final = retry
         self._timer: Timer | None = None
         self._began: Instant = 0
-        self._is_wanted = False  # True if a round must follow the present one at once.
+        self._is_wanted = False  # True if a round must follow the current one at once.
         self._is_beginning_step = False
         self._is_stopped = False
 
@@ -117,7 +117,7 @@ class Task(Resumable):
                 self._host.clock.call_soon(self._start_if_wanted)
 
     def stop(self) -> None:
-        """End the present round at its next step, and begin no other."""
+        """End the current round at its next step, and begin no other."""
         self._is_stopped = True
 
     def _start(self) -> None:
@@ -197,9 +197,9 @@ def _with_key(host: HostCore, steps: Waits[Any] | Wait, key: object) -> Waits[No
 
 
 def rest(host: HostCore, pause: Duration = 0, share: int = 1) -> Waits[None]:
-    """Wait between two pieces of long work: for `pause`, but longer while other tasks rest, too, or the store stalls.
+    """Wait between two slices of long work: for `pause`, but longer while other tasks rest, too, or the store stalls.
 
-    `share` shortens the wait by this factor: see `backlog`. The next piece then waits in the scheduler.
+    `share` shortens the wait by this factor: see `backlog`. The next slice then waits in the scheduler.
     """
     pause = max(pause, MIN_REST * host.resting_tasks) // share
     host.resting_tasks += 1

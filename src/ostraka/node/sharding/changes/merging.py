@@ -138,7 +138,7 @@ class Merge:
         return [cursor for cursor in self._cursors if cursor.upto < last and cursor.needed_at < self.first]
 
     def _follow_moves(self) -> None:
-        """Restart the merge from `first` after a move, at the present owners: a range moves with its history."""
+        """Restart the merge from `first` after a move, at the current owners: a range moves with its history."""
         subranges: dict[GroupId, list[KeyRange]] = {}
         for keys in merged(map(keys_of, self.selection.intervals)):
             for group, subrange in subranges_of(self._ranges, keys):

@@ -49,7 +49,7 @@ class KeyFile(msgspec.Struct, frozen=True):
         return _id_of((self.name, self.restored, sorted(self.members.items()), sorted(self.administrators.items())))
 
     def member_ids(self) -> dict[str, NodeId]:
-        """The ids of the founders."""
+        """The ids of the initial members."""
         return {name: _id_of((self.cluster_id, key)) for name, key in self.members.items()}
 
 

@@ -122,7 +122,7 @@ def new_key(directory: Path, name: str) -> bytes:
 
 
 def add_key(directory: Path, name: str) -> bytes:
-    """Create the keys of a further member: write `NAME.key`, and add the public key to `cluster.pub`.
+    """Create the keys of an additional member: write `NAME.key`, and add the public key to `cluster.pub`.
 
     Returns the public key. Raises ConfigurationError, OSError.
     """

@@ -27,7 +27,7 @@ class Reloading(Generic[Value]):
         self._problem = ""  # The reason why the last attempt to reload has failed.
 
     def error(self) -> str:
-        """The reason why the present files are not in use; "" if they are."""
+        """The reason why the current files are not in use; "" if they are."""
         self.current()
         return self._problem
 

@@ -1,6 +1,6 @@
 """Unix sockets at paths of any length.
 
-The address of a socket has room for about 100 bytes, and the path of a data directory may be longer. Each process then
+The address of a socket has space for about 100 bytes, and the path of a data directory may be longer. Each process then
 makes its own short path to the same file. So nothing outside of the directory must last, or be known to the others.
 
 Evidence: tests/embed/test_directory_files.py.

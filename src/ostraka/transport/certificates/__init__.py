@@ -1,1 +1,1 @@
-"""TLS certificates: their files, their flaws, and their renewal and revocation."""
+"""TLS certificates: their files, their defects, and their renewal and revocation."""

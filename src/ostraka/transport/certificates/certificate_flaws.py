@@ -1,6 +1,6 @@
-"""Finds flaws in a program's own certificates, for a warning at its start.
+"""Finds defects in a program's own certificates, for a warning at its start.
 
-Go accepts some certificates that OpenSSL refuses. They work with etcd, and OpenSSL's errors don't name their flaw.
+Go accepts some certificates that OpenSSL refuses. They work with etcd, and OpenSSL's errors don't name their defect.
 The program still starts with them, because etcd's clients still accept them.
 """
 
@@ -23,7 +23,7 @@ Extension = TypeVar("Extension", bound=x509.ExtensionType)
 
 
 def find_defects(chain: Sequence[Certificate], as_server: bool) -> Iterator[str]:
-    """The flaws of a certificate and its issuers, each with the next step."""
+    """The defects of a certificate and its issuers, each with the next step."""
     own = chain[0].fields
     if own.not_valid_after_utc < datetime.now(UTC):
         yield f"expired on {own.not_valid_after_utc}, so others refuse it: renew it"
@@ -44,8 +44,8 @@ def find_usage_defects(certificates: Sequence[Certificate], as_server: bool) -> 
         usages = list(_extension(certificate.fields, x509.ExtendedKeyUsage) or ())
         if ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in usages and needed not in usages:
             yield (
-                f'has the extended key usage "any" for {certificate.fields.subject.rfc4514_string()}, {_REFUSED}: issue one '
-                f"with {'serverAuth' if as_server else 'clientAuth'}"
+                f'has the extended key usage "any" for {certificate.fields.subject.rfc4514_string()}, {_REFUSED}: '
+                f"issue one with {'serverAuth' if as_server else 'clientAuth'}"
             )
 
 

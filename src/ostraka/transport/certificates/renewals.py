@@ -42,7 +42,7 @@ class Renewals:
         return errors
 
     def refusal(self) -> str:
-        """The reason why callers that accepted an earlier certificate refuse the present one; "" if they don't."""
+        """The reason why callers that accepted an earlier certificate refuse the current one; "" if they don't."""
         server = self.credentials.certificates()
         if server is None or server is self._accepted or self.credentials.config.auto:
             return ""

@@ -112,7 +112,7 @@ class Connection(FrameReader, Generic[StreamType]):
         # Called if a large message is left for `decompress_next`. None: `feed` decompresses all messages.
         self.on_large_message: Callable[[], None] | None = None
         self.decompressing: dict[int, Decompressor] = {}  # Messages that are left for `decompress_next`, by stream.
-        self._decompressed = 0  # Bytes that the present call of `feed` has decompressed.
+        self._decompressed = 0  # Bytes that the current call of `feed` has decompressed.
         self._decompressed_at = now
         self._pings: dict[bytes, Callable[[], None]] = {}  # The callbacks of unanswered pings, by payload.
         self._ping_count = 0
@@ -183,7 +183,7 @@ class Connection(FrameReader, Generic[StreamType]):
             self._paused_window, self.send_window = self.send_window, 0
 
     def resume_writing(self) -> None:
-        """Send queued messages again, because the socket's write buffer has room."""
+        """Send queued messages again, because the socket's write buffer has space."""
         if self._paused_window is not None:
             self.send_window, self._paused_window = self._paused_window, None
             self._send_queued()

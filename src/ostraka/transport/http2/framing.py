@@ -60,7 +60,7 @@ class FrameReader:
         self._preface = preface  # The part of the preface that has not arrived yet.
         self._checks_order = True  # True while only some types of frames are allowed: see `_check_order`.
         self._settings_received = False
-        self._incomplete: list[bytes] = []  # Received pieces of an incomplete frame.
+        self._incomplete: list[bytes] = []  # Received chunks of an incomplete frame.
         self._incomplete_bytes = 0
         self._needed_bytes = 0  # Bytes that must arrive before the incomplete frame can be read on.
         self._block_stream = 0  # The stream whose header block is incomplete. 0: none.

@@ -216,7 +216,7 @@ class CheckedFields:
         self._is_call = False  # True once a request has had a gRPC `content-type`, as in grpc-go.
 
     def followed_by(self, fields: list[Field]) -> CheckedFields:
-        """Check further fields, up to the first malformed one. Returns `self` if none of them is relevant."""
+        """Check additional fields, up to the first malformed one. Returns `self` if none of them is relevant."""
         if self.malformed:
             return self
         longer = self

@@ -81,7 +81,7 @@ def _believed_greeting(link: PeerConnection, hello: Hello) -> Greeting | None:
 
 
 def _ask_gate(link: PeerConnection, gate: Gate, hello: Hello, greeting: Greeting | None) -> Rejection:
-    """Show a hello to the gate, unless its certificate belongs to another node. Returns the gate's objection."""
+    """Show a hello to the gate, unless its certificate belongs to another node. Returns the gate's rejection reason."""
     network = link.network
     if greeting is None or _find_wrong_host_of(link, hello.member):
         return Rejection.NONE

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ostraka.transport.peers.tcp import TcpNetwork
 
 MAX_QUEUED_BYTES = 64 << 20  # Unsent bytes of one connection. Above this limit, frames are dropped.
-SMALL_BUFFER_BYTES: Final = 4 << 10  # Smaller pieces are joined, since TLS encrypts and sends each one on its own.
+SMALL_BUFFER_BYTES: Final = 4 << 10  # Smaller chunks are joined, since TLS encrypts and sends each one on its own.
 MAX_UNIDENTIFIED: Final = 256  # Maximum accepted connections without a valid hello. One more closes the oldest.
 REFUSAL_DELAY: Final = 1.0  # Seconds before a refused connection is closed, so that callers can't repeat quickly.
 CROSSING_TIME: Final = 1.0  # Two members have called each other at once if both succeed within so many seconds.

@@ -1,4 +1,4 @@
-"""The pipe between a server's first process and a further one: the tunnels of all clients share one Unix socket.
+"""The pipe between a server's first process and an additional one: the tunnels of all clients share one Unix socket.
 
 A tunnel on the peer port costs the member a socket and a TLS handshake, and two system calls for each request. On the
 pipe, one read returns the requests of many clients. The socket has no name, so only these two processes can use it.
@@ -49,7 +49,7 @@ _SILENT: Final = "it does not answer"
 
 
 class Pipe(asyncio.Protocol):
-    """One end of the socket. Only the further process opens tunnels."""
+    """One end of the socket. Only the additional process opens tunnels."""
 
     def __init__(
         self,
@@ -225,7 +225,7 @@ class Pipe(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._is_congested = False
-        # Serve the waiting tunnels now. Otherwise new writes could take all the room first, in every turn of the loop.
+        # Serve the waiting tunnels now. Otherwise new writes could take all the space first, in every turn of the loop.
         self._give_turns()
         self._flush_later()
 

@@ -225,7 +225,7 @@ class TcpNetwork:
         return True
 
     async def _call_beside(self, node: NodeId, link: PeerConnection | None, hello: Hello) -> asyncio.Transport:
-        """Open a further connection to a node, beside this link. Raises OSError."""
+        """Open an additional connection to a node, beside this link. Raises OSError."""
         url = self.members.get(node)
         if not url:
             raise ConnectionRefusedError("its address is not known yet")
@@ -326,7 +326,7 @@ class TcpNetwork:
             try:
                 connection = await self._open_connection(member, Channel.CONSENSUS, url)
                 await connection.wait_for_handshake()
-            except (OSError, UnicodeError) as error:  # `_keep_connected` logs lasting problems.
+            except (OSError, UnicodeError) as error:  # `_keep_connected` logs persistent problems.
                 refused = is_refusal(error)
                 if refused or isinstance(error, TimeoutError):
                     break

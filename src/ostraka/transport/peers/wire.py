@@ -84,14 +84,14 @@ REJECTION_REASONS: Final = {
 
 
 class PeerHello(Hello, frozen=True):
-    """The hello for a link between two nodes. Earlier releases neither send nor read its further fields."""
+    """The hello for a link between two nodes. Earlier releases neither send nor read its additional fields."""
 
     greeting: Greeting | None = None
     objection: Rejection = Rejection.NONE  # With a refusal.
     nonce: bytes = b""  # Only with PBFT, like the signature: see `key_proof`.
     signature: bytes = b""
     member_url: str = ""  # The sender's peer URL, for a receiver that has lost its data. A data node sends none.
-    called_url: str = ""  # The peer URL that the sender has for the receiver. A stale name may lead to a stranger.
+    called_url: str = ""  # The peer URL that the sender has for the receiver. A stale name may lead to a foreign node.
 
 
 class NewcomerHello(PeerHello, frozen=True):
@@ -134,7 +134,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     first: Index
     epoch: Epoch
-    life: int  # The life of the first batch. 0: the era has no requests.
+    life: int  # The incarnation of the first batch. 0: the era has no requests.
 
 
 class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
@@ -176,27 +176,27 @@ class Usage(Frame, frozen=True, gc=False, tag=41):
 
 
 class ChunkRequest(Frame, frozen=True, gc=False, tag=2):
-    """A request for the next pieces of a snapshot."""
+    """A request for the next chunks of a snapshot."""
 
     group: GroupId
     pull: int  # The requester's number for this transfer. The answer repeats it.
     index: Index
     epoch: int
-    after: bytes | None  # The piece begins after this key. None: at the beginning.
-    pieces: int = 1  # The maximum number of pieces in the answer. Releases up to 0.4.0 always send one.
+    after: bytes | None  # The chunk begins after this key. None: at the beginning.
+    pieces: int = 1  # The maximum number of chunks in the answer. Releases up to 0.4.0 always send one.
     room: int | None = None  # The free bytes of the requester, in its first request. Releases up to 0.5.0 ignore them.
 
 
 class Chunk(Frame, frozen=True, gc=False, tag=3):
-    """A piece of a snapshot: its rows in the order of their keys."""
+    """A chunk of a snapshot: its rows in the order of their keys."""
 
     group: GroupId
     pull: int
-    after: bytes | None  # The key `after` of the request, or the last key of the previous piece.
+    after: bytes | None  # The key `after` of the request, or the last key of the previous chunk.
     pairs: bytes  # msgpack of tuple[tuple[bytes, bytes], ...].
     checksum: int  # CRC32C of `pairs`.
-    last: bool  # True for the last piece of the snapshot.
-    more: bool = False  # True if the next piece follows without another request.
+    last: bool  # True for the last chunk of the snapshot.
+    more: bool = False  # True if the next chunk follows without another request.
     allows_stubs: bool = False  # True if the sender's table has format 8, so that the requester's may have it, too.
 
 
@@ -325,7 +325,7 @@ class Probe(Frame, frozen=True, gc=False, tag=32):
 
     group: GroupId  # The default group.
     life: int
-    caller: int  # The life of the other process.
+    caller: int  # The incarnation of the other process.
     is_answer: bool = False
     is_at_url: bool | None = None  # In the answer: see `Greeting`.
 

@@ -6,7 +6,7 @@ samples need not be the same on all nodes. A wrong decision causes a useless mov
 Ascending keys all go to one range, however it is split. So that range moves on to the group with the least data.
 While there are few writes, groups that had no range get their share of the stored data.
 
-Keys outside the ledger's group need two-phase commit. So by default, ranges move only for room: see `Spreading`.
+Keys outside the ledger's group need two-phase commit. So by default, ranges move only for space: see `Spreading`.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ MAX_RANGES_PER_GROUP: Final = 64
 TOLERANCE: Final = 1.25
 """Maximum ratio between the loads of the most and the least loaded group. Above it, a range is moved."""
 LARGE_SPACE_SHARE: Final = 0.25
-"""A group needs room once it has this share of its fullest node's free space. A later move might not end in time."""
+"""A group needs space once it has this share of its fullest node's free space. A later move might not end in time."""
 LARGE_GROUP_BYTES = 32 << 30
-"""It also needs room at this size, since rebuilding one of its replicas then takes half an hour or more."""
+"""It also needs space at this size, since rebuilding one of its replicas then takes half an hour or more."""
 
 
 class Spreading(Enum):
@@ -71,7 +71,7 @@ class Spreading(Enum):
     FOR_SPACE = auto()
 
     def allows(self, size: int, free_bytes: float) -> bool:
-        """True if a group with this size and this room is a reason to balance its keyspace."""
+        """True if a group with this size and this free space is a reason to balance its keyspace."""
         if self is Spreading.FOR_SPACE:
             return size >= min(LARGE_SPACE_SHARE * free_bytes, LARGE_GROUP_BYTES)
         return self is Spreading.ALWAYS
@@ -211,7 +211,7 @@ def _fitting_part(
         size = source.size * len(inside) // max(len(source.stored), 1)
         if size <= max_bytes:
             return keys
-        # Ever smaller parts would use up the last room of a node.
+        # Ever smaller parts would use up the last free space of a node.
         if size <= MAX_RANGE_BYTES or inside[0] == inside[-1]:
             return None
         middle = next(key for key in inside[len(inside) // 2 :] if key > inside[0])

@@ -85,7 +85,7 @@ class Cleanup:
             yield Together(tuple([self._raise_floor(group, reply.floor) for group in snapshot.needed]))
 
     def _is_crowded(self, snapshot: Snapshot) -> Work[bool]:
-        """True if too many transactions began at the present timestamp. Only older ones can be forgotten."""
+        """True if too many transactions began at the current timestamp. Only older ones can be forgotten."""
         if self._idle_rounds % ROUNDS_PER_COUNT:
             return False
         query = IsCrowded(snapshot.timestamp, MAX_IDLE_RECORDS)
@@ -105,7 +105,7 @@ class Cleanup:
         yield from propose(self._ledger, Floored(group, floor))
 
     def _remove_compacted(self, group: GroupId, kept: Timestamp, share: int) -> Work[None]:
-        """Remove compacted versions, also without writes: on a full disk, this must make room for writes."""
+        """Remove compacted versions, also without writes: on a full disk, this must make space for writes."""
         held: HeldRanges = yield RunQuery(group, ListHeldRanges())
         recent = self._compacted.setdefault(group, deque([0] * RETAINING_ROUNDS))
         recent.append(held.compacted)

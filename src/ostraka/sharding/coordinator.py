@@ -1,4 +1,4 @@
-"""The coordinator of a sharded keyspace: the entrance to its `reads`, `writes`, `leases` and upkeep.
+"""The coordinator of a sharded keyspace: the entrance to its `reads`, `writes`, `leases` and maintenance.
 
 A coordinator has no state that other nodes need. If it crashes, they complete or abort its transactions: see
 `recovery`.
@@ -158,7 +158,7 @@ class Coordinator:
         """
         return self._committer.commit(start, reads, writes, request, first_start, is_reserved)
 
-    # ---- Upkeep ------------------------------------------------------------------------------------------------------
+    # ---- Maintenance -------------------------------------------------------------------------------------------------
 
     def compact(self, revision: int) -> Work[CompactDone | Failure]:
         """Refuse reads below a revision, and remove the versions that only such reads need.

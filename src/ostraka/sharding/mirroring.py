@@ -67,7 +67,7 @@ def read_progress(ledger: GroupId, is_current: bool = True) -> Work[MirrorProgre
 
 
 def current_progress(ledger: GroupId) -> Work[MirrorProgress]:
-    """The progress with the present phase, or an earlier open one. An open mirror needs no quorum for this."""
+    """The progress with the current phase, or an earlier open one. An open mirror needs no quorum for this."""
     progress = yield from read_progress(ledger, is_current=False)
     return progress if progress.state.phase in OPEN else (yield from read_progress(ledger))
 

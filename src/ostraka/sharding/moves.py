@@ -80,13 +80,13 @@ class _Copy(msgspec.Struct):
     epoch: int
     source: GroupId
     target: GroupId
-    upto: Timestamp = 0  # The present pass copies the versions up to this timestamp.
+    upto: Timestamp = 0  # The current pass copies the versions up to this timestamp.
     position: bytes = b""  # The position at which the next page begins.
     by_key: bool = False  # See `ReadVersions`.
-    pages: int = 0  # The pages of the present pass so far.
+    pages: int = 0  # The pages of the current pass so far.
     earlier_pages: int = 0  # The pages of the previous pass.
     page_bytes: int = PAGE_BYTES
-    more: bool = False  # The present pass has more pages.
+    more: bool = False  # The current pass has more pages.
     loaded: Index = 0  # The entry with the newest `Load`.
     is_urgent: bool = False  # An earlier attempt has frozen the range. Writers wait, so no rate limit applies.
 
@@ -104,7 +104,7 @@ class Moves:
         self._reached: dict[tuple[bytes, int], tuple[bytes, bool]] = {}  # See `backlog`.
 
     def backlog(self, snapshot: Snapshot) -> tuple[object, int, bytes] | None:
-        """The name, size and furthest position of the present move, or None.
+        """The name, size and furthest position of the current move, or None.
 
         The first pass is one job of a fixed size. From then on, the size is the number of revisions that the copy lags.
         """

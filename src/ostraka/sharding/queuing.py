@@ -55,7 +55,7 @@ class Retries:
         self.refusal: Reply | None = None  # That of the last attempt. None: this one is the first.
         self.conflict: bytes | None = None  # The start of the last range that was changed during an attempt.
         self.age: Age | None = None  # Once it has one, each attempt waits for its turn.
-        self.turn: QueuedAttempt | None = None  # That of the present attempt.
+        self.turn: QueuedAttempt | None = None  # That of the current attempt.
 
     def end_turn(self) -> None:
         turn, self.turn = self.turn, None

@@ -99,7 +99,7 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
     applied: Index
     epoch: Epoch
     leader: NodeId
-    snapshot: bytes = b""  # The ledger's `Snapshot`. It has no ranges if the caller has the present ones.
+    snapshot: bytes = b""  # The ledger's `Snapshot`. It has no ranges if the caller has the current ones.
     ranges: bytes = b""  # The digest of the snapshot's range map.
     clock: int = 0  # The ledger's, also if the snapshot is omitted.
     life: int = 0  # Differs between the processes of a node. Only the ledger's replicas name it.

@@ -15,7 +15,7 @@ from ostraka.sharding.groups.locks import merged, range_of
 Item = TypeVar("Item")
 
 NOW: Final[Timestamp] = (1 << 63) - 1
-"""A timestamp that selects the present owner of each range."""
+"""A timestamp that selects the current owner of each range."""
 
 _start: Final = attrgetter("start")
 

@@ -113,7 +113,7 @@ class Ticket:
         return self.attempts_left > 0 and not self.needs_general_way
 
     def wait_for(self, blocker: Blocker) -> None:
-        """Try again in a batch that waits for its turn. The present attempt does not count, but earlier ones do."""
+        """Try again in a batch that waits for its turn. The current attempt does not count, but earlier ones do."""
         if self.blocker is None:
             self.attempts_left += 1
         self.blocker = blocker

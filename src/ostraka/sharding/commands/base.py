@@ -39,7 +39,7 @@ class TxnId(NamedTuple):
     start: Timestamp  # The timestamp at which the attempt reads.
     node: Unsigned  # The coordinator that runs the attempt.
     life: Count  # A new random number at each start of the node, below 2^63.
-    number: Count  # Counts the attempts of this life.
+    number: Count  # Counts the attempts of this incarnation.
 
 
 def waiter_of(txn: TxnId) -> TxnId:

@@ -59,9 +59,9 @@ class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
     emptied: tuple[LeaseId, ...] = ()  # These lose all keys, and are removed. They must be ending since the start.
     session: SessionRequest | None = None  # This request must be new.
     result: Response | Failure | None = None  # The session stores this as its reply, with the commit timestamp.
-    sizes: tuple[tuple[LeaseId, int], ...] = ()  # The size of the keys that each lease gets. It must have room.
+    sizes: tuple[tuple[LeaseId, int], ...] = ()  # The size of the keys that each lease gets. It must have space.
     spans: dict[LeaseId, Spans] | None = None  # The spans of these keys. None below command version 13.
-    copied: CopiedChanges | None = None  # This step must be the next one. Then the leases in `sizes` need no room.
+    copied: CopiedChanges | None = None  # This step must be the next one. Then the leases in `sizes` need no space.
     is_change: bool = True  # False: no other group than the ledger gets a version. Since command version 14.
 
 

@@ -40,7 +40,7 @@ class IsNewest(msgspec.Struct, Query[bool], frozen=True, gc=False):
 
 
 class IsQueued(msgspec.Struct, Query[bool], frozen=True, gc=False):
-    """Look up whether a reservation without locks waits for its rivals. Answer of a ledger's replica: True or False."""
+    """Look up whether a reservation without locks waits for others. Answer of a ledger's replica: True or False."""
 
     reservation: bytes
 

@@ -24,7 +24,7 @@ class OwnedRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     moving_to: GroupId = 0  # 0: the range is not moving.
 
     def names(self, group: GroupId) -> bool:
-        """True for the range's present, recent and next owners."""
+        """True for the range's current, recent and next owners."""
         return group == self.moving_to or any(group == owner for _, owner in self.owners)
 
 

@@ -23,7 +23,7 @@ MIN_ROWS: Final = 10
 
 
 def current_rows(table: TableView, deleted: DeletedRange) -> Iterator[bytes]:
-    """The present rows or stubs of the keys that a deletion concerns, in their order."""
+    """The current rows or stubs of the keys that a deletion concerns, in their order."""
     table = mvcc.without_values(table)
     if deleted.lease:
         return _leased_rows(table, deleted)

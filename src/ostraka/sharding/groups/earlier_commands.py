@@ -71,7 +71,7 @@ SMALL_DELETION_BYTES: Final = 64 << 10
 
 
 class _Shard(Protocol):
-    """The methods of `shard.Shard` that these commands share with the present ones."""
+    """The methods of `shard.Shard` that these commands share with the current ones."""
 
     def earlier_reply(self, txn: TxnId) -> Reply | None: ...
     def is_lockable(self, key: bytes) -> bool: ...
@@ -220,7 +220,7 @@ class EarlierCommands:
 
 
 class _Ledger(Protocol):
-    """The methods of `ledger.Ledger` that these commands share with the present ones."""
+    """The methods of `ledger.Ledger` that these commands share with the current ones."""
 
     def executed(self, request: bytes) -> ExecutedBefore | None: ...
     def is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool: ...

@@ -345,7 +345,7 @@ class Ledger(GroupMachine):
     def commit(self, command: Decide, changes_own_keys: bool = False) -> Outcome:
         """Commit a transaction. The timestamp is assigned here, so it is later than all reads before this entry.
 
-        A transaction that changes no key gets the present timestamp, as in etcd.
+        A transaction that changes no key gets the current timestamp, as in etcd.
         """
         if isinstance(command, DecideOnTerms) and (copied := command.terms.copied) is not None:
             self._mirror.commit(copied, command.terms)

@@ -51,8 +51,8 @@ class GroupMachine(ABC):
     commands: dict[type[Command], Callable[[Any], Reply]]  # The method for each command.
 
     def __init__(self, table: Table) -> None:
-        self._index: Index = 0  # The index of the present entry.
-        self._now: ClusterTime = 0  # The cluster time of the present entry.
+        self._index: Index = 0  # The index of the current entry.
+        self._now: ClusterTime = 0  # The cluster time of the current entry.
         self._changes: list[Change] = []
         self._notices: list[Command] = []
         self.load(table)
@@ -68,7 +68,7 @@ class GroupMachine(ABC):
 
     @abstractmethod
     def _save(self) -> None:
-        """Write what the present entry has changed in memory."""
+        """Write what the current entry has changed in memory."""
 
     @abstractmethod
     def answer(self, query: Any) -> Any:
@@ -99,7 +99,7 @@ class GroupMachine(ABC):
         self._index, self._now, self._changes = entry.index, entry.stamp, []
 
     def save(self) -> list[Change]:
-        """Write what the present entry has changed in memory. Returns the changes of keys."""
+        """Write what the current entry has changed in memory. Returns the changes of keys."""
         self._save()
         return self._changes
 
@@ -132,7 +132,7 @@ class GroupMachine(ABC):
 class AgingRows:
     """Rows whose keys begin with a timestamp. Those before a limit are deleted step by step.
 
-    What is deleted depends only on the table and the present entry, so it is the same on all replicas.
+    What is deleted depends only on the table and the current entry, so it is the same on all replicas.
     """
 
     def __init__(self, table: Table, prefix: bytes) -> None:

@@ -69,14 +69,14 @@ class Registry:
         }
         self._index: Index = 0
         self._now: ClusterTime = 0
-        self._position = 0  # Counts the uses of sessions in the present entry.
+        self._position = 0  # Counts the uses of sessions in the current entry.
 
     def begin(self, entry: Entry) -> None:
         """Prepare for the commands of this entry."""
         self._index, self._now, self._position = entry.index, entry.stamp, 0
 
     def save(self) -> None:
-        """Write what the present entry has changed in memory."""
+        """Write what the current entry has changed in memory."""
         self._sessions.save()
 
     # ---- Terms of transactions ---------------------------------------------------------------------------------------

@@ -480,7 +480,7 @@ class Shard(GroupMachine):
         return self.are_unchanged(part.reads, part.start)
 
     def blocker_of(self, part: BatchPart, txn: TxnId, is_instant: bool) -> tuple[bytes, Busy] | None:
-        """A key at which a part meets a lock or a waiter, and this rival."""
+        """A key at which a part meets a lock or a waiter, and this contender."""
         return self._lock_against(part) or self._waiter_against(part, txn, is_instant)
 
     def _first_keys(self, keys: KeyRange, limit: int) -> list[bytes]:

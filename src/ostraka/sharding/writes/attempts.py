@@ -290,7 +290,7 @@ class _Attempt:
         replies = {group: reply for group, reply in sorted(self._locked.items()) if isinstance(reply, LockedFirst)}
         for group, reply in replies.items():
             for holder, first_start in reply.rivals:
-                yield Applied(group, reply.index)  # A replica that lags may not have the rival's locks yet.
+                yield Applied(group, reply.index)  # A replica that lags may not have the contender's locks yet.
                 yield from self.wait_for(group, Busy(holder, first_start))
         changed = [reply.changed for reply in replies.values() if reply.changed is not None]
         if changed or any(commands[group].reads and reply.rivals for group, reply in replies.items()):

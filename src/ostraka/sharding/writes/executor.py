@@ -173,7 +173,7 @@ class Executor:
             return reply.result
         if reply == LEASE_FULL and (yield from self._leases.find_capacity(terms)):
             return Outcome(ABORTED)
-        if reply == LEASE_FULL and session is not None:  # A late repetition could find room.
+        if reply == LEASE_FULL and session is not None:  # A late repetition could find space.
             return (yield from self._leases.refuse_in_session(session, LEASE_FULL))
         return Outcome(ABORTED) if reply == LEASE_NOT_FOUND else _result(evaluation.later_result or response, reply)
 

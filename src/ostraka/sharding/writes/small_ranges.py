@@ -2,7 +2,7 @@
 
 A group stores the intents before the coordinator executes anything, so a deletion must know its keys in advance. They
 are listed at any replica, without locks. The group then locks each range, and refuses the transaction if the range has
-a further key. So an outdated listing only sends the transaction the general way.
+an additional key. So an outdated listing only sends the transaction the general way.
 
 Evidence: tests/sharding/test_small_ranges.py.
 """

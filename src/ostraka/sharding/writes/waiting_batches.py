@@ -42,7 +42,7 @@ class WaitingBatches:
         self._common: Final[list[Batch]] = []  # They still wait. There are several if one can't take a ticket.
 
     def blocker_of(self, key: bytes) -> Blocker | None:
-        """The obstacle of a write of this key, if a batch waits for it."""
+        """The blocker of a write of this key, if a batch waits for it."""
         batch = self._by_key.get(key)
         if batch is None or batch.blocker is None:
             return None

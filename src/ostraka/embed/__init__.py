@@ -3,7 +3,7 @@
 - `node`        the member, and the objects as the program sees them;
 - `blocking`    the same for threads;
 - `marks`       the decorators `read` and `write`, and `Replicable`, which give types to calls;
-- `options`     the further arguments of `Node`;
+- `options`     the additional arguments of `Node`;
 - `workers`     several processes that share one member;
 - `forks`       the locks and sockets that a forked child gives up;
 - `directory/`  the shared node and the clients of `ostraka.connect`;

@@ -302,7 +302,7 @@ class Node:
         """
         if self._client is not None:
             raise NotExecuted("this node was started before: create another one")
-        # The program may start the other founders only after this call. Meanwhile, a worker lets its calls wait.
+        # The program may start the other initial members only after this call. Meanwhile, a worker lets its calls wait.
         in_background = _waits_for_initial_members(self._config)
         self._is_shared = self._is_shared or in_background
         self._process = os.getpid()
@@ -557,7 +557,7 @@ def _starts_empty(config: ServerConfig) -> bool:
 
 
 def _waits_for_initial_members(config: ServerConfig) -> bool:
-    """True for a new member that asks its peers before it founds a cluster with them."""
+    """True for a new member that asks its peers before it bootstraps a cluster with them."""
     return config.asks_before_start and not config.existing and len(config.initial_cluster) > 1 and is_new(config)
 
 

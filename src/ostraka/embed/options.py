@@ -1,4 +1,4 @@
-"""The further arguments of `Node`, which are fields of `ServerConfig` as a Python program writes them."""
+"""The additional arguments of `Node`, which are fields of `ServerConfig` as a Python program writes them."""
 
 from __future__ import annotations
 

@@ -215,7 +215,7 @@ class Walk:
             return _contents(value)
         if issubclass(kind, _CONTAINERS) or not self.is_library(kind.__module__):
             return [kind, *first_contents(value)]
-        with suppress(Exception):  # Such as a proxy for the present web request.
+        with suppress(Exception):  # Such as a proxy for the current web request.
             if origin := get_origin(value):
                 return [origin, *get_args(value)]
             # A proxy, such as that of XML-RPC, would answer `getattr` with new proxies for ever.

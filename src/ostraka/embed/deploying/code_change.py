@@ -78,7 +78,7 @@ class CodeChange:
 
     def __init__(self, context: DeployContext, replay: str, announce: Callable[[], None]) -> None:
         """`replay`: see `Deploys`. `announce` is called after a new objection."""
-        self.failure: OstrakaError | None = None  # The reason why this member can't continue the present change.
+        self.failure: OstrakaError | None = None  # The reason why this member can't continue the current change.
         self.objection = ""
         self.is_unstorable = False  # True if it objects because the objects can't be stored.
         self._context: Final = context
@@ -103,7 +103,7 @@ class CodeChange:
             self.failure = None
 
     def advance(self, active: ActiveCode, next_code: CodeVersion) -> Waits[None]:
-        """Take the next step of the present change."""
+        """Take the next step of the current change."""
         assert self._step.number == active.step, "each round notes its step first"
         phase = self._phase(next_code)
         if phase is Phase.HANDING_OVER:

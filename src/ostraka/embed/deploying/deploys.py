@@ -68,7 +68,7 @@ class Deploys:
 
     @property
     def failure(self) -> OstrakaError | None:
-        """The reason why this member can't continue the present change."""
+        """The reason why this member can't continue the current change."""
         return self._change.failure
 
     @property

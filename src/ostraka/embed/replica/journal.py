@@ -49,7 +49,7 @@ class Journal:
         self._min_bytes: Final = min_bytes
         self.keys: Final[list[bytes]] = []
         self.size = 0
-        self.envelopes = 0  # Their number, including those of the present log entry.
+        self.envelopes = 0  # Their number, including those of the current log entry.
         self.checkpoint_size = 0
         self.stop_size = 0  # Of the state that a clean stop has saved since the checkpoint.
         self.checkpoint_code = ""  # The code that has written the checkpoint, if that is known.

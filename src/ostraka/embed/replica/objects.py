@@ -81,7 +81,7 @@ class ReplicatedObjects:
         self._byzantine: Final = byzantine
         self._checkpoint_bytes: Final = checkpoint_bytes
         self._replays: Final = replays
-        self._entry: list[bytes] = []  # The requests of the present log entry.
+        self._entry: list[bytes] = []  # The requests of the current log entry.
         self._load(has_other_outcome=False)
 
     @property

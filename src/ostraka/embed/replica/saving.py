@@ -56,7 +56,7 @@ class CheckpointWriter:
         self._stops.delete()
 
     def exported(self) -> bytes | None:
-        """A checkpoint of the present objects, which stay as they are. None: one can't be stored."""
+        """A checkpoint of the current objects, which stay as they are. None: one can't be stored."""
         stored = self._executor.instances.stored(is_exact=True)
         return None if stored is None else self._checkpoint_of(stored).encode()
 

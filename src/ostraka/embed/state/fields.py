@@ -37,7 +37,7 @@ def refuse_renaming(owner: str, removed: Collection[str], added: Collection[str]
 
 
 def keep_foreign_fields(encoded: msgspec.Raw, value: Any, is_exact: bool = False) -> None:
-    """Add the fields that decoding has skipped. Raises Renamed, or LostFields if a record has no room for them.
+    """Add the fields that decoding has skipped. Raises Renamed, or LostFields if a record has no space for them.
 
     `is_exact`: also undo the changes that a `__post_init__` has made to the stored fields.
     """

@@ -20,8 +20,8 @@ class SlowDisks:
         self.lookups = 0  # Rows that were requested, from memory or from a disk.
         self.loads = 0  # Multi-gets that have begun.
         self.reads = 0  # Rows from a disk.
-        self.blocking_reads = 0  # Those of them for which an event loop has waited.
-        self.blocks = 0  # What `getrusage` shows in each process. It is never reset.
+        self.blocking_reads = 0  # Rows from a disk for which an event loop has waited.
+        self.blocks = 0  # Blocks read from a disk, as `getrusage` shows them in each process. Never reset.
         self.held_threads = []
         self._is_held = False
         self._world = world

@@ -87,7 +87,7 @@ class BaseCluster(ABC):
     @property
     def living_nodes(self) -> list[NodeId]:
         """All nodes that have their disks."""
-        return [each for each in self.all_nodes if each not in self.destroyed]
+        return [node for node in self.all_nodes if node not in self.destroyed]
 
     @property
     def serving_nodes(self) -> list[NodeId]:

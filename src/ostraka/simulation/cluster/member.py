@@ -328,7 +328,7 @@ def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> 
     """The birth record of a node that knows these members. With PBFT, later members know the first ones, too."""
     first = config.members
     voters = first.voters if node in first.voters or config.consensus.signs else ()
-    return Birth("", voters, {each: (peer_url(each),) for each in members}, f"n{node}", keys=dict(first.keys))
+    return Birth("", voters, {member: (peer_url(member),) for member in members}, f"n{node}", keys=dict(first.keys))
 
 
 def _draw_skew(rng: Random) -> Duration:

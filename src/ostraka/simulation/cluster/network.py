@@ -404,7 +404,7 @@ class Endpoint:
 
     def disconnect(self, peer: NodeId) -> None:
         self._computer.effect("disconnect")
-        for other in [each for each in self.handshakes if each.id == peer]:
+        for other in [endpoint for endpoint in self.handshakes if endpoint.id == peer]:
             self._network.repeat_handshake(self, other)
 
     def reporting_peers(self) -> set[NodeId]:

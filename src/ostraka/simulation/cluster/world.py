@@ -134,7 +134,7 @@ class World(Simulation):
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
         is_placed = self.scenario.data_nodes or getattr(self.workload, "places_replicas", False)
         if self.consensus.signs:  # A damaged member counts among the f faulty ones.
-            has_byzantine = min_nodes([type(each) for each in self.faults], self.consensus) > 1
+            has_byzantine = min_nodes([type(fault) for fault in self.faults], self.consensus) > 1
             copies = 0 if has_byzantine or nodes < 4 else 2 * faulty(nodes) + 1
         copies = copies if self.consensus.can_recover_log and not changes else 0
         return DamageLimits(min(copies, 3) if is_placed else copies, copies)  # A placed group has three replicas.
@@ -198,7 +198,7 @@ class World(Simulation):
         is_staged = self._staged is not None and (
             not self.consensus.signs or isinstance(self.workload, SteadyService | Overload)
         )
-        late = [each for each in self.faults if is_staged and not isinstance(each, Drift)]
+        late = [fault for fault in self.faults if is_staged and not isinstance(fault, Drift)]
         self.start(late)
         if isinstance(self.workload, Operator):
             self.workload.run()
@@ -320,7 +320,7 @@ def _name_of(workload: str | Callable[[World, Rng], Workload] | type) -> str:
 
 
 def _as_texts(faults: Sequence[type[Fault] | PlannedFault] | None) -> tuple[str, ...] | None:
-    return None if faults is None else tuple(str(as_planned(each)) for each in faults)
+    return None if faults is None else tuple(str(as_planned(fault)) for fault in faults)
 
 
 def _registers(world: World, rng: Rng) -> Registers:

@@ -60,7 +60,7 @@ class RottenTables(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         node = self._pick(world.all_nodes)
-        if any(world.members[each].has_lost_its_disk for each in world.nodes):
+        if any(world.members[node].has_lost_its_disk for node in world.nodes):
             return  # The table is needed to detect that a member's disk was replaced.
         if world.damage_limits.allows(node, Damage.TABLE):
             world.counts["a damaged table"] += 1
@@ -143,7 +143,7 @@ class LostDisks(RecurringFault):
         damaged = world.damage_limits.damaged
         if self.ended or not times or node in damaged or Damage.TABLE in damaged.values():
             return
-        if world.damage_limits.allows_none or any(world.members[each].has_lost_its_disk for each in world.nodes):
+        if world.damage_limits.allows_none or any(world.members[node].has_lost_its_disk for node in world.nodes):
             return
         groups = [world.members[other].group for other in world.nodes if other != node]
         registered = sum(group is not None and group.flushed >= index for group in groups)
@@ -180,7 +180,7 @@ class OlderDisks(RecurringFault):
     def inject(self, world: Simulation) -> None:
         limits = world.damage_limits
         allowed = [node for node in world.all_nodes if limits.allows(node, Damage.OLDER)]
-        if not allowed or any(world.members[each].has_lost_its_disk for each in world.nodes):
+        if not allowed or any(world.members[node].has_lost_its_disk for node in world.nodes):
             return
         copied = [] if world.scenario.data_nodes else [each for each in allowed if each in self._images]
         node = copied[0] if copied else self._pick(allowed)
@@ -196,7 +196,7 @@ class OlderDisks(RecurringFault):
         if self.ended or not times or not world.damage_limits.allows(node, Damage.OLDER):
             return
         host = world.members[node].host
-        leads = host is not None and any(each.role == "leader" for each in host.groups.values())
+        leads = host is not None and any(group.role == "leader" for group in host.groups.values())
         if leads or not _are_level(world, node):
             world.at(world.now + 10 * MILLISECOND, partial(self._restore_when_safe, world, node, times - 1))
             return
@@ -212,8 +212,8 @@ def _are_level(world: Simulation, node: NodeId) -> bool:
     """True if all replicas of this node's groups run, stay in place, and have the same epoch and entries."""
     own = _progress(world.members[node].host)
     if own is None or not world.scenario.data_nodes:
-        return own is not None and all(_progress(world.members[each].host) == own for each in world.nodes)
-    placed = [each for each in world.oracle.placement.newest.groups.values() if node in each.nodes]
+        return own is not None and all(_progress(world.members[node].host) == own for node in world.nodes)
+    placed = [group for group in world.oracle.placement.newest.groups.values() if node in group.nodes]
     holders = [(each.group, other) for each in placed for other in each.nodes]
     holders += [(DEFAULT_GROUP, other) for other in world.nodes if node in world.nodes]
     for number, other in holders:
@@ -227,7 +227,7 @@ def _are_level(world: Simulation, node: NodeId) -> bool:
 def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
     """The epoch and the last entry of each group. None: the member is down, or a group has work in progress."""
     statuses = {} if host is None else {number: group.status() for number, group in host.groups.items()}
-    if not statuses or any(each.applied < each.last or not each.leader for each in statuses.values()):
+    if not statuses or any(status.applied < status.last or not status.leader for status in statuses.values()):
         return None
     return sorted((number, each.epoch, each.last) for number, each in statuses.items())
 
@@ -235,4 +235,4 @@ def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
 def _is_registered(group: Group, node: NodeId) -> bool:
     """True if the members have registered the disk of this node."""
     known: Known = group.query(ListMembers())
-    return any(each.member.id == node for each in known.registrations)
+    return any(registration.member.id == node for registration in known.registrations)

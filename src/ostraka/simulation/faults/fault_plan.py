@@ -129,11 +129,11 @@ _ACCEPTED: Final = FAULTS_BY_NAME | {
 
 def parse_fault(text: str) -> PlannedFault:
     """Parse a fault such as `crashes:2#1+4`. Raises ValueError if the text is invalid."""
-    found = re.fullmatch(r"([a-z-]+)(?::([123]))?(?:#(\d+(?:\+\d+)*))?", text)
-    if found is None or found[1] not in _ACCEPTED:
+    match = re.fullmatch(r"([a-z-]+)(?::([123]))?(?:#(\d+(?:\+\d+)*))?", text)
+    if match is None or match[1] not in _ACCEPTED:
         raise ValueError(f"there is no fault {text!r}; there are {', '.join(FAULTS_BY_NAME)}")
-    occurrences = None if found[3] is None else tuple(map(int, found[3].split("+")))
-    return PlannedFault(_ACCEPTED[found[1]], int(found[2] or MAX_STRENGTH), occurrences)
+    occurrences = None if match[3] is None else tuple(map(int, match[3].split("+")))
+    return PlannedFault(_ACCEPTED[match[1]], int(match[2] or MAX_STRENGTH), occurrences)
 
 
 def drawable_faults(consensus: Consensus, nodes: int, seed: int) -> tuple[type[Fault], ...]:
@@ -157,7 +157,7 @@ def draw_with_data_nodes(rng: Callable[[str], Rng], kinds: Sequence[type[Fault]]
     """Draw faults beside `NodeChanges`. Most runs have only a few, since replicas move only while the cluster works."""
     source = rng("faults with data nodes")
     one_in = (1, 2, 4, 4)[roll(source, 4)]
-    return [*[each for each in draw_faults(rng, kinds) if roll(source, one_in) == 0], PlannedFault(NodeChanges)]
+    return [*[fault for fault in draw_faults(rng, kinds) if roll(source, one_in) == 0], PlannedFault(NodeChanges)]
 
 
 def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
@@ -167,7 +167,7 @@ def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
 
 def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:
     """The minimum cluster size for these faults. Traitors must be a minority, and with PBFT less than a third."""
-    if not any(issubclass(as_planned(each).kind, (*PROTOCOL_ATTACKS, SignedLies, *NODE_ATTACKS)) for each in plans):
+    if not any(issubclass(as_planned(plan).kind, (*PROTOCOL_ATTACKS, SignedLies, *NODE_ATTACKS)) for plan in plans):
         return 1
     return 4 if consensus.signs else 3
 
@@ -175,8 +175,8 @@ def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus)
 def create_faults(rng: Callable[[str], Rng], plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:
     """Create the faults of a run from their plans."""
     created = []
-    for each in plans:
-        kind, strength, occurrences = as_planned(each)
+    for plan in plans:
+        kind, strength, occurrences = as_planned(plan)
         created.append(kind(strength, rng(seed_name(kind))))
         created[-1].selected = occurrences
     return created

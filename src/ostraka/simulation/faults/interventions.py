@@ -32,28 +32,30 @@ class Crash(NamedTuple):
 
 def parse(text: str) -> Loss | Crash:
     """Parse an intervention. Raises ValueError if the text is invalid."""
-    found = _FORM.fullmatch(text)
-    if found is None:
+    match = _FORM.fullmatch(text)
+    if match is None:
         raise ValueError(f"there is no intervention {text!r}; examples: lose:57, crash:2@0.412")
-    if found[1] is not None:
-        return Loss(int(found[1]))
-    return Crash(int(found[2]), int(found[3] + (found[4] or "").ljust(9, "0")))
+    if match[1] is not None:
+        return Loss(int(match[1]))
+    return Crash(int(match[2]), int(match[3] + (match[4] or "").ljust(9, "0")))
 
 
 def parse_all(texts: tuple[str, ...]) -> list[Loss | Crash]:
     """Parse the interventions of a run. Raises ValueError if one is invalid, or if there are too many."""
     if len(texts) > MAX_INTERVENTIONS:
         raise ValueError(f"a run can have at most {MAX_INTERVENTIONS} interventions")
-    return [parse(each) for each in texts]
+    return [parse(text) for text in texts]
 
 
 def begin_interventions(world: Simulation, texts: tuple[str, ...]) -> None:
     """Schedule the interventions of a run that has not started yet. Raises ValueError if one is invalid."""
     interventions = parse_all(texts)
-    world.network.chosen_losses = frozenset(each.frame for each in interventions if isinstance(each, Loss))
-    for each in interventions:
-        if isinstance(each, Crash):
-            world.at(each.at, partial(_crash, world, each.node))
+    world.network.chosen_losses = frozenset(
+        intervention.frame for intervention in interventions if isinstance(intervention, Loss)
+    )
+    for intervention in interventions:
+        if isinstance(intervention, Crash):
+            world.at(intervention.at, partial(_crash, world, intervention.node))
 
 
 def _crash(world: Simulation, node: NodeId) -> None:

@@ -37,7 +37,7 @@ class Lags(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         """Delay all frames to a follower, or those from one member, until the next occurrence."""
-        node = self._pick([each for each in world.all_nodes if not world.leads(each)] or world.all_nodes)
+        node = self._pick([node for node in world.all_nodes if not world.leads(node)] or world.all_nodes)
         senders = world.all_nodes if roll(self._rng, 3) else [self._pick(world.all_nodes)]
         lag = self._between(20 * MILLISECOND, 300 * MILLISECOND)
         world.network.faults.lags = {(sender, node): lag for sender in senders}

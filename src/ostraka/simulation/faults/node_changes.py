@@ -47,8 +47,8 @@ class NodeChanges(RecurringFault):
         catalog = _newest_catalog(world)
         if catalog is None or not catalog.query(ReadStatus()).knows(Feature.DATA_NODES):
             return
-        zones = sorted({each.zone for each in world.members.values()})
-        zone = [each for each in world.living_nodes if world.members[each].zone == zones[self._zone_index % len(zones)]]
+        zones = sorted({member.zone for member in world.members.values()})
+        zone = [node for node in world.living_nodes if world.members[node].zone == zones[self._zone_index % len(zones)]]
         data_nodes = [each for each in zone if each in world.data_nodes.ids]
         if zone and zones[1:] and 0 < self._zone_loss <= self.occurrences:
             self._lose_zone(world, catalog, zone)
@@ -163,7 +163,7 @@ def _propose(group: Group, command: Command) -> None:
 def _newest_catalog(world: Simulation) -> Group | None:
     """The default group of a running member that has executed all decided entries."""
     groups = [world.members[node].group for node in world.nodes]
-    return next((each for each in groups if each is not None and each.applied == world.oracle.length), None)
+    return next((group for group in groups if group is not None and group.applied == world.oracle.length), None)
 
 
 def _current_nodes(catalog: Group) -> set[NodeId]:
@@ -174,7 +174,7 @@ def _current_nodes(catalog: Group) -> set[NodeId]:
 def _members_survive(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
     """True if the default group can go on with these nodes, and its planner does not take itself for cut off."""
     limits, current, lost = world.damage_limits, _current_nodes(catalog), set(world.nodes) - left
-    if limits.damaged or not limits.max_lost or any(world.members[each].has_lost_its_disk for each in world.nodes):
+    if limits.damaged or not limits.max_lost or any(world.members[node].has_lost_its_disk for node in world.nodes):
         return False
     is_known = current.issuperset(world.nodes) and (current | left).issuperset(world.all_nodes)
     return is_known and len(lost) <= limits.max_lost and 2 * len(left & current) > len(current)
@@ -189,7 +189,7 @@ def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool
         and len(lost & _current_nodes(catalog)) > 1
     ):
         return False  # With so few zones, two nodes whose deaths are not known yet could found a group.
-    if any(each.sloppy and len(lost) >= each.durable_write for each in catalog.query(ListBuckets()).buckets):
+    if any(bucket.sloppy and len(lost) >= bucket.durable_write for bucket in catalog.query(ListBuckets()).buckets):
         return False  # Any nodes may have taken the place of the owners.
     return all(len(set(holders) - left) <= spare for holders, spare in _replica_sets(world, catalog))
 

@@ -20,7 +20,7 @@ class ReplicaMoves(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         member = world.members[self._pick(world.nodes)]
-        if world.destroyed or any(isinstance(each, MemberChanges) for each in world.faults):
+        if world.destroyed or any(isinstance(fault, MemberChanges) for fault in world.faults):
             return  # Random nodes could be those that are gone.
         if member.group is None or member.keyspaces is None or not member.keyspaces.placer.placements.groups:
             return
@@ -30,7 +30,7 @@ class ReplicaMoves(RecurringFault):
         nodes = tuple([others.pop(roll(self._rng, len(others))) for _ in placement.target[: len(others)]])
         command: Command = BeginPlacement(placement.group, placement.version, nodes, "a fault")
         # The loss of a zone must not hit a new group twice while its creation is on the way.
-        is_spread = not world.scenario.zones or len({world.members[each].zone for each in nodes}) == len(nodes)
+        is_spread = not world.scenario.zones or len({world.members[node].zone for node in nodes}) == len(nodes)
         for keyspace in member.keyspaces.known() if is_spread else ():
             if placement.group in keyspace.data and len(keyspace.data) < MAX_GROUPS and roll(self._rng, 4) == 0:
                 command = AddDataGroup(keyspace.number, len(keyspace.data), nodes)

@@ -98,7 +98,7 @@ class SecondRestores(ScriptedFault):
         The second time, one of several members is forgotten. The data nodes keep their disks.
         """
         forgotten = self._pick(world.nodes) if world.nodes[1:] else 0
-        for nodes in (world.nodes, [each for each in world.nodes if each != forgotten]):
+        for nodes in (world.nodes, [node for node in world.nodes if node != forgotten]):
             with operator.changing_disks(nodes, self._rng):
                 for node in nodes:
                     world.note(f"n{node} is restored from the backup")

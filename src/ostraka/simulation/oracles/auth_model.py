@@ -138,8 +138,8 @@ class AuthModel:
         if not self.enabled:
             return None
         if isinstance(command, c.CommitTransaction):
-            writes = [c.Put(each.key, prev_kv=True) if isinstance(each, c.Add) else each for each in command.writes]
-            same = c.Txn((), (*[c.Range(*each) for each in command.reads], *writes))
+            writes = [c.Put(write.key, prev_kv=True) if isinstance(write, c.Add) else write for write in command.writes]
+            same = c.Txn((), (*[c.Range(*read) for read in command.reads], *writes))
             return self.refusal(user, revision, c.LeaseGrant(1, 1), state) or self.refusal(user, revision, same, state)
         is_root = "root" in self.users.get(user, ())
         if not isinstance(command, c.Put | c.Range | c.DeleteRange | c.Txn):

@@ -91,7 +91,9 @@ class DataNodes:
         """True if all data nodes have the present catalog."""
         expected = self._catalogs.get(self._oracle.length)
         groups = [self._world.members[node].group for node in self.ids]
-        return all(each is not None and not each.log_damage and catalog.rows(each.table) == expected for each in groups)
+        return all(
+            group is not None and not group.log_damage and catalog.rows(group.table) == expected for group in groups
+        )
 
     def send_requests(self) -> None:
         """Let any data node read and propose in the default group, until the faults end."""

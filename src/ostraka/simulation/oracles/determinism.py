@@ -33,7 +33,7 @@ class Determinism:
     def write(self, text: str, method: Method, encoded: bytes, is_exact: bool) -> None:
         """Check the next decided call. `text`: its name in messages."""
         payload = (EXACT if is_exact else b"") + encode([Raw(encoded)])
-        one, other = (effects(self._definition, each, payload) for each in self._replicas)
+        one, other = (effects(self._definition, replica, payload) for replica in self._replicas)
         _require_same(text, one, other)
         for name in differences(self._last, one):
             self._writers.setdefault(name, set()).add(method.full_name)

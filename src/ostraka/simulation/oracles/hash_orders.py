@@ -88,7 +88,7 @@ def serve() -> None:
             try:
                 definition = Definition(pickle.loads(cls))
                 replica = new_replica(definition)
-                result = [effects(definition, replica, each) for each in payloads]
+                result = [effects(definition, replica, payload) for payload in payloads]
             except Exception as error:  # noqa: BLE001 - the class is the user's.
                 result = repr(error)
             pickle.dump(result, answers)

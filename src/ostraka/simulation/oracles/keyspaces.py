@@ -203,7 +203,9 @@ class KeyspaceOracle:
             if known.number not in self._histories:
                 self._histories[known.number] = KeyspaceHistory(known.name, known.number, self._world.now)
                 self.compactions[known.name].append(member.group.query(ReadFirstRevision(known.name)))
-            for group in [each for each in opened.groups.values() if each is not self._observed.get((node, each.id))]:
+            for group in [
+                group for group in opened.groups.values() if group is not self._observed.get((node, group.id))
+            ]:
                 self._observed[node, group.id] = group
                 history = self._histories[known.number]
                 group.observers.append(partial(self._applied_in_group, history, group, group.id == known.ledger))
@@ -213,7 +215,7 @@ class KeyspaceOracle:
     ) -> None:
         """Check that all replicas of a data group make the same changes in each entry."""
         executed = self._executed.setdefault(group.id, [])
-        changes = [replace(each, old=None) for each in outcome.changes]
+        changes = [replace(change, old=None) for change in outcome.changes]
         if entry.index == len(executed) + 1:
             executed.append(changes)
             history.add(changes)
@@ -227,7 +229,7 @@ class KeyspaceOracle:
     def _note_compaction(self, keyspace: str, revision: int) -> None:
         """Accept a compaction that no client has asked for, if the flags or a full disk allow it."""
         known = self.compactions.setdefault(keyspace, [])
-        was_full = any(each.low_space_until for each in self._world.members.values())
+        was_full = any(member.low_space_until for member in self._world.members.values())
         if (was_full or not self._world.config.flags.retention.only_when_full) and revision > max(known, default=0):
             self._world.counts["an automatic compaction"] += 1
             known.append(revision)
@@ -252,7 +254,9 @@ class KeyspaceOracle:
             # A watch from revision 1 that has seen nothing yet may resume in a later keyspace, from its beginning.
             latest = NEVER if call.watch is not None and call.watch.request.start == 1 else call.answered
             possible = [
-                each for each in self._histories.values() if each.name == call.keyspace and each.opened <= latest
+                history
+                for history in self._histories.values()
+                if history.name == call.keyspace and history.opened <= latest
             ]
             compacted = max(self.compactions.get(call.keyspace, ()), default=-1)
             reasons = {each.number: each.violation(call, compacted) for each in reversed(possible)}

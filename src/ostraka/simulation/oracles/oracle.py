@@ -110,7 +110,8 @@ class Oracle:
         if not self.has_one_lineage:
             return {"answers and last copies": self._world.workload}
         engine = {
-            re.sub(r"\B([A-Z])", r" \1", type(each).__name__).lower(): each for each in self._engine_oracle.invariants
+            re.sub(r"\B([A-Z])", r" \1", type(invariant).__name__).lower(): invariant
+            for invariant in self._engine_oracle.invariants
         }
         others = {
             "promises in messages": self._engine_oracle,
@@ -250,8 +251,10 @@ class Oracle:
         member = self._world.members[node]
         if member.host is None or member.host.failed is not None:  # The repair itself may have failed.
             return False
-        members = [each for each in self._world.members.values() if each.host is not None and each.host.failed is None]
-        running = [each.keyspaces for each in members if each.keyspaces is not None]
+        members = [
+            member for member in self._world.members.values() if member.host is not None and member.host.failed is None
+        ]
+        running = [member.keyspaces for member in members if member.keyspaces is not None]
         placed = self.placement.newest.groups
         groups = [group for each in running for keyspace in each.known() for group in keyspace.groups]
         own = [group for group in groups if (node in placed[group].nodes if group in placed else member.is_member)]

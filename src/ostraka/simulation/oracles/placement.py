@@ -103,6 +103,6 @@ class PlacementOracle:
                 return f"n{node} does not follow {each}"
             if group is not None and {*group.engine.status().members.voters} != {one.id for one in each.replicas}:
                 return f"n{node} has {group.status()}, and not {each}"
-        unused = host.log.log_ids() - {each.log_id for each in host.groups.values()}
+        unused = host.log.log_ids() - {group.log_id for group in host.groups.values()}
         left = [each for each in unused if each > ADDED_LOGS or each in placements.groups]
         return f"n{node} keeps the logs {left} of deleted replicas" if left else ""

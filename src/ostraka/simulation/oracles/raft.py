@@ -36,7 +36,9 @@ class RaftOracle:
         self._persistence: Final = PersistenceCheck()
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all
-        self._durability: Final = next(each for each in self.invariants if isinstance(each, CommittedIsDurable))
+        self._durability: Final = next(
+            invariant for invariant in self.invariants if isinstance(invariant, CommittedIsDurable)
+        )
 
     def began(self, node: NodeId, replica: Any) -> None:
         assert isinstance(replica, Replica)

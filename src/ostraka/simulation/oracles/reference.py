@@ -150,15 +150,15 @@ class Reference:
                 self.end(command.id)
                 return ("revoked", self.revision)
             case LeaseRenew():
-                ttls = tuple(self.leases[each][0] if each in self.leases else 0 for each in command.ids)
-                for each in set(command.ids) & set(self.leases):
-                    self.leases[each] = (self.leases[each][0], self.now + self.leases[each][0] * SECOND)
+                ttls = tuple(self.leases[lease_id][0] if lease_id in self.leases else 0 for lease_id in command.ids)
+                for lease_id in set(command.ids) & set(self.leases):
+                    self.leases[lease_id] = (self.leases[lease_id][0], self.now + self.leases[lease_id][0] * SECOND)
                 return ("renewed", self.revision, ttls)
             case LeaseExpire():
-                known = [each for each in dict.fromkeys(command.ids) if each in self.leases]
-                due = [each for each in known if self.leases[each][1] <= self.now]
-                for each in due:
-                    self.end(each)
+                known = [lease_id for lease_id in dict.fromkeys(command.ids) if lease_id in self.leases]
+                due = [lease_id for lease_id in known if self.leases[lease_id][1] <= self.now]
+                for lease_id in due:
+                    self.end(lease_id)
                 return ("expired", self.revision, tuple(due))
             case _:
                 if command.id not in self.leases:

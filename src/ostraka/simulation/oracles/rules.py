@@ -55,9 +55,9 @@ def violated_rule(error: BaseException) -> ViolatedRule:
     frame, line = frames[-1]
     docs = [_doc(each) for each, _ in reversed(frames)]
     checked = any(path in frame.f_code.co_filename for path in _CHECKS)  # False: the production code failed itself.
-    doc = next((each for each in docs if _sentence(each)), "") if checked else ""
-    found = _SECTION.search(doc)
-    paper = "" if found is None else " ".join(found[1].split())
+    doc = next((doc for doc in docs if _sentence(doc)), "") if checked else ""
+    match = _SECTION.search(doc)
+    paper = "" if match is None else " ".join(match[1].split())
     if paper.startswith("§"):
         paper = f"{_PAPERS.get(Path(frame.f_code.co_filename).parent.name, '')} {paper}".strip()
     file = Path(frame.f_code.co_filename)
@@ -91,8 +91,8 @@ def _doc(frame: FrameType) -> str:
 
 def _sentence(doc: str) -> str:
     """The sentence that begins with "Check that", without these words. "": the text has none."""
-    found = re.search(rf"{_CHECK}\s(.+?[.:])(?=\s|$)", doc, re.DOTALL)
-    words = "" if found is None else " ".join(found[1].split())
+    match = re.search(rf"{_CHECK}\s(.+?[.:])(?=\s|$)", doc, re.DOTALL)
+    words = "" if match is None else " ".join(match[1].split())
     return words[:1].upper() + words[1:]
 
 

@@ -85,7 +85,7 @@ class ServiceOracle:
             if node not in fault.victims and (server := self._world.members[node].server) is not None:
                 found = find(node_statuses(server.member, for_root=True))
                 named = {name for each in found if each.what.startswith("stalled") for name in each.where}
-                assert named == {f"n{each}" for each in fault.victims}, f"the findings of n{node} are {found}"
+                assert named == {f"n{victim}" for victim in fault.victims}, f"the findings of n{node} are {found}"
 
     def check_transfer(self, fault: CheckedFault, revision: int) -> None:
         """Check that the victims have the burst, which ends with this revision. Call this at `transfer_deadline`."""
@@ -160,4 +160,4 @@ def transfer_deadline(fault: CheckedFault) -> Instant:
 
 
 def _percentile(calls: Sequence[TimedCall]) -> Duration:
-    return sorted(each.lasted for each in calls)[len(calls) * PERCENTILE // 100]
+    return sorted(call.lasted for call in calls)[len(calls) * PERCENTILE // 100]

@@ -77,8 +77,8 @@ class Shrinker:
         return any(self._try(seed=each, **changes) for each in range(seed, seed + seeds))
 
     def _leave_out_faults(self, seeds: int = 1) -> None:
-        for each in self.best.faults:
-            left = [str(plan) for plan in self.best.faults if plan.kind is not each.kind]
+        for fault in self.best.faults:
+            left = [str(plan) for plan in self.best.faults if plan.kind is not fault.kind]
             self._try_seeds(seeds, faults=tuple(left))
 
     def _take_fewer_nodes(self) -> None:
@@ -103,7 +103,11 @@ class Shrinker:
         return {"left_out": tuple(sorted(gone.union(self.best.scenario.left_out)))}
 
     def _without_interventions(self, gone: set[str]) -> dict[str, object]:
-        return {"interventions": tuple(each for each in self.best.scenario.interventions if each not in gone)}
+        return {
+            "interventions": tuple(
+                intervention for intervention in self.best.scenario.interventions if intervention not in gone
+            )
+        }
 
     def _leave_out_occurrences(self) -> None:
         self._leave_out(self._occurrences, lambda gone: {"faults": self._without_occurrences(gone)})

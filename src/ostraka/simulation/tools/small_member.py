@@ -62,7 +62,7 @@ WRITE, READ = "gets request", "gets read"
 
 def readable(thing: object) -> str:
     """Convert a value to text, with the members' names as n1, n2 and so on."""
-    return re.sub(r"n?(\d{14,})", lambda found: f"n{int(found[1]) // MEMBER_ID_UNIT}", str(thing))
+    return re.sub(r"n?(\d{14,})", lambda match: f"n{int(match[1]) // MEMBER_ID_UNIT}", str(thing))
 
 
 class SmallMember:
@@ -213,11 +213,11 @@ def comparable(value: Any, now: Instant, names: Mapping[NodeId, NodeId]) -> Hash
     if isinstance(value, FunctionType | partial):
         return None  # The members determine all functions for quorums and signatures, so these are not compared.
     fields = vars(value).values() if hasattr(value, "__dict__") else [getattr(value, slot) for slot in kind.__slots__]
-    return kind, tuple([comparable(each, now, names) for each in fields])
+    return kind, tuple([comparable(field, now, names) for field in fields])
 
 
 def _are_members(values: Collection[Any]) -> bool:
     return all(
-        type(each) is int and MEMBER_ID_UNIT <= each < CLOCK_START // 2 and each % MEMBER_ID_UNIT == 0
-        for each in values
+        type(value) is int and MEMBER_ID_UNIT <= value < CLOCK_START // 2 and value % MEMBER_ID_UNIT == 0
+        for value in values
     )

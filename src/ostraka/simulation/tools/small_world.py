@@ -219,7 +219,7 @@ class SmallWorld:
         if (replicas, decided) not in self._violations:
             violation = ""
             try:
-                engines = [self.replicas.values[each].engine for each in replicas]
+                engines = [self.replicas.values[replica].engine for replica in replicas]
                 self._check_invariants(engines, [self.entries.values[each] for each in decided])
             except AssertionError as error:
                 violation = readable(error)
@@ -349,7 +349,7 @@ def _check_raft(replicas: Sequence[RaftReplica], decided: Sequence[Decided]) -> 
     for replica in replicas:
         committed.learn(replica)
     quorum_log = raft.QuorumLog(committed)
-    quorum_log.seen |= {each.id: (each, each.commit, each.log.last.index, False) for each in replicas}
+    quorum_log.seen |= {replica.id: (replica, replica.commit, replica.log.last.index, False) for replica in replicas}
     messages_and_entries: list[raft.Invariant] = [
         raft.TermsAndCommitNeverGoBack(),
         raft.ElectionSafety(),

@@ -57,7 +57,7 @@ def world_of(scenario: Scenario, sink: Sink | None = None) -> World:
         left_out=scenario.left_out,
         data_nodes=scenario.data_nodes,
         zones=scenario.zones,
-        faults=None if scenario.faults is None else [parse_fault(each) for each in scenario.faults],
+        faults=None if scenario.faults is None else [parse_fault(fault) for fault in scenario.faults],
         workload=_own_workload(scenario.workload) if own else scenario.workload,
         sink=sink,
         interventions=scenario.interventions,
@@ -87,8 +87,8 @@ def run(scenario: Scenario, sink: Sink | None = None) -> Result:
         report = "".join(traceback.format_exception(cause))
     except Undecided as doubt:
         holds, why = None, str(doubt)
-    faults = tuple(PlannedFault(type(each), each.strength, each.selected) for each in world.faults)
-    occurrences = tuple(each.occurrences for each in world.faults)
+    faults = tuple(PlannedFault(type(fault), fault.strength, fault.selected) for fault in world.faults)
+    occurrences = tuple(fault.occurrences for fault in world.faults)
     seen = dict(world.counts)
     return Result(scenario, holds, why, seen, world.events, world.now, faults, occurrences, nodes, where, report)
 

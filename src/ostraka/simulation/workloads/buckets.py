@@ -43,7 +43,7 @@ from ostraka.simulation.workloads.histories import Call, RecordedWorkload
 
 CONVERGENCE_TIMEOUT: Final[Duration] = 30 * SECOND
 """The time in which all replicas must become equal after the faults."""
-BUCKET_FAULTS: Final = tuple([each for each in COMMON_FAULTS if each is not Upgrades])
+BUCKET_FAULTS: Final = tuple([fault for fault in COMMON_FAULTS if fault is not Upgrades])
 """The faults that each run may draw. Older versions have no buckets."""
 
 
@@ -233,17 +233,17 @@ class BucketClients(RecordedWorkload):
             if isinstance(task, Writing) and task.number not in self._traced:
                 self._traced.add(task.number)
                 made = msgspec.structs.replace(task.request, request=b"", age=0)  # Members add these fields.
-                found = next((each for each in self._changes if each[1] == made), None)
+                found = next((change for change in self._changes if change[1] == made), None)
                 if found is not None:
                     self._changes.remove(found)
                     self._world.trace.took_effect(found[0].trace_id, f"on {node_name(node)}")
 
     def _replied(self, call: Call, reply: BucketReply | None, error: OstrakaError | None) -> None:
         # If a change was made and answered in the same turn, `_trace_changes` has not seen it.
-        unseen = [each for each in self._changes if each[0] is call]
+        unseen = [change for change in self._changes if change[0] is call]
         if isinstance(reply, Found) or (isinstance(reply, Changed) and unseen):
             self._world.trace.took_effect(call.trace_id, f"on {node_name(call.node)}")
-            self._changes[:] = [each for each in self._changes if each[0] is not call]
+            self._changes[:] = [change for change in self._changes if change[0] is not call]
         if reply is not None:
             self._continue_program(call, reply)
         else:
@@ -268,7 +268,7 @@ class BucketClients(RecordedWorkload):
         world, buckets = self._world, self._buckets(self._world.nodes[0])
         assert buckets is not None, "all nodes are running"
         known = buckets.known()
-        keys = [key for key in KEYS for each in known.buckets if each.available and each.name == bucket_of(key)]
+        keys = [key for key in KEYS for bucket in known.buckets if bucket.available and bucket.name == bucket_of(key)]
         if not keys or known.ring is None:
             return
         sides = {node: roll(self._rng, 3) for node in sorted(known.ring.holders)}
@@ -311,8 +311,8 @@ class BucketClients(RecordedWorkload):
         return not differences({node: each.replica for node, each in drivers.items()}, settled[0].known().buckets)
 
     def check_history(self, history: Sequence[Operation]) -> None:
-        last = [each for each in history if each.f == "final"]
-        assert all(each.type is Type.OK for each in last), f"a last read has failed: {last}"
+        last = [operation for operation in history if operation.f == "final"]
+        assert all(operation.type is Type.OK for operation in last), f"a last read has failed: {last}"
         sessions = {client for client, memory in self._memories.items() if memory.session is not None}
         assert_none(check_sets(operations_of(history, "carts"), sessions))
         assert_none(check_counters(operations_of(history, "hits")))
@@ -321,7 +321,7 @@ class BucketClients(RecordedWorkload):
 
 def _is_settled(buckets: Buckets, lost: set[NodeId]) -> bool:
     ring = buckets.known().ring
-    return ring is not None and not ring.before and lost.isdisjoint([each.member for each in ring.members])
+    return ring is not None and not ring.before and lost.isdisjoint([member.member for member in ring.members])
 
 
 def bucket_of(key: str) -> str:

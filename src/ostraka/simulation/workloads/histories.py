@@ -121,7 +121,7 @@ class RecordedWorkload:
     def _call(self, client: int) -> None:
         nodes = self._world.serving_nodes
         if self._world.faults_ended and self._world.scenario.data_nodes:  # The run waits for these.
-            nodes = [each for each in nodes if each not in self.served] or nodes
+            nodes = [node for node in nodes if node not in self.served] or nodes
         node = nodes[roll(self._rng, len(nodes))]
         if self._over:
             return
@@ -276,19 +276,19 @@ class Bank(RecordedWorkload):
         assert amount == self.INITIAL_BALANCE * len(self.ACCOUNTS), f"the total is {amount}: {last}"
 
     def _read(self) -> Program:
-        found: TxnDone = yield Txn(success=tuple(Range(account) for account in self.ACCOUNTS))
+        reply: TxnDone = yield Txn(success=tuple(Range(account) for account in self.ACCOUNTS))
         return FrozenMap(
-            (a.decode(), self._balance(each)) for a, each in zip(self.ACCOUNTS, _reads_of(found), strict=True)
+            (a.decode(), self._balance(each)) for a, each in zip(self.ACCOUNTS, _reads_of(reply), strict=True)
         )
 
     def _transfer(self, source: bytes, to: bytes, amount: int) -> Program:
-        found: TxnDone = yield Txn(success=(Range(source), Range(to)))
-        here, there = (self._balance(each) for each in _reads_of(found))
+        reply: TxnDone = yield Txn(success=(Range(source), Range(to)))
+        here, there = (self._balance(each) for each in _reads_of(reply))
         if here < amount:
             raise OperationFailed
         unchanged = tuple(
             Compare(account, target=CompareTarget.MOD, number=each.kvs[0].mod_revision if each.kvs else 0)
-            for account, each in zip((source, to), _reads_of(found), strict=True)
+            for account, each in zip((source, to), _reads_of(reply), strict=True)
         )
         done: TxnDone = yield Txn(unchanged, (Put(source, b"%d" % (here - amount)), Put(to, b"%d" % (there + amount))))
         if not done.succeeded:
@@ -319,8 +319,8 @@ class GrowingSet(RecordedWorkload):
         return element
 
     def _read(self) -> Program:
-        found: RangeDone = yield Range(b"set/", b"set0", keys_only=True)
-        return tuple(int(each.key.removeprefix(b"set/")) for each in found.kvs)
+        reply: RangeDone = yield Range(b"set/", b"set0", keys_only=True)
+        return tuple(int(pair.key.removeprefix(b"set/")) for pair in reply.kvs)
 
 
 class IncrementedCounter(RecordedWorkload):
@@ -340,8 +340,8 @@ class IncrementedCounter(RecordedWorkload):
         return 1
 
     def _read(self) -> Program:
-        found: RangeDone = yield Range(b"tally")
-        return found.kvs[0].version if found.kvs else 0
+        reply: RangeDone = yield Range(b"tally")
+        return reply.kvs[0].version if reply.kvs else 0
 
 
 class Queue(RecordedWorkload):
@@ -355,7 +355,9 @@ class Queue(RecordedWorkload):
 
     def final(self) -> Sequence[tuple[str, Value, Program]]:
         """Read the remaining elements. The history records each read as a dequeue."""
-        dequeued = {each.value for each in self.history if each.f == "dequeue" and each.type is Type.OK}
+        dequeued = {
+            operation.value for operation in self.history if operation.f == "dequeue" and operation.type is Type.OK
+        }
         return [
             ("dequeue", None, self._read_element(element))
             for element in range(1, self._elements + 1)
@@ -364,11 +366,13 @@ class Queue(RecordedWorkload):
 
     def check_history(self, history: Sequence[Operation]) -> None:
         _assert_no_failures(domain.total_queue, history)
-        dequeued = {each.result for each in history if each.f == "dequeue" and each.type is Type.OK}
+        dequeued = {operation.result for operation in history if operation.f == "dequeue" and operation.type is Type.OK}
         lost = [
-            each for each in history if each.f == "enqueue" and each.type is Type.OK and each.argument not in dequeued
+            operation
+            for operation in history
+            if operation.f == "enqueue" and operation.type is Type.OK and operation.argument not in dequeued
         ]
-        unknown = sum(each.f == "dequeue" and each.type is Type.INFO for each in history)
+        unknown = sum(operation.f == "dequeue" and operation.type is Type.INFO for operation in history)
         assert len(lost) <= unknown, (
             f"{len(lost)} elements are lost, but only {unknown} dequeues had no answer: {lost[0]}"
         )
@@ -378,10 +382,10 @@ class Queue(RecordedWorkload):
         return element
 
     def _dequeue(self) -> Program:
-        found: RangeDone = yield Range(b"queue/", b"queue0", 1, 0, SortOrder.ASCEND, SortTarget.CREATE)
-        if not found.kvs:
+        reply: RangeDone = yield Range(b"queue/", b"queue0", 1, 0, SortOrder.ASCEND, SortTarget.CREATE)
+        if not reply.kvs:
             return None
-        key = found.kvs[0].key
+        key = reply.kvs[0].key
         done: TxnDone = yield Txn(
             (Compare(key, target=CompareTarget.VERSION, relation=CompareResult.GREATER),), (DeleteRange(key),)
         )
@@ -390,8 +394,8 @@ class Queue(RecordedWorkload):
         return int(key.removeprefix(b"queue/"))
 
     def _read_element(self, element: int) -> Program:
-        found: RangeDone = yield Range(b"queue/%d" % element)
-        return element if found.kvs else None
+        reply: RangeDone = yield Range(b"queue/%d" % element)
+        return element if reply.kvs else None
 
 
 Step = tuple[str, int, int | None]

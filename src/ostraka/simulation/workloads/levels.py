@@ -61,8 +61,8 @@ class Levels(RecordedWorkload):
         return key, element
 
     def _read(self, key: int) -> Program:
-        found: RangeDone = yield Range(b"k%d" % key)
-        return key, int(found.kvs[0].value) if found.kvs else None
+        reply: RangeDone = yield Range(b"k%d" % key)
+        return key, int(reply.kvs[0].value) if reply.kvs else None
 
     def _begin_read(self, call: Call, command: commands.Command) -> None:
         level = ReadLevel(Consistency(call.f), self.max_staleness, self._revisions[call.client])

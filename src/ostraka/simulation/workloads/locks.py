@@ -124,9 +124,9 @@ class Locks:
             group = self._world.members[node].group
             if group is None or group.query(commands.ListLeases()).ids:
                 return False
-            found = group.query(commands.Range(b"lock", b"locl", count_only=True))
-            assert isinstance(found, commands.RangeDone), found
-            assert not found.count, f"n{node} has {found.count} keys without a lease"
+            reply = group.query(commands.Range(b"lock", b"locl", count_only=True))
+            assert isinstance(reply, commands.RangeDone), reply
+            assert not reply.count, f"n{node} has {reply.count} keys without a lease"
         return True
 
     def died(self, node: NodeId) -> None:

@@ -125,7 +125,7 @@ class SlowOrganisations(Verifying):
     def _restart_all(self) -> None:
         world = self.world
         world.counts["a rolling restart between the steps"] += 1
-        for node in [each for each in world.nodes if world.members[each].birth is not None]:
+        for node in [node for node in world.nodes if world.members[node].birth is not None]:
             world.crash(node)
             world.run_for(2 * world.config.settings.election_timeout)
 
@@ -143,7 +143,7 @@ class SlowOrganisations(Verifying):
             start_change(change, RETRY_INTERVAL, ATTEMPT_TIME, answers.append)
 
         def is_answered() -> bool:
-            return any(each in (None, ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED) for each in answers)
+            return any(answer in (None, ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED) for answer in answers)
 
         def has_consented() -> bool:
             member.post(begin)
@@ -178,7 +178,7 @@ class SlowOrganisations(Verifying):
 
         world.wait_until(ask_all, "new members have got the list of members")
         assert believed[0].first == first.keys, f"n{new} has joined the cluster of a traitor: {believed[0]}"
-        peers = {each.member: each.peer_urls for each in believed[0].members}
+        peers = {member.member: member.peer_urls for member in believed[0].members}
         birth = world.members[self._byzantine_node].birth
         assert birth is not None, "it is a founder"
         world.members[new].birth = replace(birth, peer_urls=peers, name=f"n{new}")
@@ -193,9 +193,9 @@ class SlowOrganisations(Verifying):
         meta = SnapshotMeta(0, 1, 0, private)
         vote = signed(byzantine_node, statement(Kind.CHECKPOINT, 0, meta.index, digest_of(meta)))
         changes = encode([Certified(meta, Stable(meta.index, digest_of(meta), ((byzantine_node, vote),) * 3))])
-        listed = tuple([wire.RosterMember(each, "", (peer_url(each),)) for each in private.voters])
+        listed = tuple([wire.RosterMember(voter, "", (peer_url(voter),)) for voter in private.voters])
         rosters = wire.Roster(listed, private.keys), wire.CertifiedRoster(listed, private.keys, changes=changes)
-        return [replace(each, signature=signed(byzantine_node, wire.roster_statement(each))) for each in rosters]
+        return [replace(roster, signature=signed(byzantine_node, wire.roster_statement(roster))) for roster in rosters]
 
 
 def _is_valid(key: bytes, data: bytes, signature: bytes) -> bool:

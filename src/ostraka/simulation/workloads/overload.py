@@ -100,7 +100,7 @@ class Overload(Programs):
     def __init__(self, world: Simulation, rng: Rng) -> None:
         super().__init__(world, rng)
         world.config.use_defaults()
-        kinds = [each for each in KINDS if not (each.keyspace and world.consensus.signs)]
+        kinds = [kind for kind in KINDS if not (kind.keyspace and world.consensus.signs)]
         self.kind: Final = kinds[world.seed % len(kinds)]
         self.places_replicas: Final = bool(self.kind.keyspace)
         self._careful: Final[list[TimedCall]] = []
@@ -196,8 +196,8 @@ class Overload(Programs):
         assert not self._lost_locks, f"{beside}, locks were lost: {self._lost_locks}"
         for kind, node in product(("put", "get"), self.world.nodes):
             calls = [each for each in self._careful if (each.kind, each.node) == (kind, node)]
-            usual = median([each.lasted for each in calls if each.called < self._checked_from - ONSET_TIME])
-            slowed = median([each.lasted for each in calls if self._is_checked(each.called)])
+            usual = median([call.lasted for call in calls if call.called < self._checked_from - ONSET_TIME])
+            slowed = median([call.lasted for call in calls if self._is_checked(call.called)])
             text = f"a {kind} at n{node} takes {slowed / MILLISECOND:.1f} ms, and usually {usual / MILLISECOND:.1f} ms"
             self.world.note(text)
             assert slowed <= usual + self.kind.max_delay, f"{beside}, {text}"

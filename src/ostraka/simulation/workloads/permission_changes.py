@@ -88,7 +88,7 @@ class PermissionChanges:
 
     def _acknowledge(self, version: int) -> None:
         self._acknowledged = max(self._acknowledged, version)
-        for host in [each.host for each in self._world.members.values()]:
+        for host in [member.host for member in self._world.members.values()]:
             if host is not None and (ledger := host.groups.get(self._ledger)) is not None:
                 self._clock = max(self._clock, ledger.query(READ_CLOCK).timestamp)
         self._world.counts["a change of users"] += 1

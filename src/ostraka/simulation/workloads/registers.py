@@ -234,14 +234,14 @@ class Registers:
         operation, group = attempt.operation, self._world.members[attempt.node].group
         if error is None:
             assert group is not None and operation.key is not None, "a read, answered in a turn of its process"
-            found = group.query(commands.Range(b"k%d" % operation.key))
+            reply = group.query(commands.Range(b"k%d" % operation.key))
             self._world.trace.has_read(attempt.call, group.applied)
-            assert isinstance(found, commands.RangeDone), f"{attempt}: answered {found}"
-            if found.kvs:
-                operation.value = found.kvs[0].value
+            assert isinstance(reply, commands.RangeDone), f"{attempt}: answered {reply}"
+            if reply.kvs:
+                operation.value = reply.kvs[0].value
                 revision = self.executed.get(operation.value)
-                assert revision == found.kvs[0].mod_revision, (
-                    f"{attempt}: found {found.kvs[0]}, which was executed in {revision}"
+                assert revision == reply.kvs[0].mod_revision, (
+                    f"{attempt}: found {reply.kvs[0]}, which was executed in {revision}"
                 )
             if operation.epoch < self._world.epoch:
                 self._world.counts["a read across a change of leader"] += 1

@@ -98,9 +98,9 @@ class SteadyService(Programs):
         puts = [self._plain.begin(leaders[0], "KV/Put", request, "") for _ in range(BURST_PUTS)]
 
         def check() -> None:
-            failed = [each.outcome for each in puts if not each.replies]
+            failed = [put.outcome for put in puts if not put.replies]
             assert not failed, f"{len(failed)} puts of the burst have not succeeded, first {failed[0]}"
-            self.oracle.check_transfer(fault, max(each.replies[0].header.revision for each in puts))
+            self.oracle.check_transfer(fault, max(put.replies[0].header.revision for put in puts))
 
         world.at(transfer_deadline(fault), check)
 
@@ -117,8 +117,8 @@ class SteadyService(Programs):
         puts = [self._plain.begin(node, "KV/Put", etcd.PutRequest(key=KEYS[0]), name) for name in names]
 
         def check_refusals() -> None:
-            answers = [each.outcome and (each.outcome.status, each.outcome.message) for each in puts]
-            assert all(each == STALLED for each in answers), f"the stalled n{node} does not refuse puts: {answers}"
+            answers = [put.outcome and (put.outcome.status, put.outcome.message) for put in puts]
+            assert all(answer == STALLED for answer in answers), f"the stalled n{node} does not refuse puts: {answers}"
             self.oracle.check_findings(fault)
 
         self.world.at(self.world.now + REFUSAL_TIME, check_refusals)

@@ -58,12 +58,12 @@ class Transaction:
     def range(self, first: bytes, end: bytes) -> Program:
         """The keys and values from `first` up to `end`; of the key `first` if `end` is empty."""
         query = Range(first, end)
-        found: RangeDone | Failure = yield lambda coordinator: coordinator.read(query, self.start)
-        if isinstance(found, Failure):
-            raise Refused(found.message)
-        self.start = self.start or found.revision
+        reply: RangeDone | Failure = yield lambda coordinator: coordinator.read(query, self.start)
+        if isinstance(reply, Failure):
+            raise Refused(reply.message)
+        self.start = self.start or reply.revision
         where = KeyRange(first, end or first + b"\0")
-        self.reads[where] = {each.key: each.value for each in found.kvs}
+        self.reads[where] = {pair.key: pair.value for pair in reply.kvs}
         merged: dict[bytes, bytes | None] = {**self.reads[where]}
         merged.update((key, value) for key, value in self.writes.items() if where.start <= key < where.end)
         return {key: value for key, value in sorted(merged.items()) if value is not None}

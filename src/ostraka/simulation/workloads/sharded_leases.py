@@ -66,9 +66,9 @@ class ShardedLeases(ShardedWorkload):
 
     def _read(self, coordinator: Coordinator) -> Work[None]:
         called = self._world.now
-        found = yield from coordinator.read(Range(b"key", b"kez"))
-        assert isinstance(found, RangeDone), f"a read got {found}"
-        self._reads.append((called, self._world.now, found))
+        reply = yield from coordinator.read(Range(b"key", b"kez"))
+        assert isinstance(reply, RangeDone), f"a read got {reply}"
+        self._reads.append((called, self._world.now, reply))
 
     def _grant(self, coordinator: Coordinator) -> Work[None]:
         if not coordinator.knows(Feature.SHARDED_SESSIONS):
@@ -124,21 +124,21 @@ class ShardedLeases(ShardedWorkload):
     def at_rest(self) -> bool:
         """True if all leases have ended, too."""
         keyspaces = filter(None, map(self._keyspace, self._world.all_nodes))
-        ledgers = [each.groups[each.keyspace.ledger] for each in keyspaces if each.is_leader]
-        return super().at_rest() and bool(ledgers) and not any(each.query(ReadLeases(None)) for each in ledgers)
+        ledgers = [keyspace.groups[keyspace.keyspace.ledger] for keyspace in keyspaces if keyspace.is_leader]
+        return super().at_rest() and bool(ledgers) and not any(ledger.query(ReadLeases(None)) for ledger in ledgers)
 
     def check_history(self, history: Sequence[Operation]) -> None:
-        for called, answered, found in self._reads:
-            present, alive = {each.key for each in found.kvs}, {each.lease for each in found.kvs}
+        for called, answered, reply in self._reads:
+            present, alive = {pair.key for pair in reply.kvs}, {pair.lease for pair in reply.kvs}
             assert not present & self._refused, f"refused puts have written {present & self._refused}"
-            assert all(each.version == 1 for each in found.kvs), f"a put was executed twice: {found}"
+            assert all(pair.version == 1 for pair in reply.kvs), f"a put was executed twice: {reply}"
             for lease in self._leases:
-                missing = [key for key, at in lease.keys.items() if at <= found.revision and key not in present]
+                missing = [key for key, at in lease.keys.items() if at <= reply.revision and key not in present]
                 if lease.id in alive:
-                    assert not missing, f"revision {found.revision} has only some keys of {lease}"
-                    assert called <= lease.gone, f"revision {found.revision} has keys of {lease}, which had ended"
+                    assert not missing, f"revision {reply.revision} has only some keys of {lease}"
+                    assert called <= lease.gone, f"revision {reply.revision} has keys of {lease}, which had ended"
                 elif missing:
-                    assert max(lease.keys.values()) < found.revision, f"{lease} got a key after its end"
+                    assert max(lease.keys.values()) < reply.revision, f"{lease} got a key after its end"
                     lease.gone = min(lease.gone, answered)
         for lease in self._leases:
             assert lease.gone >= min(lease.safe_until, lease.revoked), f"{lease} has ended early"

@@ -90,7 +90,7 @@ class Verifying(Programs):
     def _can_have_users(self) -> bool:
         """False during an upgrade. A faulty voter can make that last for ever."""
         groups = filter(None, [self.world.members[node].group for node in self.world.nodes])
-        return any(each.query(commands.ReadStatus()).knows(Feature.CONSENT) for each in groups)
+        return any(group.query(commands.ReadStatus()).knows(Feature.CONSENT) for group in groups)
 
     async def probe(self, client: AsyncClient) -> None:
         """Check that a member answers, and that f + 1 of them execute a user's put."""

@@ -29,7 +29,7 @@ def pick(rng: Rng, choices: Sequence[T]) -> T:
 def draw_weights(rng: Rng, actions: Sequence[T]) -> list[T]:
     """A random subset of the actions, in which some are repeated, so that they are picked more often."""
     one_in = pick(rng, (1, 2, 2, 4))
-    chosen = [each for each in actions if roll(rng, one_in) == 0] or [pick(rng, actions)]
+    chosen = [action for action in actions if roll(rng, one_in) == 0] or [pick(rng, actions)]
     return [each for each in chosen for _ in range(pick(rng, (1, 1, 4)))]
 
 
@@ -46,7 +46,7 @@ class Clients(AsyncExitStack):
     def get(self, keyspace: str, nodes: tuple[NodeId, ...]) -> AsyncClient:
         """The client of a keyspace, with these members as its endpoints."""
         if (keyspace, nodes) not in self._clients:
-            endpoints, password = [f"n{each}:2379" for each in nodes], self._user and PASSWORD
+            endpoints, password = [f"n{node}:2379" for node in nodes], self._user and PASSWORD
             client = AsyncClient(
                 endpoints, timeout=self._timeout, keyspace=keyspace, user=self._user, password=password
             )

@@ -55,7 +55,9 @@ class Mix(Programs):
         default = [DefaultCalls(world, self._oracle, DEFAULT)] if features & 1 else []
         self._keyspaces: Final[Sequence[KeyspaceCalls]] = [*default, *self._sharded]
         self._buckets: Final = BucketCalls(world, world.rng("buckets")) if features & 4 else None
-        self._actions: Final = [each.draw_actions(rng) for each in self._keyspaces]  # The calls of each feature.
+        self._actions: Final = [
+            keyspace.draw_actions(rng) for keyspace in self._keyspaces
+        ]  # The calls of each feature.
         if self._buckets is not None:
             self._actions.append(self._buckets.draw_actions(rng))
         # The time after the set-up from which each kind of call is made. So some meet a cluster with a long history.
@@ -67,7 +69,7 @@ class Mix(Programs):
         self._timeouts: Final = pick(rng, (0.6, 1.0, 1.5)), 5.0  # Only long calls outlast the members' own timeouts.
         self._called = 0
         self._set_up_at: Instant = NEVER
-        self.client_faults = tuple(each for each in CLIENT_FAULTS if roll(rng, 2))
+        self.client_faults = tuple(fault for fault in CLIENT_FAULTS if roll(rng, 2))
         processes = 2 + roll(rng, 3)
         self.processes = min(processes, world.scenario.clients or processes)
         self._pause: Final = processes * pick(rng, (25, 50, 80))  # Maximum milliseconds between a program's calls.
@@ -130,10 +132,10 @@ class Mix(Programs):
             try:
                 while not self.world.faults_ended or tasks:
                     await asyncio.sleep(roll(self.rng, self._pause) / 1000)
-                    idle += [each.result() for each in tasks if each.done()]
+                    idle += [task.result() for task in tasks if task.done()]
                     if roll(self.rng, 4) == 0:
                         del idle[:1]  # Callers come and go, with their sessions and their members.
-                    tasks = [each for each in tasks if not each.done()]
+                    tasks = [task for task in tasks if not task.done()]
                     if self._set_up_at != NEVER and not self.world.faults_ended:
                         node = 0 if roll(self.rng, 3) else pick(self.rng, self.world.all_nodes)
                         caller = idle.pop(0) if idle else Caller(self.world, f"program {number}", clients, node)

@@ -107,10 +107,10 @@ class KeyspaceCalls:
         with self._calling(caller, "txn", (puts, deletions)) as call:
             reads = Get(*span), Get(compared)
             writes: list[Put | Delete] = [Put(key, call.name) for key in puts]
-            writes += [Delete(*each) for each in deletions]
+            writes += [Delete(*deletion) for deletion in deletions]
             txn = Txn().when(ModRevision(compared) < old).then(*reads, *writes).otherwise(*reads, writes[0])
             done: Any = await self._writer(caller).commit(txn)
-            found, compared_found = (_pairs(each.kvs) for each in done.responses[:2])
+            found, compared_found = (_pairs(response.kvs) for response in done.responses[:2])
             call.revision, call.reads = done.revision, {span: found, _only(compared): compared_found}
             call.puts, call.deletions = (puts, deletions) if done.succeeded else (puts[:1], [])
         assert done.succeeded == all(each.mod_revision < old for each in compared_found), (
@@ -186,7 +186,7 @@ class KeyspaceCalls:
         """Put a key, and then watch the whole history up to this put."""
         await self.put(caller)
         last = self._revisions[-1]
-        start = max([1, *[each for each in self._compactions if each <= last]])
+        start = max([1, *[compaction for compaction in self._compactions if compaction <= last]])
         await self._watch(caller, watch.Request(*ALL_KEYS, start, prev_kv=True), last)
 
     async def _watch(self, caller: Caller, request: watch.Request, last: int = 0) -> None:
@@ -222,7 +222,7 @@ class KeyspaceCalls:
         except EventsLost as lost:
             self._world.counts["a watch that was compacted"] += 1
             # The client does not resume from bookmarks that it has requested, so it may lose revisions before them.
-            is_bookmarked = any(not each.events and each.revision >= lost.last for each in record.responses)
+            is_bookmarked = any(not response.events and response.revision >= lost.last for response in record.responses)
             if record.request.start and not is_bookmarked:
                 record.responses.append(watch.Response(0, canceled=True, compact_revision=lost.last + 1))
         except OstrakaError as error:
@@ -343,7 +343,7 @@ class ShardedCalls(KeyspaceCalls):
         client, rng, name = caller.client(), caller.rng, self.name
         known = await client.call(f"{_SERVICE}/Describe", etcd.KeyspaceDescribeRequest(name=name))
         owned = pick(rng, known.ranges)
-        key, group = owned.key, pick(rng, [each.id for each in known.groups if each.id != owned.group] or [0])
+        key, group = owned.key, pick(rng, [group.id for group in known.groups if group.id != owned.group] or [0])
         request: Any
         method, request = pick(
             rng,

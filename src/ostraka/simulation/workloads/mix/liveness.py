@@ -40,7 +40,7 @@ class Liveness:
     def wait_for_watches(self) -> None:
         """Check that each watch is created or refused."""
         watches = self._watches.values()
-        self._world.wait_until(lambda: all(each.replies or each.outcome for each in watches), "watches have begun")
+        self._world.wait_until(lambda: all(watch.replies or watch.outcome for watch in watches), "watches have begun")
 
     def check_watches(self, revisions: dict[str, int]) -> None:
         """Check that each watch delivers the given revision of its keyspace, or ends. Then close it."""

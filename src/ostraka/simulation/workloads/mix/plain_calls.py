@@ -102,7 +102,7 @@ class PlainCalls:
     def finish(self, calls: Collection[PlainCall]) -> list[Any]:
         """Wait for the first answer to each call, at most for `CALL_TIMEOUT`. Returns all replies."""
         deadline = self._world.now + CALL_TIMEOUT
-        while self._world.now < deadline and not all(each.replies or each.outcome for each in calls):
+        while self._world.now < deadline and not all(call.replies or call.outcome for call in calls):
             self._world.run_for(MILLISECOND)
         for call in calls:
             call.close()

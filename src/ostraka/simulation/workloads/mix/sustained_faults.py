@@ -93,7 +93,7 @@ class SustainedPartition:
         """Check that a deleted user gets no current data, also from a node that has not heard of the deletion."""
         calls = self._calls
         deletions = self._ask_all("Auth/UserDelete", etcd.AuthUserDeleteRequest(name="guest"))
-        if not any(each.replies for each in deletions.values()):
+        if not any(deletion.replies for deletion in deletions.values()):
             return
         self._world.counts["a deleted user"] += 1
         key = pick(self._rng, KEYS)
@@ -137,7 +137,7 @@ def alter_values(world: Simulation, rng: Rng) -> None:
         group.table.put(key, row.replace(WRITTEN, ALTERED))
 
     def lacks_right_majority() -> bool:
-        voters = {group.ids.node_of(each) for each in group.meta.members.voters}
+        voters = {group.ids.node_of(voter) for voter in group.meta.members.voters}
         lost = voters - {*world.all_nodes}
         return bool(lost) and 2 * len(voters - lost - {node}) <= len(voters)
 
@@ -149,7 +149,7 @@ def alter_values(world: Simulation, rng: Rng) -> None:
             or (
                 server.member.ready
                 and not lag(server.member)
-                and not any(_rows_with(each, ALTERED) for each in server.host.groups.values())
+                and not any(_rows_with(group, ALTERED) for group in server.host.groups.values())
             )
         )
 

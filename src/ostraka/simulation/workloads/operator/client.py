@@ -113,4 +113,4 @@ class MarkingClient:
 
 
 def values_of(found: RangeDone) -> Values:
-    return {each.key: each.value for each in found.kvs}
+    return {pair.key: pair.value for pair in found.kvs}

@@ -84,7 +84,7 @@ class Operator:
         self._set_up()
         for _ in range(3):
             self.work()
-        for mishap in [each for each in world.faults if isinstance(each, ScriptedFault)]:
+        for mishap in [fault for fault in world.faults if isinstance(fault, ScriptedFault)]:
             for _ in range(1 + (roll(self._rng, 6) < mishap.strength - 1)):
                 if mishap.occurs():
                     world.trace.add(FaultInjected, mishap.name, mishap.occurrences)
@@ -120,15 +120,15 @@ class Operator:
         self._backup = {} if found is None else values_of(found)
 
     def _is_upgraded(self) -> bool:
-        groups = [each.group for each in self._world.members.values()]
+        groups = [member.group for member in self._world.members.values()]
         return self._world.data_nodes.are_registered() and all(
-            each is not None and each.query(ReadStatus()).cluster_version == COMMAND_VERSION for each in groups
+            group is not None and group.query(ReadStatus()).cluster_version == COMMAND_VERSION for group in groups
         )
 
     def _call_all(self) -> bool:
         """Write at each node and each clone. Returns True if all nodes have served."""
         served = [each for each in self._client.find_serving() if self._client.append(*each)]
-        return all(each in served for each in self._client.targets() if each[0] > 0)
+        return all(target in served for target in self._client.targets() if target[0] > 0)
 
     # Ordinary work.
 

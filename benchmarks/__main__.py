@@ -46,7 +46,11 @@ def main() -> int | str | None:
     """Returns the argument for `sys.exit`."""
     benchmark, *options = sys.argv[1:] or ["--list"]
     if benchmark in ("--list", "--help", "-h"):
-        print(__doc__, *(f"{each:15} {module_of(each).__doc__.splitlines()[0]}" for each in BENCHMARKS), sep="\n")
+        print(
+            __doc__,
+            *(f"{benchmark:15} {module_of(benchmark).__doc__.splitlines()[0]}" for benchmark in BENCHMARKS),
+            sep="\n",
+        )
         return 0
     if benchmark not in BENCHMARKS:
         return f"There is no row {benchmark}. The rows are: {', '.join(BENCHMARKS)}"

@@ -118,4 +118,4 @@ def _leaders_seen_by(node: MemberProcess) -> Leaders:
         events = msgspec.json.decode(client.call(EVENTS, etcd.MonitoringRequest()).json, type=list[ClusterEvent])
     degraded_names = {name for event in events if event.kind == "health" and event.warning for name in event.nodes}
     preferred = {group.id: group.nodes[0] for group in listed.groups}
-    return Leaders(current, preferred, {each.id for each in listed.nodes if each.name in degraded_names})
+    return Leaders(current, preferred, {node.id for node in listed.nodes if node.name in degraded_names})

@@ -40,7 +40,7 @@ def zookeeper_flags(election_ports: Sequence[int], cluster: Cluster, node: Membe
 
 def nats_flags(cluster: Cluster, node: MemberProcess) -> list[str]:
     """By default, NATS would sync only every two minutes."""
-    routes = [f"nats://{HOST}:{each.address.peer}" for each in cluster.nodes]
+    routes = [f"nats://{HOST}:{node.address.peer}" for node in cluster.nodes]
     limits = {"batch": {"max_inflight_per_stream": 1000}}
     settings = {
         "server_name": node.name,
@@ -112,7 +112,7 @@ def run_peers(mode: str, names: Sequence[str], flags: Sequence[str]) -> None:
                 case _:
                     print(line, end="", flush=True)
         if load.wait() != 0:
-            logs = [each.nodes[0].log_tail() for each in clusters.values() if each.nodes[0].process]
+            logs = [cluster.nodes[0].log_tail() for cluster in clusters.values() if cluster.nodes[0].process]
             raise LoadFailed("\n".join(["the load program failed", *logs]))
 
 

@@ -42,4 +42,4 @@ def send_clients_to_second_process(node: MemberProcess) -> None:
 def count_sockets(pid: int, node: MemberProcess, status: str) -> int:
     """The TCP sockets of a process that have this status, at the node's client port."""
     sockets = psutil.Process(pid).net_connections("tcp")
-    return sum(each.laddr.port == node.address.client and each.status == status for each in sockets)
+    return sum(socket.laddr.port == node.address.client and socket.status == status for socket in sockets)

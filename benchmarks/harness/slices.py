@@ -31,7 +31,7 @@ def measure(
 ) -> list[list[list[float]]]:
     """For each cluster and each slice, the meter's microseconds per call. A further slice warms up."""
     with ExitStack() as stack:
-        runs = [stack.enter_context(_slices_of(each, driver, job, meter)) for each in clusters]
+        runs = [stack.enter_context(_slices_of(cluster, driver, job, meter)) for cluster in clusters]
         rounds = [[run() for run in runs] for _ in range(1 + slices)]
     return [list(each) for each in zip(*rounds[1:], strict=True)]
 

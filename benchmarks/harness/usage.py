@@ -63,8 +63,8 @@ def memory_of(node: MemberProcess) -> tuple[int, int]:
 
 def metric(text: str, name: str) -> int | None:
     """The value of a counter without labels in Prometheus' text format."""
-    found = re.search(rf"^{re.escape(name)} (\S+)$", text, re.MULTILINE)
-    return None if found is None else int(float(found[1]))
+    match = re.search(rf"^{re.escape(name)} (\S+)$", text, re.MULTILINE)
+    return None if match is None else int(float(match[1]))
 
 
 def family(pid: int) -> list[int]:
@@ -162,10 +162,10 @@ class Machine:
 
 
 def describe_machine(directory: Path) -> Machine:
-    found = re.search(r"^model name\s*:\s*(.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    match = re.search(r"^model name\s*:\s*(.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     return Machine(
         cores=len(os.sched_getaffinity(0)),
-        processor=found[1].strip() if found else platform.machine(),
+        processor=match[1].strip() if match else platform.machine(),
         kernel=platform.release(),
         file_system=file_system(directory),
         sync_us=sync_latency_us(directory),

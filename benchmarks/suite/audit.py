@@ -41,7 +41,7 @@ def main() -> None:
             print("|---|---:|---:|---:|")
             for job in JOBS:
                 times = measure([plain, logging], driver, job, slices, read_loop)
-                without, with_log = ([loop for [loop] in each] for each in times)
+                without, with_log = ([loop for [loop] in slices] for slices in times)
                 cells = f"{median(without):,.1f} | {median(with_log):,.1f} | {ratio_cell(with_log, without, 2)}"
                 print(f"| {job.name}, {job.callers} | {cells} |", flush=True)
         if log.read_bytes().count(b'"KV/Put"') < (1 + slices) * sum(job.count for job in JOBS):

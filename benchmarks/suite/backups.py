@@ -45,7 +45,7 @@ def probe_until_backup(client: Client, directory: Path) -> dict[bool, float]:
 def cpu_seconds(cluster: Cluster) -> tuple[float, float]:
     """The CPU time of all processes, and of the members' children."""
     total = sum(map(node_cpu_us, cluster.nodes))
-    return total / 1e6, (total - sum(cpu_us(each.process.pid) for each in cluster.nodes)) / 1e6
+    return total / 1e6, (total - sum(cpu_us(node.process.pid) for node in cluster.nodes)) / 1e6
 
 
 def measure(cluster: Cluster, client: Client, directory: Path) -> None:

@@ -47,8 +47,8 @@ def main() -> None:
         for quorum in (2, 1):
             create([cluster.nodes[0].client_url], f"bench{quorum}", quorum)
             keyspaces[f"bucket, R = W = {quorum}"] = replace(driver, options=(f"-bucket=bench{quorum}",))
-        for each in keyspaces.values():
-            each.fill(cluster.nodes)
+        for keyspace in keyspaces.values():
+            keyspace.fill(cluster.nodes)
         for round_, row, name in product(range(1, options.rounds + 1), ROWS, keyspaces):
             samples.append(keyspaces[name].measure(name, row, round_, cluster.nodes))
             progress(f"round {round_}:{describe(samples[-1])}")

@@ -33,7 +33,7 @@ def counters(cluster: Cluster, name: str) -> list[int]:
     """A metric of each member."""
     values = [metric(node.fetch("/metrics", 5.0)[1], name) for node in cluster.nodes]
     assert None not in values, f"a member lacks {name}"
-    return [each or 0 for each in values]
+    return [value or 0 for value in values]
 
 
 def fill(client: Client) -> None:

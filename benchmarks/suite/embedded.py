@@ -67,7 +67,7 @@ def main() -> None:
 
 
 def member_flags(cluster: Cluster, node: MemberProcess) -> list[str]:
-    peers = [f"{each.name}={each.address.host}:{each.address.peer}" for each in cluster.nodes]
+    peers = [f"{node.name}={node.address.host}:{node.address.peer}" for node in cluster.nodes]
     return ["--member", cluster.system.name, str(node.data), node.name, *peers]
 
 

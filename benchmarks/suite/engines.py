@@ -157,7 +157,7 @@ def messages_table(names: Sequence[str], sizes: Sequence[int]) -> str:
         "|---|---:|---:|---:|---:|",
     ]
     for name in names:
-        for size in [size_of(name, each) for each in sizes]:
+        for size in [size_of(name, size) for size in sizes]:
             group = InMemory(ENGINES[name], size)
             leader = group.lead()
             group.sent = group.bytes = 0
@@ -173,7 +173,7 @@ def messages_table(names: Sequence[str], sizes: Sequence[int]) -> str:
 
 
 def batches_table(names: Sequence[str], sizes: Sequence[int]) -> str:
-    groups = [(name, size_of(name, each)) for name in names for each in sizes]
+    groups = [(name, size_of(name, size)) for name in names for size in sizes]
     lines = [
         f"| requests that come in together | {' | '.join(f'{name}, {size} members' for name, size in groups)} |",
         "|---:|" + "---:|" * len(groups),

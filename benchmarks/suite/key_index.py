@@ -114,7 +114,7 @@ def puts_of(sample: Sample) -> int:
 
 def alternate(clusters: list[Loaded], rounds: int) -> list[list[Sample]]:
     with ExitStack() as stack:
-        return take_turns([[stack.enter_context(each.measurement())] for each in clusters], rounds)
+        return take_turns([[stack.enter_context(cluster.measurement())] for cluster in clusters], rounds)
 
 
 async def print_costs(clusters: list[Loaded], rounds: int) -> None:

@@ -162,7 +162,7 @@ class Jobs:
 
     def replace(self) -> None:
         leader = self.cluster.leader()
-        node = next(each for each in self.cluster.nodes if each is not leader)
+        node = next(node for node in self.cluster.nodes if node is not leader)
         with Client([leader.endpoint]) as admin, Client([node.endpoint]) as leaving:
             removal = etcd.MemberRemoveRequest(ID=leaving.status().member)
             self._repeat(partial(admin.call, f"{MEMBER}Remove", removal), leader)
@@ -192,7 +192,7 @@ class Jobs:
         writers = self.writers
         with Client([node.endpoint], timeout=JOB_TIMEOUT) as client:
             numbers = random.choices(range(writers.keys), k=200)
-            has_values = all(client.range(key(each)).kvs[0].value == writers.value(each) for each in numbers)
+            has_values = all(client.range(key(number)).kvs[0].value == writers.value(number) for number in numbers)
             if not has_values or client.range(prefix="key/", count_only=True).count != writers.keys:
                 raise LoadFailed(f"{node.data} has other keys or values than were put")
 

@@ -72,4 +72,4 @@ def main() -> None:
     for keyspace in ("", "sharded"):
         with Cluster(find_ostraka(), 1) as cluster:
             figures = measure(cluster, keyspace, options.megabytes)
-        print(f"| {keyspace or 'default'} |", *(f"{each:,.0f} |" for each in figures), flush=True)
+        print(f"| {keyspace or 'default'} |", *(f"{figure:,.0f} |" for figure in figures), flush=True)

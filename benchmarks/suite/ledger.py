@@ -57,8 +57,8 @@ def decide(root: Path, entries: list[Entry], count: int) -> float:
         ranges = (OwnedRange(b"", b"", 1, ((0, GROUP),)),)
         ledger = LedgerShard(table, partial(Ledger, groups=(GROUP,), ranges=ranges), partial(Shard, group=2, ranges=()))
         start = time.process_time()
-        for each in entries:
-            [replies] = ledger.apply(each, table).replies
+        for entry in entries:
+            [replies] = ledger.apply(entry, table).replies
             table.commit()
         seconds = time.process_time() - start
         store.close()

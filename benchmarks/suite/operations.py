@@ -84,5 +84,5 @@ def main() -> None:
         print("|---|" + "---:|" * len(clusters))
         for row, text in ROWS.items():
             if row in options.only or row in WRITING_ROWS:
-                base, *used = (each.cpu_seconds(row) for each in clusters)
+                base, *used = (cluster.cpu_seconds(row) for cluster in clusters)
                 print(f"| {text} | {base:.2f} |", *(f"{each / base:.2f} |" for each in used), flush=True)

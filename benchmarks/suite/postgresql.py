@@ -73,7 +73,9 @@ def compare(clients: dict[str, Measure], rounds: int, only: list[str]) -> None:
             continue
         found = [[measure(operation) for measure in clients.values()] for _ in range(rounds)]
         medians = map(statistics.median, zip(*found, strict=True))
-        print(f"| {operation} |", *("|" if math.isnan(each) else f"{each:,.0f} |" for each in medians), flush=True)
+        print(
+            f"| {operation} |", *("|" if math.isnan(median) else f"{median:,.0f} |" for median in medians), flush=True
+        )
 
 
 def main() -> None:

@@ -106,7 +106,7 @@ def find_builds(find: Callable[[str], Build], olds: Sequence[str], new: str) -> 
     new_build = find(new)
     for name, build in (*old_builds.items(), (NEW, new_build)):
         print(f"{name}: {build}.")
-    if any(each.is_compiled != new_build.is_compiled for each in old_builds.values()):
+    if any(build.is_compiled != new_build.is_compiled for build in old_builds.values()):
         raise driver.Missing("only some builds are compiled, so their costs can't be compared: give builds of one kind")
     return old_builds, new_build
 

@@ -51,10 +51,10 @@ def restore_snapshots(builds: Sequence[System], driver: Driver, data: Data, vers
     print("|---|---:|---:|---:|---:|")
     for system in systems:
         costs = [each[system] for each in measured]
-        seconds = median(each.seconds for each in costs)
-        command = median(each.command_cpu for each in costs)
-        start = median(each.start_cpu for each in costs)
-        ratio = ratio_cell([each.cpu for each in costs], [each[etcd].cpu for each in measured])
+        seconds = median(cost.seconds for cost in costs)
+        command = median(cost.command_cpu for cost in costs)
+        start = median(cost.start_cpu for cost in costs)
+        ratio = ratio_cell([cost.cpu for cost in costs], [each[etcd].cpu for each in measured])
         print(first_cell(system), f"{seconds:.1f} | {command:.2f} | {start:.2f} | {'–' if system == etcd else ratio} |")
     print(flush=True)
 

@@ -139,8 +139,8 @@ def start_column(stack: ExitStack, count: int, size: int, options: argparse.Name
     if len(column.nodes) == NODES:
         drivers[" in the default keyspace"] = default
         default.fill(column.nodes)
-    for each in drivers.values():
-        each.measure("", Row("links and caches", "get", options.callers * count * size), 0, column.nodes)
+    for driver in drivers.values():
+        driver.measure("", Row("links and caches", "get", options.callers * count * size), 0, column.nodes)
     return column
 
 
@@ -175,8 +175,8 @@ def measure_capacity(column: Column, name: str, clocks: str, callers: int) -> No
 def measure_directories(column: Column, data_megabytes: int) -> None:
     fill(column.clusters[0], data_megabytes * 8, 128 << 10, 4)
     time.sleep(SETTLING_SECONDS)
-    column.figures["largest data directory, MiB"] = [max(megabytes(each.data) for each in column.nodes)]
-    tables = [each.data / STORE_DIRECTORY for each in column.nodes]
+    column.figures["largest data directory, MiB"] = [max(megabytes(node.data) for node in column.nodes)]
+    tables = [node.data / STORE_DIRECTORY for node in column.nodes]
     column.figures["largest table, without log and reserve, MiB"] = [max(map(megabytes, tables))]
 
 
@@ -187,7 +187,7 @@ def owners(cluster: Cluster) -> str:
         with Client([node.client_url], keyspace="sharded", timeout=60) as client:
             client.get("bench/")  # The node learns the ranges.
             bounds[node.client_url] = list(client.call(LOCAL_KEYS, etcd.LocalKeysRequest()).writes)
-    if all(each == [b""] for each in bounds.values()):
+    if all(keys == [b""] for keys in bounds.values()):
         return ""
     middles = [b"bench/%08d" % (GROUP_KEYS * part + GROUP_KEYS // 2) for part in range(len(bounds))]
     return ",".join(max(bounds, key=lambda url: bisect_right(bounds[url], key) % 2) for key in middles)

@@ -141,7 +141,7 @@ def main() -> None:
     parser.add_argument("--stores", nargs="+", choices=STORES, default=list(STORES), help="only these")
     options = parser.parse_args()
     if "postgresql" in options.stores and (needs := list(needs_of_postgresql())):
-        print(*(f"Left out: {each}" for each in needs), sep="\n")
+        print(*(f"Left out: {need}" for need in needs), sep="\n")
         return
     costs: Figures = defaultdict(lambda: defaultdict(list))
     rates: Figures = defaultdict(lambda: defaultdict(list))

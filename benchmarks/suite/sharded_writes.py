@@ -73,7 +73,7 @@ def main() -> None:
         results = {}
         for load in map(LOADS.__getitem__, options.only):
             progress(load.text)
-            slices = [[measure(*each, load) for each in clusters] for _ in range(options.slices)]
+            slices = [[measure(*pair, load) for pair in clusters] for _ in range(options.slices)]
             results[load.text] = [
                 sorted(each, key=lambda sample: sample.cpu)[len(each) // 2] for each in zip(*slices, strict=True)
             ]
@@ -96,7 +96,7 @@ def print_tables(systems: list[str], results: dict[str, list[Sample]]) -> None:
     latency = milliseconds("p50_us")
     for load, samples in results.items():
         base = samples[0].cpu
-        costs.append([load, f"{base:,.0f}", *[f"{each.cpu / base:.2f}" for each in samples[1:]]])
-        waits.append([load, *[f"{latency(each):.1f}" for each in samples]])
+        costs.append([load, f"{base:,.0f}", *[f"{sample.cpu / base:.2f}" for sample in samples[1:]]])
+        waits.append([load, *[f"{latency(sample):.1f}" for sample in samples]])
     print(table(["CPU time", f"{systems[0]}, µs", *systems[1:]], costs), end="\n\n")
     print(table(["median latency, ms", *systems], waits))

@@ -103,7 +103,7 @@ async def put_steadily(client: AsyncClient, seconds: float) -> list[Put]:
 
 
 def latencies(puts: Sequence[Put]) -> str:
-    times = sorted(each.lasted for each in puts)
+    times = sorted(put.lasted for put in puts)
     return " / ".join(f"{1000 * times[len(times) * percent // 100]:,.0f}" for percent in (50, 90))
 
 
@@ -112,7 +112,7 @@ async def measure(cluster: Cluster, keyspace: str, fault: Fault, victims: list[M
     async with AsyncExitStack() as clients:
         # Each owner lists another endpoint first.
         turns = [cluster.endpoints[each % 3 :] + cluster.endpoints[: each % 3] for each in range(OWNERS + 1)]
-        writer, *owners = [await clients.enter_async_context(AsyncClient(each, keyspace=keyspace)) for each in turns]
+        writer, *owners = [await clients.enter_async_context(AsyncClient(turn, keyspace=keyspace)) for turn in turns]
         locks = [owner.lock(f"{PREFIXES[n % len(PREFIXES)]}/lock{n}", ttl=TTL) for n, owner in enumerate(owners)]
         for lock in locks:
             await lock.acquire()

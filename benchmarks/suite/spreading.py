@@ -52,7 +52,7 @@ def main() -> None:
                 [capacity(cluster, driver, row, way, *more) for cluster, way in columns] for _ in range(options.slices)
             ]
             medians = [median(each) for each in zip(*slices, strict=True)]
-            print(f"| {name} |", *(f"{each:,.0f} ({each / medians[0]:.2f}) |" for each in medians), flush=True)
+            print(f"| {name} |", *(f"{median:,.0f} ({median / medians[0]:.2f}) |" for median in medians), flush=True)
 
 
 def start_cluster(stack: ExitStack, driver: Driver, nodes: int, groups: int) -> Cluster:

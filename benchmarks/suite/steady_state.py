@@ -80,7 +80,7 @@ class Rounds:
                         await self.client.compact(max(self.revisions))
                 # Each object belongs to one caller, so no comparison fails.
                 callers = max(CALLERS // self.batch, MIN_CALLERS)
-                shares = [[each for each in numbers if each % callers == index] for index in range(callers)]
+                shares = [[number for number in numbers if number % callers == index] for index in range(callers)]
                 await asyncio.gather(*map(self._write, shares))
             ended.set()
         await asyncio.to_thread(await_idle, self.nodes, POSTPONED_WITHIN)

@@ -35,12 +35,12 @@ def main() -> None:
     with ExitStack() as stack:
         clusters = [start(stack, name, driver) for name in options.systems]
         rounds = [
-            [measure(*each, options.updates, options.callers) for each in clusters] for _ in range(options.rounds)
+            [measure(*pair, options.updates, options.callers) for pair in clusters] for _ in range(options.rounds)
         ]
     columns = list(rounds[0][0])
     print("| |", " | ".join(columns), "|\n|---|" + "---:|" * len(columns))
     for name, *samples in zip(options.systems, *rounds, strict=True):
-        figures = " | ".join(f"{median(each[column] for each in samples):,.1f}" for column in columns)
+        figures = " | ".join(f"{median(sample[column] for sample in samples):,.1f}" for column in columns)
         print(f"| {f'sharded, {name} nodes' if name.isdecimal() else name} | {figures} |")
 
 

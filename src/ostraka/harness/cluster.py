@@ -296,14 +296,14 @@ class Cluster:
 
     def node_flags(self, node: MemberProcess) -> list[str]:
         """The flags of a node for etcd's or Ostraka's server."""
-        members = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
+        members = ",".join(f"{node.name}={node.peer_url}" for node in self.nodes)
         bootstrap_flags = "--initial-cluster", members, "--initial-cluster-token", "loopback"
         return [
             *("--name", node.name, "--data-dir", str(node.data)),
             *("--listen-client-urls", node.client_url, "--advertise-client-urls", node.client_url),
             *("--listen-peer-urls", node.peer_url, "--initial-advertise-peer-urls", node.peer_url),
             *(
-                ("--join", ",".join(each.client_url for each in self.nodes))
+                ("--join", ",".join(node.client_url for node in self.nodes))
                 if node in self.data_nodes
                 else bootstrap_flags
             ),
@@ -367,13 +367,13 @@ def free_ports(count: int) -> list[int]:
 
 def _free_below(limit: int, count: int) -> list[int]:
     """Random free ports between `_MIN_PORT` and `limit`."""
-    found: set[int] = set()
+    ports: set[int] = set()
     random_ports = random.Random()
-    while len(found) < count:
+    while len(ports) < count:
         port = random_ports.randrange(_MIN_PORT, limit)
         if _reserve(port):
-            found.add(port)
-    return sorted(found)
+            ports.add(port)
+    return sorted(ports)
 
 
 def _reserve(port: int) -> bool:

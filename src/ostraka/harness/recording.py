@@ -283,8 +283,8 @@ class Recorder:
             self.add(trace.Sent(self.clock(), *sent[-1], text, 0))
 
         def delivered() -> None:
-            for each in sent:
-                self.add(trace.Arrived(self.clock(), *each))
+            for arrival in sent:
+                self.add(trace.Arrived(self.clock(), *arrival))
 
         return delivered
 
@@ -343,7 +343,7 @@ def _result(attempt: Attempt, response: Any) -> str:
     if attempt.path == buckets.GET:
         found: Any = buckets.plain(response.value) if response.HasField("value") else ()
         values = [found] if isinstance(found, bytes | int) else sorted(found)[:MAX_VALUES]
-        return ", ".join(short_text(each) if isinstance(each, bytes) else str(each) for each in values) or "nothing"
+        return ", ".join(short_text(value) if isinstance(value, bytes) else str(value) for value in values) or "nothing"
     return "done"
 
 

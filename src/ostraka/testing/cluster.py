@@ -153,7 +153,7 @@ class ProgramUnderTest(ClusterUnderTest):
         options = {
             "name": node.name,
             "data_dir": node.data,
-            "peers": [f"{each.name}={each.peer_url}" for each in self.nodes],
+            "peers": [f"{node.name}={node.peer_url}" for node in self.nodes],
             "listen_peer_urls": [f"http://{HOST}:{self._ports[node.name]}"],
             "client_address": node.endpoint,
             "token": "loopback",
@@ -161,6 +161,6 @@ class ProgramUnderTest(ClusterUnderTest):
         }
         if self.keys is not None:
             options |= {"node_key": self.keys / f"{node.name}.key", "cluster_keys": self.keys / CLUSTER_KEYS_FILE}
-        arguments = [str(each(node) if callable(each) else each) for each in self._program]
+        arguments = [str(argument(node) if callable(argument) else argument) for argument in self._program]
         node.stdin = self._input
         node.launch([*PROGRAM, json.dumps(options, default=str), *arguments, *flags])

@@ -71,12 +71,12 @@ class TemporaryDatabase:
         """The keys of all keyspaces and buckets."""
         if not self.is_used:
             return set()
-        found = set()
+        keys = set()
         for name, keyspace in self._keyspaces():
-            found |= {StoredKey(name, pair.key, pair.mod_revision) for pair in keyspace.scan(prefix="", keys_only=True)}
+            keys |= {StoredKey(name, pair.key, pair.mod_revision) for pair in keyspace.scan(prefix="", keys_only=True)}
         for name, bucket in self._buckets():
-            found |= {StoredKey(name, key, 0) for key, _ in bucket.scan()}
-        return found
+            keys |= {StoredKey(name, key, 0) for key, _ in bucket.scan()}
+        return keys
 
     def clear(self) -> None:
         """Delete the keys of all keyspaces and buckets."""
@@ -93,16 +93,16 @@ class TemporaryDatabase:
 
         client = self._connect()
         yield "", client
-        for each in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
-            with connect(self.path, keyspace=each.name, timeout=CLEARING_TIMEOUT) as sharded:
-                yield each.name, sharded
+        for listed in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
+            with connect(self.path, keyspace=listed.name, timeout=CLEARING_TIMEOUT) as sharded:
+                yield listed.name, sharded
 
     def _buckets(self) -> Iterator[tuple[str, Bucket]]:
         from ostraka.api import etcd
 
         client = self._connect()
-        for each in client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).buckets:
-            yield each.name, client.bucket(each.name)
+        for listed in client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).buckets:
+            yield listed.name, client.bucket(listed.name)
 
     def close(self) -> None:
         self._stack.close()

@@ -170,8 +170,8 @@ class EngineCluster:
         self.wake_later(member)
 
     def step(self, member: EngineMember, happened: Sequence[events.Event]) -> list[Effect]:
-        wanted: list[Effect] = member.engine.step(happened, self.now + member.clock)
-        return wanted
+        step_effects: list[Effect] = member.engine.step(happened, self.now + member.clock)
+        return step_effects
 
     def wake_later(self, member: EngineMember) -> None:
         engine, incarnation = member.engine, member.incarnation
@@ -341,13 +341,13 @@ class EngineCluster:
 
         def act() -> None:
             stored = {record.mark(): record.entry for record in member.disk if hasattr(record, "entry")}
-            found: list[Entry] = []
-            while (index := effect.first + len(found)) <= effect.last and index in stored:
-                found.append(stored[index])
-                if sum(entry.size() for entry in found) >= effect.size:
+            entries: list[Entry] = []
+            while (index := effect.first + len(entries)) <= effect.last and index in stored:
+                entries.append(stored[index])
+                if sum(entry.size() for entry in entries) >= effect.size:
                     break
             self.seen.add("entries loaded")
-            self.happens(member, incarnation, events.Loaded(effect.token, tuple(found)))
+            self.happens(member, incarnation, events.Loaded(effect.token, tuple(entries)))
 
         self.later(self.random.randint(0, 10) * MILLISECOND, act)
 

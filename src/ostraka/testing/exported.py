@@ -61,7 +61,7 @@ class ExportedDatabases:
         """The directory or the servers of an address, each in one spelling."""
         if isinstance(address, str):
             return {os.path.realpath(address)}
-        return {each.rpartition("://")[2].rstrip("/") for each in address}
+        return {endpoint.rpartition("://")[2].rstrip("/") for endpoint in address}
 
     def close(self) -> None:
         with suppress(OSError):

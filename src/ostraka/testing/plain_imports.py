@@ -39,7 +39,7 @@ def _is_pytests(finder: object) -> bool:
 
 def install(config: pytest.Config) -> None:
     """Bypass the rewriting until the end of this run of pytest."""
-    positions = [position for position, each in enumerate(sys.meta_path) if _is_pytests(each)]
+    positions = [position for position, finder in enumerate(sys.meta_path) if _is_pytests(finder)]
     if positions:  # There is none with --assert=plain.
         finder = _PlainFinder()
         sys.meta_path.insert(positions[0], finder)

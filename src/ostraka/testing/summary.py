@@ -40,15 +40,15 @@ class Summary:
 
     def empty_database(self) -> None:
         if self._writers:
-            for each in sorted(self._contents() & self._writers.keys()):
-                self._deleted.setdefault(self._writers[each], each.key.decode(errors="replace"))
+            for stored in sorted(self._contents() & self._writers.keys()):
+                self._deleted.setdefault(self._writers[stored], stored.key.decode(errors="replace"))
             self._writers.clear()
         self.database.clear()
 
     def _contents(self) -> set[StoredKey]:
         """The keys that a program would miss. A collection restores its indexes and its schema by itself."""
         with suppress(OstrakaError):  # A test must not fail for the sake of a warning.
-            return {each for each in self.database.contents() if b"/@row/" in each.key or b"/@" not in each.key}
+            return {stored for stored in self.database.contents() if b"/@row/" in stored.key or b"/@" not in stored.key}
         return set()
 
     def pytest_collection_finish(self) -> None:

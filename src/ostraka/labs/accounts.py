@@ -74,8 +74,10 @@ class Accounts(Clients):
 
     def is_ready(self) -> bool:
         """True if all members have opened the keyspace, and all its groups have leaders."""
-        found = [self.keyspace(node) for node in self._world.nodes]
-        return all(each is not None and all(group.leader for group in each.groups.values()) for each in found)
+        keyspaces = [self.keyspace(node) for node in self._world.nodes]
+        return all(
+            keyspace is not None and all(group.leader for group in keyspace.groups.values()) for keyspace in keyspaces
+        )
 
     def observe(self) -> None:
         """Add the commands of the transactions to the trace, when the first member executes them."""
@@ -117,7 +119,7 @@ class Accounts(Clients):
         if name == "ledger":
             self.decision = _words(reply)
         elif isinstance(command, commands.Prepare) and isinstance(reply, commands.Prepared):
-            self._locks[name] = "".join([bytes_of(each.value).decode() for each in command.writes])
+            self._locks[name] = "".join([bytes_of(write.value).decode() for write in command.writes])
         elif isinstance(command, commands.Prepare):
             label = Label("Prepare", "refused", False)
         self._messages.append((f"n{sender}", name, label))
@@ -259,10 +261,10 @@ class Accounts(Clients):
 
 def balances(transaction: Transaction) -> Program:
     """Read both balances."""
-    found = {}
+    balances = {}
     for account in ACCOUNTS:
-        found[account] = int((yield from transaction.get(account.encode())))
-    return found
+        balances[account] = int((yield from transaction.get(account.encode())))
+    return balances
 
 
 def _as_step(command: object, reply: object) -> tuple[object, object]:
@@ -281,7 +283,7 @@ def _words(said: Any) -> str:
     """A command or a reply in a few words."""
     match said:
         case commands.Prepare():
-            writes = [f"{each.key.decode()}={bytes_of(each.value).decode()}" for each in said.writes]
+            writes = [f"{write.key.decode()}={bytes_of(write.value).decode()}" for write in said.writes]
             return f"Prepare({', '.join(writes)})"
         case commands.Outcome(timestamp):
             return f"committed at {timestamp}" if timestamp else "aborted"

@@ -147,10 +147,10 @@ def _tell_two_stories(cluster: SimulatedCluster, byzantine: NodeId, victims: Seq
             return ()
         if not isinstance(message, PrePrepare) or link[1] not in victims or b"ada" not in frame:
             return (frame,)
-        batches = [replace(each, requests=each.requests.replace(b"ada", b"bob")) for each in message.entry.batches]
+        batches = [replace(batch, requests=batch.requests.replace(b"ada", b"bob")) for batch in message.entry.batches]
         entry = replace(message.entry, batches=tuple(batches))
         proposal = statement(Kind.PRE_PREPARE, message.view, entry.index, digest_of(entry))
-        seals = tuple([(byzantine, signed(byzantine, seal_of(each))) for each in batches])
+        seals = tuple([(byzantine, signed(byzantine, seal_of(batch))) for batch in batches])
         return (
             wire.encode_message(decoded.group, PrePrepare(message.view, entry, seals, signed(byzantine, proposal))),
         )

@@ -85,7 +85,7 @@ class Clients:
 
     def write_for_learner(self, node: NodeId) -> None:
         """Write a value that no earlier call has written."""
-        earlier = sum(each.client == LEARNER and not each.is_read for each in self._calls)
+        earlier = sum(call.client == LEARNER and not call.is_read for call in self._calls)
         self.put(node, "x", str(earlier + 1), LEARNER)
 
     def read_for_learner(self, node: NodeId) -> None:
@@ -141,10 +141,10 @@ class Clients:
 
     def verdict(self) -> None:
         """The answers are linearizable: one order of all calls explains them."""
-        calls = [each for each in self._calls if each.level is Consistency.LINEARIZABLE]
-        names = sorted({each.client for each in calls})
-        for key in sorted({each.key for each in calls}):
-            verdict = check([_operation(each, names.index(each.client)) for each in calls if each.key == key])
+        calls = [call for call in self._calls if call.level is Consistency.LINEARIZABLE]
+        names = sorted({call.client for call in calls})
+        for key in sorted({call.key for call in calls}):
+            verdict = check([_operation(call, names.index(call.client)) for call in calls if call.key == key])
             assert verdict.holds, str(verdict)
 
 

@@ -180,8 +180,8 @@ class SimulatedCluster:
         """Run until this step has a message with this name, and this number of them have arrived."""
 
         def is_sent() -> bool:
-            flights = [each for each in self._scenes.flights if each.label.name == name and not each.lost]
-            return bool(flights) and sum(each.end is not None for each in flights) >= arrived
+            flights = [flight for flight in self._scenes.flights if flight.label.name == name and not flight.lost]
+            return bool(flights) and sum(flight.end is not None for flight in flights) >= arrived
 
         self.until(is_sent)
 

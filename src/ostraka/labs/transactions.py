@@ -140,7 +140,9 @@ def _play_write_skew(sink: Sink) -> Iterator[Step]:
         function=shard.Shard,
         paper="Berenson et al., A Critique of ANSI SQL Isolation Levels, §4.2",
     )
-    cluster.until(lambda: all(each.is_over for each in withdrawals) and not any(map(accounts.is_locked, ACCOUNTS)))
+    cluster.until(
+        lambda: all(withdrawal.is_over for withdrawal in withdrawals) and not any(map(accounts.is_locked, ACCOUNTS))
+    )
     read = accounts.read(third, "bank")
     cluster.until(lambda: read.is_over)
     cluster.check_answers()

@@ -27,7 +27,7 @@ def html(name: str, first: str = "", *, finished: LabRun | None = None, has_serv
     """
     lab = load(name)
     runs = {}
-    for exercise in ("", *[each.name for each in lab.exercises]):
+    for exercise in ("", *[exercise.name for exercise in lab.exercises]):
         with closing(finished if finished and exercise == first else LabRun(lab, exercise)) as run:
             runs[exercise] = run.follow()
     if not has_server and lab.is_simulated:
@@ -36,7 +36,9 @@ def html(name: str, first: str = "", *, finished: LabRun | None = None, has_serv
         lab.title,
         name=name,
         introduction=lab.introduction,
-        exercises={each.name: {"removed": each.removed, "question": each.question} for each in lab.exercises},
+        exercises={
+            exercise.name: {"removed": exercise.removed, "question": exercise.question} for exercise in lab.exercises
+        },
         runs=runs,
         first=first,
         hasServer=has_server,

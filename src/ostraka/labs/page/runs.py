@@ -40,7 +40,9 @@ class LabRun:
         self.events: Final[list[Event]] = []
         self.steps: Final[list[PageStep]] = []
         self._rules: Final[dict[str, Exercise]] = {
-            f"break {each.name}": each for each in lab.exercises if each.at_any_step and each is not chosen
+            f"break {exercise.name}": exercise
+            for exercise in lab.exercises
+            if exercise.at_any_step and exercise is not chosen
         }
         self._lesson: Final = (lab.play if chosen is None else chosen.steps)(self.events.append)
         self._open: Final = ExitStack()
@@ -69,7 +71,7 @@ class LabRun:
             self._open.enter_context(rule.without_rule())
             text += f" From now on, this rule is missing: {rule.removed}."
         try:
-            cluster.act(Action("wait") if rule else next(each for each in cluster.actions() if str(each) == name))
+            cluster.act(Action("wait") if rule else next(action for action in cluster.actions() if str(action) == name))
             text += " The picture shows how the cluster has continued."
         except Violation as violation:
             text += f" {violation}"
@@ -84,9 +86,9 @@ class LabRun:
         events, self._seen = self.events[self._seen :], len(self.events)
         failure = next((event for event in events if isinstance(event, Violated)), None)
         violated = None if failure is None else failure.invariant
-        actions = [str(each) for each in step.cluster.actions()] if violated is None else []
+        actions = [str(action) for action in step.cluster.actions()] if violated is None else []
         shown = self.messages if step.messages is None else step.messages
-        flights = [each for each in step.clip.flights if not each.between_members or each.label.name in shown]
+        flights = [flight for flight in step.clip.flights if not flight.between_members or flight.label.name in shown]
         clip = msgspec.structs.replace(step.clip, flights=flights)
         trace = b"".join(map(to_line, events)).decode()
         actions = actions and [*actions, *self._rules]

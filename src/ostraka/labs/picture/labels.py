@@ -69,4 +69,4 @@ class Labels:
 
 def _contents(entries: Sequence[Entry]) -> str:
     """The contents of the last two entries, without a repetition."""
-    return ", ".join(dict.fromkeys([content for each in entries if (content := content_of(each))][-2:]))
+    return ", ".join(dict.fromkeys([content for entry in entries if (content := content_of(entry))][-2:]))

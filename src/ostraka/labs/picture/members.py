@@ -60,9 +60,9 @@ class MemberStates:
             return replace(last, role="down", tally=None, timeout_at=None)
         replica, role = group.engine, group.role
         if self._subject == "reads":
-            found = group.query(commands.Range(b"x"))
-            assert isinstance(found, commands.RangeDone), found
-            return Actor(name, role, {"has": f"x={found.kvs[0].value.decode()}" if found.kvs else "nothing"})
+            reply = group.query(commands.Range(b"x"))
+            assert isinstance(reply, commands.RangeDone), reply
+            return Actor(name, role, {"has": f"x={reply.kvs[0].value.decode()}" if reply.kvs else "nothing"})
         if isinstance(replica, RaftReplica):
             return self._raft(node, role, replica)
         if isinstance(replica, PaxosReplica):
@@ -160,8 +160,8 @@ def content_of(entry: Entry) -> str:
 
 @lru_cache(maxsize=1000)  # Labs look at the logs after each event.
 def _content_of_batch(requests: bytes) -> str:
-    found = [commands.decode_command(request.payload) for request in unpack(requests)]
-    return "+".join([_words(command) for command in found if not isinstance(command, REGISTRATION)])
+    decoded = [commands.decode_command(request.payload) for request in unpack(requests)]
+    return "+".join([_words(command) for command in decoded if not isinstance(command, REGISTRATION)])
 
 
 def _words(command: commands.Command) -> str:

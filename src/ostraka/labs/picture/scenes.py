@@ -129,7 +129,7 @@ class SceneRecorder:
 
     def capture(self, now: Instant, actors: Sequence[Actor], cut: Collection[Link]) -> None:
         """Add a scene if something has changed, and one for each new request and answer."""
-        changed = {each.name: each for each in actors if self.actors.get(each.name) != each}
+        changed = {actor.name: actor for actor in actors if self.actors.get(actor.name) != actor}
         links = sorted(cut)
         if changed or links != self._cut or self._needs_scene:
             self._scenes.append(Scene(now, changed, cut=None if links == self._cut else links))

@@ -85,7 +85,8 @@ def _do_nothing(*arguments: object, **options: object) -> None:
 def _lines(error: BaseException) -> str:
     """The last calls outside of Ostraka, as in a traceback."""
     frames = traceback.extract_tb(error.__traceback__)
-    of_reader = [each for each in frames if not Path(each.filename).is_relative_to(_OWN_CODE)]
+    of_reader = [frame for frame in frames if not Path(frame.filename).is_relative_to(_OWN_CODE)]
     return "".join(
-        f"\n    {each.filename}:{each.lineno}, in {each.name}\n        {each.line}" for each in of_reader[-MAX_FRAMES:]
+        f"\n    {frame.filename}:{frame.lineno}, in {frame.name}\n        {frame.line}"
+        for frame in of_reader[-MAX_FRAMES:]
     )

@@ -1,7 +1,7 @@
 """The usual causes of a long wait during a run: a slow sync, an election, or a transfer of leadership.
 
 The members count only all changes of leaders together. A change counts as a transfer if a group has ended the run with
-the leader that its placement prefers, or if its former leader has reported itself as sick. Each other one counts as an
+the leader that its placement prefers, or if its former leader has reported itself as degraded. Any other counts as an
 election, so a leadership that moves away and back within one run counts as two. The first election of a new group
 counts, too: call `await_leaders` after creating a keyspace.
 """
@@ -51,7 +51,7 @@ class Reading:
 
 
 def read(cluster: Cluster) -> Reading:
-    """Only the founding members count, since a later one may have left again."""
+    """Only the initial members count, since a later one may have left again."""
     pages = [node.fetch("/metrics")[1] for node in cluster.nodes[:NODES]]
     leaders = Leaders() if cluster.system.name == ETCD else _leaders_seen_by(cluster.nodes[0])
     return reading_of(pages, leaders)

@@ -77,7 +77,7 @@ class Driver:
     value: int = VALUE_BYTES
     connections: int = 0  # 0: one for every 16 callers.
     most_keys: int = KEYS
-    options: tuple[str, ...] = ()  # Further options of the load program.
+    options: tuple[str, ...] = ()  # Additional options of the load program.
     most_bytes: int = MAX_TOTAL_BYTES
 
     @property

@@ -75,7 +75,7 @@ def _add_files(path: Path, keys: int) -> None:
 
 
 def _rows(keys: int) -> Iterator[tuple[bytes, bytes]]:
-    """All rows, in the order of their keys: the present row of each key, and then the history."""
+    """All rows, in the order of their keys: the current row of each key, and then the history."""
     prefix = Descriptor().prefix(DEFAULT_GROUP)
     changes = [encode_change_id(0, change)[8:] for change in range(AT_ONCE)]
     templates = [_template(revision) for revision in range(2, 3 + (keys - 1) // AT_ONCE)]

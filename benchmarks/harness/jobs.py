@@ -39,7 +39,7 @@ class Job:
     batch: int = 100
     limit: int = 0  # Maximum keys in a list; 0: all.
     watch: int = 0  # Its watches of the prefix.
-    observers: int = 0  # Further connections that watch it with `prev_kv`. Each must get an event for each call.
+    observers: int = 0  # Additional connections that watch it with `prev_kv`. Each must get an event per call.
     callers: int = 1  # Each waits for its reply before its next call.
     rate: float = 0  # Calls per second, whatever becomes of them. It replaces `callers`.
     delay: float = 0  # Seconds before its first call.

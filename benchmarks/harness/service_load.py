@@ -1,4 +1,4 @@
-"""The HTTP callers of the row `service`. They check each answer."""
+"""The HTTP callers of the benchmark `service`. They check each response."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ def in_batch_mode(system: System) -> System:
 def measure(
     clusters: Sequence[SecuredCluster], driver: Driver, job: Job, slices: int, meter: Meter
 ) -> list[list[list[float]]]:
-    """For each cluster and each slice, the meter's microseconds per call. A further slice warms up."""
+    """For each cluster and each slice, the meter's microseconds per call. An additional slice warms up."""
     with ExitStack() as stack:
         runs = [stack.enter_context(_slices_of(cluster, driver, job, meter)) for cluster in clusters]
         rounds = [[run() for run in runs] for _ in range(1 + slices)]

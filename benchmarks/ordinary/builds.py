@@ -64,7 +64,7 @@ def find_uncompiled(name: str) -> Build:
 
 
 def environment_for(source: Path | None) -> dict[str, str] | None:
-    """The environment of a process that runs a build with this `source`. None: the present one."""
+    """The environment of a process that runs a build with this `source`. None: the current one."""
     return None if source is None else {**os.environ, "PYTHONPATH": str(source)}
 
 

@@ -53,7 +53,7 @@ Number = Any
 """A number that processes share: `multiprocessing.Value`."""
 
 Script = Callable[[], Iterator[bytes]]
-"""The data of one connection in pieces, up to `PREPARED_BYTES`. Afterwards the connection stays open and silent."""
+"""The data of one connection in chunks, up to `PREPARED_BYTES`. Afterwards the connection stays open and silent."""
 
 
 def head(path: str, *more: tuple[bytes, bytes]) -> bytes:
@@ -294,7 +294,7 @@ def attack_port(attack: Attack, port: int, seconds: float, disconnected: Number,
 
 
 def use_cpu(part: float, seconds: float) -> None:
-    """The main function of a process that uses this share of a core, in pieces of ten milliseconds."""
+    """The main function of a process that uses this share of a core, in slices of ten milliseconds."""
     lower_priority()
     end = time.monotonic() + seconds
     while (began := time.monotonic()) < end:

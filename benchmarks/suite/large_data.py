@@ -57,7 +57,7 @@ class Writers:
 
     def __init__(self, client: Client, keys: int, size: int) -> None:
         self.client, self.keys, self.size = client, keys, size
-        self.took: list[float] = []  # Seconds for each request of the present job.
+        self.took: list[float] = []  # Seconds for each request of the current job.
         self.failures: Counter[str] = Counter()
         calls_of(client).on_attempt = lambda *_: self._count_refusal
 

@@ -40,7 +40,7 @@ class NoClients(Registers):
 
 
 class ManyNodes:
-    """Three members and further data nodes in three zones, without faults and judges."""
+    """Three members and additional data nodes in three zones, without faults and oracles."""
 
     def __init__(self, nodes: int, groups: int) -> None:
         self.world = world = simulator.World(

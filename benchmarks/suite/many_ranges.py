@@ -102,7 +102,7 @@ async def all_serve(nodes: Sequence[MemberProcess], ranges: int, began: float) -
 
 
 def memory(cluster: Cluster) -> str:
-    """The memory of all members: the present one, and the maximum since their start."""
+    """The memory of all members: the current one, and the maximum since their start."""
     sizes = [memory_kib(node.process.pid) for node in cluster.nodes]
     return (
         f"memory {shown([now >> 10 for now, _ in sizes], 0)} MiB, at most {shown([most >> 10 for _, most in sizes], 0)}"

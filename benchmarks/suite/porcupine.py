@@ -1,6 +1,6 @@
 """Compares the search for linearizations with that of Porcupine (Go).
 
-Both programs judge the same files: linearizable histories, and the same histories with stale answers near the end. They
+Both programs check the same files: linearizable histories, and the same histories with stale answers near the end. They
 run in turns, and each figure is the least CPU time of all rounds. The ratio is that of these figures, with the range of
 the ratios in single rounds.
 

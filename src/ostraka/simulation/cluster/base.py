@@ -51,7 +51,7 @@ def without_logging() -> Iterator[None]:
 
 
 class BaseCluster(ABC):
-    """The base of `Simulation`. Judges know only this class, so none of them depends on the whole."""
+    """The base of `Simulation`. Oracles know only this class, so none of them depends on the whole."""
 
     workload: Workload
     damage_limits: DamageLimits
@@ -70,7 +70,7 @@ class BaseCluster(ABC):
         self.trace: Final[Trace] = Trace(self, config.consensus, sink)
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
         self._sequence = 0
-        self.nodes = list(config.members.voters)  # Ids of all members except traitors.
+        self.nodes = list(config.members.voters)  # Ids of all members except Byzantine nodes.
         self.data_node_ids: Final[list[NodeId]] = []  # Without those that were removed or destroyed.
         self.destroyed: Final[set[NodeId]] = set()  # Ids of nodes whose disks are lost.
         self.byzantine_nodes: Final[set[NodeId]] = (
@@ -188,7 +188,7 @@ class BaseCluster(ABC):
         self.members[node].crash()
 
     def upgrade_members(self, needed: int) -> None:
-        """Restart the members whose command version is lower than the `needed` one with the present version."""
+        """Restart the members whose command version is lower than the `needed` one with the current version."""
         for node in self.nodes:
             member = self.members[node]
             if member.version < needed:

@@ -155,7 +155,7 @@ class Computer:
 
     def work(self, duration: Duration) -> None:
         """Let time pass within a turn. The process sees it on its clock, and its next turn begins later."""
-        if self.is_in_turn:  # Otherwise a judge is at work.
+        if self.is_in_turn:  # Otherwise an oracle is at work.
             self.worked += duration
             self.works_until = max(self.works_until, self.world.now) + duration
 

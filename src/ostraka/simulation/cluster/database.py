@@ -29,7 +29,7 @@ class SideMachine(Protocol):
 
 
 class ObservedDatabase(Database):
-    """The production database. It also reports each query and its answer to the judge."""
+    """The production database. It also reports each query and its answer to the oracle."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class ObservedDatabase(Database):
         self._own: Final = own
 
     def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
-        """The first node that executes an entry builds all its results, since the judge checks them."""
+        """The first node that executes an entry builds all its results, since the oracle checks them."""
         return super().apply(entry, table, awaited if entry.index <= self._decided() else None)
 
     def read(self, query: Any, table: Table) -> Any:

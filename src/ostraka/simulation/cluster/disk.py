@@ -36,7 +36,7 @@ class DiskOwner(Protocol):
 
 
 class DiskFaults:
-    """The present faults of one simulated disk. The classes in `simulation.faults` set them."""
+    """The current faults of one simulated disk. The classes in `simulation.faults` set them."""
 
     def __init__(self) -> None:
         self.torn = False  # True: a random part of the unsynced data survives a crash. False: none survives.

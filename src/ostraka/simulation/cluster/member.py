@@ -71,7 +71,7 @@ class SimulatedMember:
     def __init__(self, world: MemberEnvironment, node: NodeId, zones: int, birth: Birth | None = None) -> None:
         """Create a member. Without a birth record, it joins a running cluster, and creates one at its first start."""
         self.node: Final = node
-        self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
+        self.id: Final = abs(node)  # The member's id in the protocol. A Byzantine node and its twin have the same one.
         self.is_member: Final = self.id not in DATA_NODE_IDS
         self.url = peer_url(self.id)
         self.is_reachable = True  # False for a clone: calls to its URL reach the original.

@@ -61,7 +61,7 @@ class MemberChurn:
             len(voters) == 2 and self._removals_end > 0 and (not world.faults_ended or world.now < self._removals_end)
         )
 
-    # Methods that the judge and the world call.
+    # Methods that the oracle and the world call.
 
     def decided(self, members: Members) -> None:
         """Start the added members of a newly decided configuration, and record the removed ones."""
@@ -93,7 +93,7 @@ class MemberChurn:
         self._world.remove_node(node)
 
     def unreachable(self) -> list[NodeId]:
-        """Removed nodes that know too few present members to learn of their removal.
+        """Removed nodes that know too few current members to learn of their removal.
 
         A human operator would stop these nodes.
         """

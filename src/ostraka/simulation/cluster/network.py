@@ -39,7 +39,7 @@ def _always() -> bool:
 
 
 class NetworkFaults:
-    """The present faults of the network. The classes in `simulation.faults` set them."""
+    """The current faults of the network. The classes in `simulation.faults` set them."""
 
     def __init__(self) -> None:
         self.loss_permille = 0
@@ -58,7 +58,7 @@ class NetworkFaults:
         self.replay_permille = 0  # Share of frames that arrive again, up to `MAX_REPLAY_DELAY` later.
         self.link_capacity = 0  # Maximum frames in flight on one link. Further frames are lost. 0: no limit.
         self.link_delays: dict[Link, Duration] = {}  # Extra delay of all frames on a link.
-        self.lags: dict[Link, Duration] = {}  # A further delay, which comes and goes.
+        self.lags: dict[Link, Duration] = {}  # An additional delay, which comes and goes.
         self.bandwidths: dict[Link, int] = {}  # Bytes in a second. Frames on these links queue, as with TCP.
         # Called for each write of a Python client. Returns the time for which its link to this member stalls.
         self.request_delay: Callable[[], Duration] = lambda: 0
@@ -75,7 +75,7 @@ class SimulatedNetwork:
         self._world: Final = world
         self._rng: Final = rng
         self.on_send: Callable[[NodeId, NodeId, bytes], None] = lambda sender, to, frame: None
-        # Replaces each frame by others, or by none. Traitors set this.
+        # Replaces each frame by others, or by none. Byzantine nodes set this.
         self.rewrite: Callable[[Link, bytes], Sequence[bytes]] = lambda link, frame: (frame,)
         self._cut: set[Link] = set()
         self._in_flight: Final[Counter[Link]] = Counter()  # Count of frames in flight, by link.
@@ -168,7 +168,7 @@ class SimulatedNetwork:
             if other and node in other.peers and node in other.linked and peer in self._endpoints[node].linked:
                 continue  # Both ends know that the link is open. A lost notification may have reached only one.
             self._connect((node, peer))
-            if peer in DATA_NODE_IDS:  # It may know no present member that it could call.
+            if peer in DATA_NODE_IDS:  # It may know no current member that it could call.
                 self._connect((peer, node))
 
     def _connect(self, link: Link) -> None:
@@ -220,7 +220,7 @@ class SimulatedNetwork:
         return not (one.refusal_of(other) or other.refusal_of(one))
 
     def transmit(self, link: Link, frame: bytes, channel: Channel) -> None:
-        """Send a frame to all processes with the receiver's id: a traitor's twin has the same id."""
+        """Send a frame to all processes with the receiver's id: a Byzantine node's twin has the same id."""
         sender, to = link
         for each in self.rewrite(link, frame):
             self._transmit(link, each, channel)
@@ -228,7 +228,7 @@ class SimulatedNetwork:
                 self._transmit((sender, -to), each, channel)
 
     def transmit_unaltered(self, link: Link, frame: bytes) -> None:
-        """Send a traitor's own invention, which other faults might not be able to decode."""
+        """Send a Byzantine node's own invention, which other faults might not be able to decode."""
         self._transmit(link, frame, Channel.CONSENSUS)
 
     def _transmit(self, link: Link, frame: bytes, channel: Channel) -> None:

@@ -5,7 +5,7 @@ Follows:  the fault model of protocol-aware recovery (Alagappan et al., FAST '18
 
 A member counts as damaged until it has restarted and has recovered all lost data from other members. Only a minority of
 the members may be damaged at the same time, and never both copies of one member's hard state. Runs with membership
-changes allow no damage: a minority of the present members could later be all remaining voters.
+changes allow no damage: a minority of the current members could later be all remaining voters.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A simulated cluster with its judges, as faults and workloads use it. `World` chooses those, and runs them."""
+"""A simulated cluster with its oracles, as faults and workloads use it. `World` chooses those, and runs them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ALARMS: Final = ("strangers", "fork", "tear")  # Keys of the problems that only 
 
 
 class Simulation(BaseCluster):
-    """Starts and restarts the nodes, and shows all that they do to the judges."""
+    """Starts and restarts the nodes, and shows all that they do to the oracles."""
 
     faults: Sequence[object]
     make_application: MakeApplication | None = None  # Set by workloads with replicated objects.
@@ -93,7 +93,7 @@ class Simulation(BaseCluster):
     def turned(self, member: SimulatedMember) -> None:
         """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
         if member.host is not None and self.oracle.has_one_lineage:
-            alarms = ALARMS[1:] if self.byzantine_nodes else ALARMS  # A traitor can call itself a stranger.
+            alarms = ALARMS[1:] if self.byzantine_nodes else ALARMS  # A Byzantine node can call itself a foreign node.
             alarm = member.host.suspension or [
                 each for key, each in member.host.problems.items() if key.startswith(alarms)
             ]
@@ -198,12 +198,12 @@ class Simulation(BaseCluster):
             observe(node)
 
     def make_byzantine(self, node: NodeId) -> None:
-        """Make this node a traitor: it breaks the protocol from its first start until the faults end."""
+        """Make this node a Byzantine node: it breaks the protocol from its first start until the faults end."""
         self.nodes.remove(node)
         self._become_byzantine(node)
 
     def add_twin(self, byzantine_node: NodeId) -> None:
-        """Start a second process with the traitor's identity, on another computer."""
+        """Start a second process with the Byzantine node's identity, on another computer."""
         self._become_byzantine(self.add_clone(byzantine_node).node)
 
     def add_clone(self, node: NodeId) -> SimulatedMember:
@@ -213,7 +213,7 @@ class Simulation(BaseCluster):
 
     def _become_byzantine(self, node: NodeId) -> None:
         self.byzantine_nodes.add(node)
-        # A traitor's own lies may cause assertion errors in its process.
+        # A Byzantine node's own lies may cause assertion errors in its process.
         self.members[node].computer.fatal_errors = (Crashed, AssertionError)
         self.at(self.now, partial(self.boot, node))
 

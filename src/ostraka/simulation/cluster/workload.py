@@ -12,7 +12,7 @@ from ostraka.node.host import Host
 
 
 class Workload(Protocol):
-    """The interface of a workload: the clients of a simulated cluster, as the world and the judge use them."""
+    """The interface of a workload: the clients of a simulated cluster, as the world and the oracle use them."""
 
     @property
     def served(self) -> dict[NodeId, int]:

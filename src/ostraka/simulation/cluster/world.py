@@ -61,9 +61,9 @@ from ostraka.simulation.workloads.verifying import Verifying
 from ostraka.simulation.workloads.watches import Watches
 
 CLUSTER_SIZES: Final = (3, 3, 3, 3, 3, 5, 5, 1)
-# PBFT tolerates one traitor among four members, and two among seven.
+# PBFT tolerates one Byzantine node among four members, and two among seven.
 PBFT_CLUSTER_SIZES: Final = (4, 4, 4, 4, 3, 5, 7, 1)
-OPERATED_CLUSTER_SIZES: Final = (1, 3)  # With fewer members, more mishaps hit a quorum.
+OPERATED_CLUSTER_SIZES: Final = (1, 3)  # With fewer members, more scripted faults hit a quorum.
 LAST_NOTICE_DELAY: Final = 50 * MILLISECOND  # After this time, no notice of a broken link is still on its way.
 
 
@@ -155,7 +155,7 @@ class World(Simulation):
                 fault.begin_on(self, node)
 
     def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
-        """The buckets of a node. Each node opens them by itself."""
+        """The buckets of a node. Each node opens them automatically."""
         return self.members[node].buckets
 
     # The phases of a run.
@@ -194,7 +194,7 @@ class World(Simulation):
         self.workload.begin()
 
     def _run(self, fault_duration: Duration) -> None:
-        # Clocks can't begin to drift later. Neither can traitors begin later, but they need no set-up.
+        # Clocks can't begin to drift later. Neither can Byzantine nodes begin later, but they need no set-up.
         is_staged = self._staged is not None and (
             not self.consensus.signs or isinstance(self.workload, SteadyService | Overload)
         )

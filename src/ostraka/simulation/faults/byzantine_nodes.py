@@ -1,4 +1,4 @@
-"""Byzantine members, called traitors: they run twice under one identity, and drop or alter messages.
+"""Byzantine nodes: they run twice under one identity, and drop or alter messages.
 
 Follows:  Twins (Bano et al., OPODIS '21): a member and its copy run unmodified code under one identity, and each is
           connected to some of the other members. This causes every kind of equivocation.
@@ -28,14 +28,14 @@ from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.transport.peers import wire
 
 Lie = Callable[[Any, NodeId, Rng], Sequence[Any]]
-"""A function that returns the messages that a traitor sends instead of a correct one.
+"""A function that returns the messages that a Byzantine node sends instead of a correct one.
 
-It gets the receiver and dice, too.
+It gets the receiver and an rng, too.
 """
 
 
 def byzantine_nodes_of(world: Simulation) -> list[NodeId]:
-    """The traitors of a run, chosen at the first call.
+    """The Byzantine nodes of a run, chosen at the first call.
 
     Their number is the maximum that PBFT tolerates, and at least 1.
     """
@@ -48,7 +48,7 @@ def byzantine_nodes_of(world: Simulation) -> list[NodeId]:
 
 
 class Twins(RecurringFault):
-    """Each traitor runs twice. The links of the two processes to honest members change at random."""
+    """Each Byzantine node runs twice. The links of the two processes to honest members change at random."""
 
     name = "a member runs twice"
     mean_interval = 300 * MILLISECOND
@@ -74,7 +74,7 @@ def _both_directions(one: NodeId, other: NodeId) -> list[Link]:
 
 
 class Lies(Fault):
-    """Traitors drop messages to some receivers, and send altered messages to others."""
+    """Byzantine nodes drop messages to some receivers, and send altered messages to others."""
 
     name = "a member lies"
     # The function that alters messages. It is set at the end of this module.
@@ -105,7 +105,7 @@ class Lies(Fault):
         world.network.add_rewrite(rewrite)
 
     def replacements(self, sender: NodeId, to: NodeId, message: Any) -> Sequence[Any]:
-        """The messages that this traitor sends to this receiver instead of the correct one."""
+        """The messages that this Byzantine node sends to this receiver instead of the correct one."""
         return type(self).lie(message, to, self._rng)
 
 

@@ -124,7 +124,7 @@ FAULTS_BY_NAME: Final = STANDARD_FAULTS | {
 _ACCEPTED: Final = FAULTS_BY_NAME | {
     _hyphenated(FORMER_NAMES[kind.__name__]): kind for kind in FAULTS_BY_NAME.values() if kind.__name__ in FORMER_NAMES
 }
-"""All faults by present and former command-line names."""
+"""All faults by current and former command-line names."""
 
 
 def parse_fault(text: str) -> PlannedFault:
@@ -138,7 +138,7 @@ def parse_fault(text: str) -> PlannedFault:
 
 def drawable_faults(consensus: Consensus, nodes: int, seed: int) -> tuple[type[Fault], ...]:
     """The kinds of faults that a run may draw."""
-    # Nearly all runs of PBFT have f traitors, which leaves no room for a damaged member.
+    # Nearly all runs of PBFT have f Byzantine nodes, which leaves no room for a damaged member.
     kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if consensus.can_recover_log and not consensus.signs else COMMON_FAULTS
     if consensus.signs and nodes > 3:
         kinds = (*kinds, *BYZANTINE_FAULTS)

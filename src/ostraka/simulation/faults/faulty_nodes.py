@@ -1,6 +1,6 @@
 """Traitors that attack the whole node, and not only its engine: by frames, handshakes, commands, clocks and replies.
 
-The judges check that correct members keep running with equal states. The workloads check leases, permissions and
+The oracles check that correct members keep running with equal states. The workloads check leases, permissions and
 answers.
 """
 
@@ -33,7 +33,7 @@ _OF_CLIENTS: Final = (*get_args(commands.ClientCommand), commands.LeaseRenew, co
 
 
 class NodeAttack(RecurringFault):
-    """The base of these faults: each running traitor acts in a turn of its own process."""
+    """The base of these faults: each running Byzantine node acts in a turn of its own process."""
 
     mean_interval = 100 * MILLISECOND
 
@@ -54,14 +54,14 @@ class NodeAttack(RecurringFault):
 
 
 def _check_running(world: Simulation, node: NodeId) -> None:
-    """Check that no traitor stops a correct member. `MemberChurn` checks the removals."""
+    """Check that no Byzantine node stops a correct member. `MemberChurn` checks the removals."""
     host = world.members[node].host
     failure = None if host is None else host.failed
     assert not isinstance(failure, WrongIdentity | Corruption), f"n{node} was stopped: {failure}"
 
 
 class FalseFrames(NodeAttack):
-    """Traitors send frames of every kind, with arbitrary content: also reports, and the engine's messages."""
+    """Byzantine nodes send frames of every kind, with arbitrary content: also reports, and the engine's messages."""
 
     name = "a member sends arbitrary frames"
 
@@ -99,7 +99,7 @@ class FalseHandshakes(NodeAttack):
 
 
 class FalseCommands(NodeAttack):
-    """Traitors submit the commands of members, with arbitrary content."""
+    """Byzantine nodes submit the commands of members, with arbitrary content."""
 
     name = "a member submits arbitrary commands"
 
@@ -125,7 +125,7 @@ class FalseClocks(NodeAttack):
 
 
 class FalseReplies(NodeAttack):
-    """Traitors lie to verifying clients, until their next restart."""
+    """Byzantine nodes lie to verifying clients, until their next restart."""
 
     name = "a member signs false replies"
 

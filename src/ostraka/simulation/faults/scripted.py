@@ -1,4 +1,4 @@
-"""Mishaps: an operator's mistakes with disks and machines. Only the workload `operator` has them.
+"""Scripted faults: an operator's mistakes with disks and machines. Only the workload `operator` has them.
 
 They exceed what consensus tolerates. So a cluster may lose writes or stop, but `oracles.mishaps` must still hold.
 """
@@ -17,7 +17,7 @@ from ostraka.simulation.faults.volumes import Volume
 
 
 class Operations(Protocol):
-    """The steps of which mishaps consist. `Operator` implements and explains them."""
+    """The steps of which scripted faults consist. `Operator` implements and explains them."""
 
     @property
     def copies(self) -> Sequence[dict[NodeId, Volume]]: ...

@@ -41,7 +41,7 @@ _DOMAIN: Final = domain(CLUSTER, DEFAULT_GROUP)
 
 
 class SignedLies(Lies):
-    """Traitors drop some messages, alter some, and replace some by false messages with valid signatures."""
+    """Byzantine nodes drop some messages, alter some, and replace some by false messages with valid signatures."""
 
     name = "a member signs false messages"
 

@@ -1,4 +1,4 @@
-"""Faults that last: a machine stays sick until the faults end. `oracles.service` bounds what clients may notice.
+"""Faults that last: a machine stays degraded until the faults end. `oracles.service` bounds what clients may notice.
 
 Follows:  TigerBeetle's liveness mode: the faults of a minority stay, and the healthy majority must serve.
 
@@ -20,7 +20,7 @@ from ostraka.simulation.tools.trace import FaultInjected
 
 
 class SustainedFault(Fault):
-    """A lasting fault of one node, or of all nodes alike."""
+    """A sustained fault of one node, or of all nodes alike."""
 
     hits_all: ClassVar[bool] = False
     hits_disks: ClassVar[bool] = False  # Only needed with `hits_all`.

@@ -1,7 +1,7 @@
 """Rolling upgrades: members restart one by one with the next version, and some are downgraded again.
 
-The simulated next version is the present version with one additional command. Members propose this command as soon as
-they may. If a member with an older version executed it, its state would differ from the others, and the judge would
+The simulated next version is the current version with one additional command. Members propose this command as soon as
+they may. If a member with an older version executed it, its state would differ from the others, and the oracle would
 detect this. Half of the clusters begin with version 1, whose members know no users and permissions.
 """
 

@@ -56,7 +56,7 @@ class DataNodes:
         return group is not None and group.query(FindNode(node)) is not None
 
     def stop_unreachable(self) -> None:
-        """Stop the removed data nodes that know no present member, as an operator would. Nobody can tell them."""
+        """Stop the removed data nodes that know no current member, as an operator would. Nobody can tell them."""
         world = self._world
         groups = [group for node in world.nodes if (group := world.members[node].group) is not None]
         removed = {each.id for group in groups for each in group.query(ListNodes()) if each.state is NodeState.REMOVED}
@@ -88,7 +88,7 @@ class DataNodes:
         assert expected in (None, catalog.rows(group.table)), f"n{node} has a wrong catalog of version {version}"
 
     def are_current(self) -> bool:
-        """True if all data nodes have the present catalog."""
+        """True if all data nodes have the current catalog."""
         expected = self._catalogs.get(self._oracle.length)
         groups = [self._world.members[node].group for node in self.ids]
         return all(

@@ -1,6 +1,6 @@
 """Finds the method and the attribute that make the replicas of a user's object differ.
 
-Members execute many calls at once, so their states don't show which call has made the difference. This judge executes
+Members execute many calls at once, so their states don't show which call has made the difference. This oracle executes
 each call alone on two replicas of its own, and compares their attributes after it.
 """
 

@@ -1,4 +1,4 @@
-"""The judge of effects, for all workloads: a refused call never has an effect, and no call has two."""
+"""The oracle of effects, for all workloads: a refused call never has an effect, and no call has two."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ _decode = msgspec.msgpack.Decoder(MultiPaxosMessage).decode
 
 
 class MultiPaxosOracle:
-    """The judge for Multi-Paxos. Implements `oracle.EngineOracle`."""
+    """The oracle for Multi-Paxos. Implements `oracle.EngineOracle`."""
 
     def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world

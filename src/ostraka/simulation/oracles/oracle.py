@@ -1,4 +1,4 @@
-"""The judge of a simulated run: it observes all nodes, and checks each node after each of its turns."""
+"""The oracle of a simulated run: it observes all nodes, and checks each node after each of its turns."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class EngineOracle(Protocol):
 
 
 class GenericOracle:
-    """The judge for an engine without checks of its own. Only the general checks apply. Implements `EngineOracle`."""
+    """The oracle for an engine without checks of its own. Only the general checks apply. Implements `EngineOracle`."""
 
     invariants: Sequence[object] = ()
 
@@ -81,7 +81,7 @@ ENTRIES_PER_DIGEST: Final = 16
 class Oracle:
     """All nodes must execute the same entries in the same order, without gaps, and with the same results.
 
-    Traitors are not checked.
+    Byzantine nodes are not checked.
     """
 
     def __init__(self, world: BaseCluster, member_churn: MemberChurn) -> None:

@@ -32,7 +32,7 @@ _decode = msgspec.msgpack.Decoder(PbftMessage).decode
 
 
 class PbftOracle:
-    """The judge for PBFT. Implements `oracle.EngineOracle`."""
+    """The oracle for PBFT. Implements `oracle.EngineOracle`."""
 
     def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world

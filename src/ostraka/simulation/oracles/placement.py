@@ -16,7 +16,7 @@ from ostraka.node.placement.planner import plan
 from ostraka.simulation.cluster.base import BaseCluster
 
 SETTLING_TIMEOUT: Final[Duration] = 15 * SECOND
-AVOIDING_TIMEOUT: Final[Duration] = 60 * SECOND  # The further time in which `reports.AVOIDED_TIMEOUTS` pass.
+AVOIDING_TIMEOUT: Final[Duration] = 60 * SECOND  # The additional time in which `reports.AVOIDED_TIMEOUTS` pass.
 
 
 class PlacementOracle:

@@ -26,7 +26,7 @@ class _Rollback(NamedTuple):
 
 
 class RaftOracle:
-    """The judge for Raft. Implements `oracle.EngineOracle`."""
+    """The oracle for Raft. Implements `oracle.EngineOracle`."""
 
     def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world

@@ -65,10 +65,10 @@ class Reference:
         self.revision = 1  # The latest revision.
         self.events: list[tuple[int, bytes, KeyValue | None, KeyValue | None]] = []
         self.compacted = -1
-        self.now: ClusterTime = 0  # The timestamp of the present command.
+        self.now: ClusterTime = 0  # The timestamp of the current command.
         self.leases: dict[int, tuple[int, ClusterTime]] = {}  # TTL in seconds and expiry time of each lease.
-        self.work: State = {}  # The state after the present command.
-        self.done: list[Any] = []  # The events of the present command.
+        self.work: State = {}  # The state after the current command.
+        self.done: list[Any] = []  # The events of the current command.
 
     def as_of(self, revision: int, compacted: int) -> Reference:
         """The model as it was at an earlier revision. It can only answer reads."""
@@ -78,7 +78,7 @@ class Reference:
 
     @property
     def next(self) -> int:
-        """The revision after the present command. It grows only if the command has changed a key."""
+        """The revision after the current command. It grows only if the command has changed a key."""
         return self.revision + (1 if self.done else 0)
 
     def execute(self, command: Any) -> Any:
@@ -177,7 +177,7 @@ class Reference:
             self.add_state(state)
             self.events += [(revision, pair.key, pair, None) for pair in gone]
 
-    # Errors that depend on the present state.
+    # Errors that depend on the current state.
 
     def state_error(self, command: Any) -> str | None:
         match command:

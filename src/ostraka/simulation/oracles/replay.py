@@ -220,7 +220,7 @@ class Replay:
             self.own_machine.decided(request, reply)
             return
         if request.payload == NEXT_VERSION_COMMAND:
-            return  # The model does not have this command. The judge compares the states of the nodes instead.
+            return  # The model does not have this command. The oracle compares the states of the nodes instead.
         command, done = commands.decode_command(request.payload), commands.decode_reply(reply)
         if self._needs_consent and done in (error_messages.USER_EMPTY, error_messages.NOT_WITH_PBFT):
             return

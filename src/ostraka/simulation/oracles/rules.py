@@ -1,4 +1,4 @@
-"""The rules that the judge checks: for each, its sentence, the section of the paper, and the line of the check.
+"""The rules that the oracle checks: for each, its sentence, the section of the paper, and the line of the check.
 
 The sentence is the first one in the docstring of an invariant. For other checks, it is the sentence that begins with
 "Check that" in the docstring of the function. The section stands in parentheses after it.

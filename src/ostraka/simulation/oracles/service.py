@@ -1,4 +1,4 @@
-"""The judge of the service under one lasting fault: it bounds latency, elections, lost leases and bytes sent.
+"""The oracle of the service under one sustained fault: it bounds latency, elections, lost leases and bytes sent.
 
 With one sick node, clients are back within twice their usual latency after `REACTION_TIME`. If all nodes are equally
 slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
@@ -32,7 +32,7 @@ TRANSFER_TIME_FACTOR: Final = 1.5  # The time of a transfer, as a multiple of th
 
 
 class CheckedFault(Protocol):
-    """The parts of `faults.sustained.SustainedFault` that the judge reads."""
+    """The parts of `faults.sustained.SustainedFault` that the oracle reads."""
 
     hits_all: ClassVar[bool]
     hits_disks: ClassVar[bool]
@@ -64,7 +64,7 @@ class ServiceOracle:
         self._leaders: Final[dict[tuple[GroupId, Epoch], Instant]] = {}  # The time at which each was first seen.
         self._leading_nodes: Final[dict[tuple[GroupId, Epoch], NodeId]] = {}
         self._first_priorities: Final[dict[tuple[GroupId, NodeId], int]] = {}
-        self._degraded: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
+        self._degraded: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves degraded.
 
     def observe(self, node: NodeId) -> None:
         """Call this after each turn of a node."""

@@ -1,4 +1,4 @@
-"""The judge of the workload `contention`: a bound for each single call, since an average hides a starving caller."""
+"""The oracle of the workload `contention`: a bound for each single call, since an average hides a starving caller."""
 
 from __future__ import annotations
 

@@ -72,7 +72,7 @@ class Shrinker:
         return same
 
     def _try_seeds(self, seeds: int, **changes: object) -> bool:
-        """Try these changes with the present seed and the following ones."""
+        """Try these changes with the current seed and the following ones."""
         seed = self.best.scenario.seed
         return any(self._try(seed=each, **changes) for each in range(seed, seed + seeds))
 

@@ -49,7 +49,7 @@ class Run(Event, frozen=True, gc=False, rename={"faults": "misfortunes"}):
     workload: str
     nodes: tuple[NodeId, ...]
     faults: tuple[str, ...]
-    invariants: tuple[str, ...] = ()  # The names of the judge's checks.
+    invariants: tuple[str, ...] = ()  # The names of the oracle's checks.
     rules: tuple[str, ...] = ()  # For each of these checks, the rule in one sentence.
     interventions: tuple[str, ...] = ()  # Faults that the user added: see `faults.interventions`.
 
@@ -286,7 +286,7 @@ class Violated(Event, frozen=True, gc=False):
     """A check has failed. The run ends."""
 
     what: str
-    invariant: str = ""  # The name of the judge's check. "": another assertion has failed.
+    invariant: str = ""  # The name of the oracle's check. "": another assertion has failed.
     rule: str = ""  # The violated rule in one sentence.
     paper: str = ""  # The section of the paper that has the rule, such as "Raft, Figure 3".
     function: str = ""  # The function that checks the rule.
@@ -326,7 +326,7 @@ def to_text(event: Event) -> str:
 
 
 class Garbled(msgspec.Struct):
-    """Replaces a message that can't be decoded. Only traitors send such messages."""
+    """Replaces a message that can't be decoded. Only Byzantine nodes send such messages."""
 
 
 class HasTime(Protocol):
@@ -361,7 +361,7 @@ class Trace:
         return self._world.now
 
     def add(self, kind: Callable[..., Event], *fields: Any) -> None:
-        """Add an event at the present virtual time."""
+        """Add an event at the current virtual time."""
         if self._sink is not None:
             self._sink(kind(self._world.now, *fields))
 

@@ -3,7 +3,7 @@
 Each member runs the production driver of buckets. The clocks of some members are wrong. After the faults, all replicas
 must become equal, and `checkers.buckets` checks the history.
 
-In some runs, the buckets have sloppy quorums. These end with a lasting partition, in which each write must succeed.
+In some runs, the buckets have sloppy quorums. These end with a sustained partition, in which each write must succeed.
 """
 
 from __future__ import annotations

@@ -215,10 +215,10 @@ class RecordedWorkload:
     def _record(self, call: Call, outcome: Type, value: Value) -> None:
         self.history.append(Event(outcome, call.client, call.f, value, self._world.now))
 
-    # Methods that the judge and the world call.
+    # Methods that the oracle and the world call.
 
     def applied(self, outcome: Outcome) -> None:
-        """Do nothing: the judge has already checked the entry."""
+        """Do nothing: the oracle has already checked the entry."""
 
     def verdict(self) -> None:
         """Execute the last reads, and check the history.

@@ -371,7 +371,7 @@ class Locks:
     def _ignore_result(self, lease: WorkerLease, result: object) -> None:
         """Ignore the result. If the release has failed, the lease will expire."""
 
-    # Methods that the judge and the world call.
+    # Methods that the oracle and the world call.
 
     def applied(self, outcome: Outcome) -> None:
         """Check the expired leases in a newly decided entry: none may belong to a safe worker."""

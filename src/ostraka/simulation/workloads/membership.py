@@ -41,8 +41,8 @@ from ostraka.translation.refusals import Refusal
 from ostraka.transport.peers import wire
 from ostraka.transport.voters import Voters
 
-SECOND_IDENTITY: Final = 20  # The number of the key with which the traitor wants to replace a correct member.
-SUCCESSOR: Final = 21  # The number of the key that replaces the traitor.
+SECOND_IDENTITY: Final = 20  # The number of the key with which the Byzantine node wants to replace a correct member.
+SUCCESSOR: Final = 21  # The number of the key that replaces the Byzantine node.
 RETRY_INTERVAL: Final[Duration] = 20 * MILLISECOND
 ATTEMPT_TIME: Final[Duration] = SECOND
 
@@ -81,7 +81,7 @@ class SlowOrganisations(Verifying):
         super().begin()
 
     def _ignore_requests(self, link: Link, frame: bytes) -> Sequence[bytes]:
-        """The traitor serves clients well, and proposes no change of the members."""
+        """The Byzantine node serves clients well, and proposes no change of the members."""
         is_ignored = link[1] == self._byzantine_node and isinstance(decode_message(frame, _decode), ChangeRequest)
         return () if is_ignored else (frame,)
 
@@ -154,7 +154,7 @@ class SlowOrganisations(Verifying):
         return new
 
     def _join(self, new: NodeId) -> None:
-        """Start the new member with the list that it believes. The traitor answers first."""
+        """Start the new member with the list that it believes. The Byzantine node answers first."""
         world, first = self.world, self.world.config.members
         keys = frozenset([key for _, key in first.keys])
         if (

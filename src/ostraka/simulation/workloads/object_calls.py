@@ -112,10 +112,10 @@ class ObjectCalls:
 
     @cached_property
     def _determinism(self) -> Determinism:
-        """The judge of the class. It is created during the run, so that its first check can fail the run."""
+        """The oracle of the class. It is created during the run, so that its first check can fail the run."""
         return Determinism(self._definition)
 
-    # Methods that the world and the judge call.
+    # Methods that the world and the oracle call.
 
     def serve(self, node: NodeId, host: Host, group: Group) -> None:
         """Create the queue of the program that embeds this member."""

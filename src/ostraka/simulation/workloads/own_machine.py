@@ -73,7 +73,7 @@ class OwnMachine(Transactions):
         self._positions: Final[dict[tuple[int, int], int]] = {}
         world.oracle.replay.own_machine = self
 
-    # Methods that members and the judge call.
+    # Methods that members and the oracle call.
 
     def knows(self, payload: bytes) -> bool:
         """True if this is a command or a reply of the machine, and not of the database."""

@@ -286,7 +286,7 @@ class Registers:
         operation = attempt.operation
         self._schedule_next(operation.client, operation if operation.number and operation.answered is None else None)
 
-    # Methods that the judge and the world call.
+    # Methods that the oracle and the world call.
 
     def applied(self, outcome: Outcome) -> None:
         """Record the puts of a newly decided entry. Check that none of them was executed before."""

@@ -1,4 +1,4 @@
-"""The workload `service`: steady puts, gets and held locks, with a real server's timeouts, under one lasting fault.
+"""The workload `service`: steady puts, gets and held locks, with a real server's timeouts, under one sustained fault.
 
 Calls begin at a fixed rate, whether or not earlier ones have ended. `oracles.service` has the bounds. With other
 faults, or with several, the run checks only what all runs check.

@@ -44,7 +44,7 @@ class Transactions(Registers):
     def __init__(self, world: Simulation, rng: Rng, clients: int, pause: Duration) -> None:
         super().__init__(world, rng, clients, len(KEYS), 1, pause)
         self._known_revision = 1
-        self._numbers = 0  # Count of requests without a session. Only the judge uses their numbers.
+        self._numbers = 0  # Count of requests without a session. Only the oracle uses their numbers.
 
     # Operations.
 
@@ -92,7 +92,7 @@ class Transactions(Registers):
         return RANGE_ENDS[roll(self._rng, len(RANGE_ENDS))] if roll(self._rng, 2) else b""
 
     def _put(self) -> commands.Put:
-        keeps_value = roll(self._rng, 12) == 0  # True: the put keeps the present value.
+        keeps_value = roll(self._rng, 12) == 0  # True: the put keeps the current value.
         value = b"" if keeps_value else b"%d" % roll(self._rng, 100)
         return commands.Put(self._key(), value, 0, roll(self._rng, 2) == 0, keeps_value, roll(self._rng, 12) == 0)
 
@@ -172,7 +172,7 @@ class Transactions(Registers):
         return group
 
     def _query(self, attempt: Attempt, command: Any) -> None:
-        """Read from the node's state. The judge checks the answer."""
+        """Read from the node's state. The oracle checks the answer."""
         group = self._group(attempt)
         group.query(command)
         self._world.trace.has_read(attempt.call, group.applied)
@@ -220,10 +220,10 @@ class Transactions(Registers):
         )
         self._schedule_next(operation.client, operation if retry else None)
 
-    # Methods that the judge and the world call.
+    # Methods that the oracle and the world call.
 
     def applied(self, outcome: Outcome) -> None:
-        """Do nothing: the judge has already checked the entry."""
+        """Do nothing: the oracle has already checked the entry."""
 
     def verdict(self) -> None:
         """Do nothing: each answer was checked when it arrived."""

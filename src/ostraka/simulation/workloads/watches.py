@@ -140,7 +140,7 @@ class Watches:
         self._writes = True
         self._over = False
 
-    # Methods that the world and the judge call.
+    # Methods that the world and the oracle call.
 
     def serve(self, node: NodeId, host: Host, group: Group) -> None:
         server = self._world.members[node].server

@@ -62,7 +62,7 @@ class Caller:
         """`node`: its only endpoint. 0: all nodes, so that retries go to other ones."""
         self.name: Final = name
         self.node: Final = node
-        self.number = 0  # The number of the present call, among those of all callers.
+        self.number = 0  # The number of the current call, among those of all callers.
         self.rng = Random(0)  # Each call gets its own random source.
         self._world: Final = world
         self._clients: Final = clients
@@ -74,7 +74,7 @@ class Caller:
 
     @contextmanager
     def calling(self, kind: str, details: str, effect: str = "") -> Iterator[None]:
-        """Report a call to the trace, and to the judge of effects if its `effect` has a name."""
+        """Report a call to the trace, and to the oracle of effects if its `effect` has a name."""
         world = self._world
         trace_id = world.trace.called(self.name, self.node, f"{kind} {details} (call {self.number})")
         if effect:

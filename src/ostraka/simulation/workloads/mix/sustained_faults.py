@@ -1,6 +1,6 @@
 """Single faults that last until the nodes have reacted. They hit the recovered cluster at the end of a run.
 
-Among many short faults, each error and each delay has an excuse. Under one lasting fault, the parts that work must go
+Among many short faults, each error and each delay has an excuse. Under one sustained fault, the parts that work must go
 on, and the others must refuse.
 """
 
@@ -130,7 +130,7 @@ def alter_values(world: Simulation, rng: Rng) -> None:
     if not replicas:
         return
     node, group = pick(rng, replicas)
-    world.oracle.has_one_lineage = False  # The judge would notice it before the nodes do.
+    world.oracle.has_one_lineage = False  # The oracle would notice it before the nodes do.
     world.note(f"n{node}: the values of group {group.id} are altered")
     world.counts["a replica with altered values"] += 1
     for key, row in _rows_with(group, WRITTEN):

@@ -1,6 +1,6 @@
-"""The operator's script: work and take copies, have mishaps, work on, and then start all nodes.
+"""The operator's script: work and take copies, have scripted faults, work on, and then start all nodes.
 
-Some nodes stay stopped after a mishap. So the others use their counters and names again before they meet.
+Some nodes stay stopped after a scripted fault. So the others use their counters and names again before they meet.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from ostraka.simulation.workloads.sharded import change_any_range
 T = TypeVar("T")
 
 OTHER_FAULTS: Final = (faults.Duplicates, faults.Delays, faults.OwnFlushes, faults.TornWrites)
-"""The faults that may accompany mishaps. None of them keeps nodes from meeting."""
+"""The faults that may accompany scripted faults. None of them keeps nodes from meeting."""
 
 MEETING_TIME: Final[Duration] = 2 * SECOND
 """Nodes that have all been running for this time count as having met."""
@@ -72,7 +72,7 @@ class Operator:
         world.max_restart_delay = SECOND  # A node that refuses to run is started again and again.
 
     def draw_faults(self) -> list[PlannedFault]:
-        """One or two kinds of mishaps. After more, hardly any node would still answer."""
+        """One or two kinds of scripted faults. After more, hardly any node would still answer."""
         rng = self._world.rng("mishaps")
         kinds: tuple[type[ScriptedFault], ...] = (OlderCopies, OlderCopies, OlderCopies, *SCRIPTED_FAULTS)
         drawn = dict.fromkeys([kinds[roll(rng, len(kinds))] for _ in range(1 + roll(rng, 2))])
@@ -160,7 +160,7 @@ class Operator:
             self._world.run_for(ELECTION_TIME)
 
     def create_keyspace(self) -> None:
-        """Create a further keyspace, which stays empty."""
+        """Create an additional keyspace, which stays empty."""
         self._additional_keyspaces += 1
         self._create(f"other-{self._additional_keyspaces}")
 
@@ -207,7 +207,7 @@ class Operator:
             self._world.crash(node)
 
     def _finish_deletions(self) -> None:
-        """Flush deletions. Otherwise the judge would take the rest of a rightly deleted replica for an intact copy."""
+        """Flush deletions. Otherwise the oracle would take the rest of a rightly deleted replica for an intact copy."""
         while nodes := self._last_copies.deleting_nodes():
             for node in nodes:
                 self._world.members[node].flush_store()

@@ -40,7 +40,7 @@ class ClusterUnderTest(Proxied):
     """
 
     def __init__(self, directory: Path, nodes: int = 3, consensus: str = "raft", flags: Sequence[str] = ()) -> None:
-        """`consensus`: `raft`, `multipaxos` or `pbft`. `flags`: further flags of `ostraka serve`."""
+        """`consensus`: `raft`, `multipaxos` or `pbft`. `flags`: additional flags of `ostraka serve`."""
         super().__init__(directory, nodes, consensus, [*TIMING, *flags], SERVER)
         self._input, self._lifeline = os.pipe()  # The members end when this process ends, which closes the pipe.
         self._clients: Final = contextlib.ExitStack()

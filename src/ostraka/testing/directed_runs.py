@@ -93,7 +93,7 @@ class DirectedCluster(EngineCluster):
 def let_two_candidates_compete(
     cluster: DirectedCluster, restart: Literal["voter", "winner", "nobody"] = "voter"
 ) -> bool:
-    """A member helps one candidate to win, restarts, and then gets the request of a rival. (Raft §5.2, Figure 2)
+    """A member helps one candidate to win, restarts, and then gets the request of a contender. (Raft §5.2, Figure 2)
 
     If it has forgotten its vote, both candidates lead, and commit different entries at one index. That member may
     also be the winner, which has voted for itself. Returns False if the engine has no two candidates.
@@ -112,7 +112,7 @@ def let_two_candidates_compete(
     cluster.release(winner, voter)
     cluster.await_role("leader", [winner], ROUND_TRIPS)
 
-    # No entry of the winner has arrived yet. With one, a member would refuse the rival because of its log.
+    # No entry of the winner has arrived yet. With one, a member would refuse the contender because of its log.
     asked = winner if restart == "winner" else voter
     cluster.connect((contender, asked))
     if restart != "nobody":

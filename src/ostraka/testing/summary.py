@@ -46,7 +46,7 @@ class Summary:
         self.database.clear()
 
     def _contents(self) -> set[StoredKey]:
-        """The keys that a program would miss. A collection restores its indexes and its schema by itself."""
+        """The keys that a program would miss. A collection restores its indexes and its schema automatically."""
         with suppress(OstrakaError):  # A test must not fail for the sake of a warning.
             return {stored for stored in self.database.contents() if b"/@row/" in stored.key or b"/@" not in stored.key}
         return set()

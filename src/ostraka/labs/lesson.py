@@ -109,7 +109,7 @@ class HasActors(Protocol):
     """A workload with its own picture, which a lab shows instead of the members' logs."""
 
     def actors(self, scenes: SceneRecorder) -> list[Actor]:
-        """The present state. Also adds the workload's messages since the last call to the scenes."""
+        """The current state. Also adds the workload's messages since the last call to the scenes."""
 
 
 class Violation(Exception):

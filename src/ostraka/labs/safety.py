@@ -132,7 +132,7 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
 
 
 def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], contender: NodeId) -> Iterator[Step]:
-    """Steps (c) and (d) of Figure 8: an old entry spreads to a majority, and its rival replaces it."""
+    """Steps (c) and (d) of Figure 8: an old entry spreads to a majority, and its contender replaces it."""
     first, second, third = three
     cluster.crash(contender)
     cluster.restart(first)

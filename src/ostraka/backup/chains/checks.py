@@ -49,10 +49,10 @@ class ChainChecks:
     def __init__(self, location: Location, stamps: Mapping[str, str], earlier: Mapping[str, CheckedFile]) -> None:
         """`earlier`: the value of `files` after earlier checks. Those with a new stamp are read again."""
         self.chains: Final = Chains(stamps)
-        self.files: Final = {name: each for name, each in earlier.items() if name in stamps}
+        self.files: Final = {name: file for name, file in earlier.items() if name in stamps}
         self._location: Final = location
         self._stamps: Final = stamps
-        self._read([name for name, each in self.files.items() if each.stamp != stamps[name]])
+        self._read([name for name, file in self.files.items() if file.stamp != stamps[name]])
 
     def is_restorable(self, manifest: Manifest) -> bool:
         """True if a backup has all parts, and no broken chain."""

@@ -48,7 +48,7 @@ class Spool:
 
     def keep_only(self, files: list[SpoolFile]) -> None:
         with suppress(OSError):
-            for path in set(self._directory.iterdir()) - {self._directory / each.name for each in files}:
+            for path in set(self._directory.iterdir()) - {self._directory / file.name for file in files}:
                 path.unlink()
 
     def add(self, keyspace: str, since: int, header: Header, pages: Iterable[Page]) -> None:
@@ -56,7 +56,7 @@ class Spool:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         path = self._directory / secrets.token_hex(8)
         with path.open("wb") as file:
-            for chunk in compressed(frame(each) for each in pages if each.bucket == KEYS):
+            for chunk in compressed(frame(page) for page in pages if page.bucket == KEYS):
                 self._size += len(chunk)
                 if self._size > MAX_SHARE_OF_FREE_SPACE * shutil.disk_usage(self._directory).free:
                     raise OSError(f"{self._directory} has no room for the changes")
@@ -67,13 +67,13 @@ class Spool:
         """The revision up to which the last save has all changes after `since`, and these changes."""
         paths = []
         until = since
-        for each in self._earlier:
-            path = self._directory / each.name
+        for file in self._earlier:
+            path = self._directory / file.name
             with suppress(OSError):
-                continues = each.keyspace == keyspace and each.since <= until < each.until
-                if continues and size_and_digest(path)[1] == each.sha256:
+                continues = file.keyspace == keyspace and file.since <= until < file.until
+                if continues and size_and_digest(path)[1] == file.sha256:
                     paths.append(path)
-                    until = each.until
+                    until = file.until
         return until, _pages_after(since, paths)
 
 

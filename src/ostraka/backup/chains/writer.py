@@ -72,12 +72,12 @@ def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[st
     these steps has the record, and later gives the same revisions to other writes.
     """
     past = [
-        each
-        for name, each in manifests.items()
-        if each.past.id == series.id and (each.past.writer == series.writer or backup_of(name) == series.newest)
+        manifest
+        for name, manifest in manifests.items()
+        if manifest.past.id == series.id and (manifest.past.writer == series.writer or backup_of(name) == series.newest)
     ]
-    past.sort(key=lambda each: each.past.number)
-    return {(end.part.kind, end.part.id): end for each in past for end in _ends_of(each) if end.part.chain}
+    past.sort(key=lambda manifest: manifest.past.number)
+    return {(end.part.kind, end.part.id): end for manifest in past for end in _ends_of(manifest) if end.part.chain}
 
 
 def _ends_of(backup: Manifest) -> list[ChainEnd]:
@@ -106,7 +106,7 @@ class ChainWriter:
         self._time: Final = datetime.fromtimestamp(schedule_state.clock, UTC)
         self._bases: Final = bases
         self.checks: Final = ChainChecks(location, stamps, memory.files)
-        files = [each.part.file for each in bases.values()]
+        files = [base.part.file for base in bases.values()]
         self._rows: Final = {file: memory.rows[file] for file in files if file in memory.rows}
         self.notes: Final[list[str]] = []  # For the backup's event.
         self._memory: Final = replace(memory, files=self.checks.files, rows=self._rows, spooled=spool.added)
@@ -118,13 +118,13 @@ class ChainWriter:
 
     def rows_of(self, parts: list[Part]) -> str:
         """The value of `ScheduleState.rows` for these saved parts."""
-        return ",".join([_digest_of(self._rows[each.file]) if each.file in self._rows else "" for each in parts])
+        return ",".join([_digest_of(self._rows[part.file]) if part.file in self._rows else "" for part in parts])
 
     def _scrub(self) -> None:
         """Read the next links of the present chains again, since bit rot changes no listing."""
         memory = self._memory
-        current = {chain_of(each.part.file) for each in self._bases.values()}
-        names = [name for each in current for name in self.checks.chains.files.get(each, ())]
+        current = {chain_of(base.part.file) for base in self._bases.values()}
+        names = [name for chain in current for name in self.checks.chains.files.get(chain, ())]
         memory.scrub_debt = max(memory.scrub_debt, 0) - SCRUB_BYTES
         for name in sorted(names, key=lambda name: (name <= memory.scrubbed, name)):
             if memory.scrub_debt >= 0:

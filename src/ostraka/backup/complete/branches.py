@@ -40,34 +40,36 @@ def is_in_past(name: str, manifest: Manifest, series: Series) -> bool:
 def past_of(name: str, manifests: Manifests) -> dict[str, Manifest]:
     """A backup and its ancestors."""
     series = manifests[name].past
-    return {other: each for other, each in manifests.items() if other == name or is_in_past(other, each, series)}
+    return {
+        other: manifest for other, manifest in manifests.items() if other == name or is_in_past(other, manifest, series)
+    }
 
 
 def tips_of(manifests: Manifests) -> list[str]:
     """The backups without descendants."""
     # A writer's last backup has the past of all its others. This keeps the work linear in the number of backups.
     ordered = sorted(manifests.items(), key=lambda pair: pair[1].past.number)
-    last = {each.past.writer or name: name for name, each in ordered}
+    last = {manifest.past.writer or name: name for name, manifest in ordered}
     listed = {backup for name in last.values() for backup in manifests[name].past.earlier}
     records = {name: series for name in last.values() if (series := manifests[name].series)}
 
     def has_descendant(name: str) -> bool:
         if name not in records:
             return backup_of(name) in listed
-        return any(other != name and each.includes(records[name]) for other, each in records.items())
+        return any(other != name and record.includes(records[name]) for other, record in records.items())
 
     return [name for name in last.values() if not has_descendant(name)]
 
 
 def of_series(series: str, manifests: Manifests) -> dict[str, Manifest]:
-    return {name: each for name, each in manifests.items() if each.series_id == series}
+    return {name: manifest for name, manifest in manifests.items() if manifest.series_id == series}
 
 
 def retired_series(manifests: Manifests, files: Container[str]) -> set[str]:
     """The series that an operator has retired, and that have saved nothing since."""
     marked = {name for name in manifests if backup_of(name) + RETIRED in files}
     candidates = {manifests[name].series_id for name in marked}
-    return {each for each in candidates if marked.issuperset(tips_of(of_series(each, manifests)))}
+    return {candidate for candidate in candidates if marked.issuperset(tips_of(of_series(candidate, manifests)))}
 
 
 def branches_of(manifests: Manifests) -> list[Branch]:
@@ -83,8 +85,8 @@ def branches_of(manifests: Manifests) -> list[Branch]:
 
 
 def _branch(tips: list[str], manifests: Manifests) -> Branch:
-    found = [pair for tip in tips for pair in past_of(tip, manifests).items()]
-    return Branch(dict(sorted(found, key=lambda pair: (pair[1].number, pair[1].began))), tips)
+    pairs = [pair for tip in tips for pair in past_of(tip, manifests).items()]
+    return Branch(dict(sorted(pairs, key=lambda pair: (pair[1].number, pair[1].began))), tips)
 
 
 def _are_peers(one: str, other: str, manifests: Manifests) -> bool:

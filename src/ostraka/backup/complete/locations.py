@@ -112,11 +112,11 @@ def in_parallel(request: Callable[[Item], Result], items: Sequence[Item]) -> lis
 
     count = min(len(items) // ITEMS_PER_THREAD, MAX_PARALLEL_REQUESTS - 1)
     threads = [threading.Thread(target=work, name="ostraka-location", daemon=True) for _ in range(count)]
-    for each in threads:
-        each.start()
+    for thread in threads:
+        thread.start()
     work()
-    for each in threads:
-        each.join()
+    for thread in threads:
+        thread.join()
     if errors:
         raise errors[0]
     return [results[index] for index in range(len(items))]
@@ -141,8 +141,8 @@ class Directory:
         stamps = {}
         for name in self.names(prefix):
             with suppress(FileNotFoundError):
-                found = os.stat(f"{self.path}/{name}")
-                stamps[name] = f"{found.st_size} {found.st_ctime_ns}"
+                stat = os.stat(f"{self.path}/{name}")
+                stamps[name] = f"{stat.st_size} {stat.st_ctime_ns}"
         return stamps
 
     def download(self, name: str) -> Iterator[bytes]:
@@ -257,15 +257,17 @@ class S3Prefix:
 
     def stamps(self, prefix: str = "") -> dict[str, str]:
         return {
-            name: f"{each['Size']} {each.get('ETag')} {each.get('StorageClass')}"
-            for name, each in self._list(prefix).items()
+            name: f"{entry['Size']} {entry.get('ETag')} {entry.get('StorageClass')}"
+            for name, entry in self._list(prefix).items()
         }
 
     def _list(self, prefix: str) -> dict[str, Any]:
         with self._as_os_errors():
             listing = self._store.get_paginator("list_objects_v2")
             pages = listing.paginate(Bucket=self._bucket, Prefix=self._prefix + prefix, Delimiter="/")
-            return {each["Key"].removeprefix(self._prefix): each for page in pages for each in page.get("Contents", ())}
+            return {
+                entry["Key"].removeprefix(self._prefix): entry for page in pages for entry in page.get("Contents", ())
+            }
 
     def download(self, name: str) -> Iterator[bytes]:
         """Continue wherever a connection breaks. botocore repeats a request only until its body begins."""

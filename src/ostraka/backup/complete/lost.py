@@ -24,12 +24,15 @@ class LostBackups(NamedTuple):
 
 def own_backups(content: Survey, flags: ClusterFlags) -> LostBackups:
     """The backups in a location that a cluster with these flags has saved."""
-    found, unreadable = content.manifests, content.unreadable
+    manifests, unreadable = content.manifests, content.unreadable
     # The id depends on the first members, so a cluster that has grown is known only by its token and its addresses.
-    ids = {flags.cluster, *[each.origin.cluster for each in found.values() if each.origin and _has_flags(each, flags)]}
-    own = [(name, each) for name, each in found.items() if each.origin and each.origin.cluster in ids]
+    ids = {
+        flags.cluster,
+        *[backup.origin.cluster for backup in manifests.values() if backup.origin and _has_flags(backup, flags)],
+    }
+    own = [(name, backup) for name, backup in manifests.items() if backup.origin and backup.origin.cluster in ids]
     own.sort(key=lambda pair: (pair[1].number, pair[1].began))
-    return LostBackups({name: each for name, each in own if not each.is_empty}, unreadable)
+    return LostBackups({name: backup for name, backup in own if not backup.is_empty}, unreadable)
 
 
 def _has_flags(manifest: Manifest, flags: ClusterFlags) -> bool:

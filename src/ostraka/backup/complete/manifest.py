@@ -213,12 +213,12 @@ def read_manifest(location: Location, name: str) -> Manifest:
 
 def read_manifests(location: Location, names: list[str]) -> tuple[dict[str, Manifest], dict[str, StorageError]]:
     """The readable manifests, and the errors of the others. Raises OSError if the whole location fails."""
-    found: dict[str, Manifest] = {}
+    manifests: dict[str, Manifest] = {}
     errors: dict[str, StorageError] = {}
 
     def read(name: str) -> None:
         try:
-            found[name] = read_manifest(location, name)
+            manifests[name] = read_manifest(location, name)
         except StorageError as error:
             errors[name] = error
         except OSError as error:
@@ -227,7 +227,7 @@ def read_manifests(location: Location, names: list[str]) -> tuple[dict[str, Mani
                 errors[name].__cause__ = error
 
     in_parallel(read, names)
-    return dict(sorted(found.items())), dict(sorted(errors.items()))
+    return dict(sorted(manifests.items())), dict(sorted(errors.items()))
 
 
 def size_and_digest(path: Path) -> tuple[int, str]:

@@ -39,40 +39,41 @@ class Writer(NamedTuple):
     is_private: bool = False
 
 
-def next_save(stored: Series, writer: Writer, found: Survey, inodes: Mapping[int, int]) -> Series:
+def next_save(stored: Series, writer: Writer, survey: Survey, inodes: Mapping[int, int]) -> Series:
     """The record with which a writer begins a save. `stored` must be at least as recent as `found`.
 
     `inodes`: those of the present members, since any of them may be the first to save in a copy. 0: it is not known.
     """
     series = stored
-    if parent := _branching_point(stored, writer, found):
+    if parent := _branching_point(stored, writer, survey):
         series = replace(stored, id="", parent=parent, newest="", inodes={})
     number = series.number + 1
-    known = {member: inode or series.inodes.get(member, 0) for member, inode in inodes.items()}
+    known_inodes = {member: inode or series.inodes.get(member, 0) for member, inode in inodes.items()}
     recent = sorted(series.writers, key=series.writers.__getitem__)[-RECENT_WRITERS:]
-    needed = {*recent, *[each.series.writer for each in found.manifests.values() if each.series]}
+    needed = {*recent, *[manifest.series.writer for manifest in survey.manifests.values() if manifest.series]}
     return replace(
         series,
         id=series.id or sha256(f"{writer.id} {number}".encode()).hexdigest()[:12],
-        writers={each: last for each, last in series.writers.items() if each in needed} | {writer.id: number},
+        writers={writer_id: last for writer_id, last in series.writers.items() if writer_id in needed}
+        | {writer.id: number},
         number=number,
         writer=writer.id,
         member=writer.member,
-        inodes=known | {writer.member: writer.inode},
+        inodes=known_inodes | {writer.member: writer.inode},
         keep=writer.keep,
         interval=writer.interval,
         is_private=writer.is_private,
     )
 
 
-def _branching_point(stored: Series, writer: Writer, found: Survey) -> SeriesParent | None:
+def _branching_point(stored: Series, writer: Writer, survey: Survey) -> SeriesParent | None:
     """The parent of a new series if another cluster may have the stored one, too."""
     if not stored.id:
         return None
     if stored.inodes.get(writer.member, 0) not in (0, writer.inode):
         return SeriesParent(stored.id, stored.newest, "copied")
-    for each in found.manifests.values():
-        if each.series and each.series.id == stored.id and not stored.includes(each.series):
+    for manifest in survey.manifests.values():
+        if manifest.series and manifest.series.id == stored.id and not stored.includes(manifest.series):
             return SeriesParent(stored.id, stored.newest, "diverged")
     return None
 
@@ -109,13 +110,13 @@ class ForeignBackups(NamedTuple):
     hide_own: bool  # True if there are only other branches, so that a restore would not offer this cluster's data.
 
 
-def foreign_backups(series: Series, cluster: str, found: Survey) -> ForeignBackups:
+def foreign_backups(series: Series, cluster: str, survey: Survey) -> ForeignBackups:
     """The backups in a location that other clusters have saved. `cluster`: this cluster's hexadecimal id."""
     foreign_series = set()
     has_own_branch = False
-    for branch in found.branches():
+    for branch in survey.branches():
         # Only the tips tell whose branch it is: that of a copy begins with our backups, too.
-        tips = {name: found.manifests[name] for name in branch.tips}
+        tips = {name: survey.manifests[name] for name in branch.tips}
         is_own_branch = any(is_in_past(name, tip, series) for name, tip in tips.items())
         if is_own_branch:
             has_own_branch = True
@@ -127,7 +128,9 @@ def foreign_backups(series: Series, cluster: str, found: Survey) -> ForeignBacku
                 foreign_series.add(tip.series_id)
 
     return ForeignBackups(
-        manifests={name: each for name, each in found.unretired.items() if not _is_own(name, each, series, cluster)},
+        manifests={
+            name: backup for name, backup in survey.unretired.items() if not _is_own(name, backup, series, cluster)
+        },
         branches=sorted(foreign_series),
         hide_own=bool(foreign_series) and not has_own_branch,
     )

@@ -27,13 +27,13 @@ def times_of(backups: Sequence[Manifest]) -> list[int]:
     Those of earlier releases record none. They may have been thinned, so a gap of a day between them is no jump.
     """
     times: list[int] = []
-    for index, each in enumerate(backups):
-        if each.upkeep:
-            times.append(each.upkeep.time)
+    for index, backup in enumerate(backups):
+        if backup.upkeep:
+            times.append(backup.upkeep.time)
         elif index:
-            times.append(times[-1] + _step(backups[index - 1], _clock(each), DAY))
+            times.append(times[-1] + _step(backups[index - 1], _clock(backup), DAY))
         else:
-            times.append(_clock(each))
+            times.append(_clock(backup))
     return list(accumulate(reversed(times), min))[::-1]
 
 

@@ -22,8 +22,10 @@ class Survey:
         self.manifests: Final = manifests
         self.unreadable: Final = unreadable
         retired = retired_series(manifests, names)
-        self.unretired: Final = {name: each for name, each in manifests.items() if each.series_id not in retired}
-        self._branches: Final = branches_of({name: each for name, each in self.unretired.items() if not each.is_empty})
+        self.unretired: Final = {name: backup for name, backup in manifests.items() if backup.series_id not in retired}
+        self._branches: Final = branches_of(
+            {name: backup for name, backup in self.unretired.items() if not backup.is_empty}
+        )
 
     def branches(self) -> list[Branch]:
         """The histories with data among which a restore must choose."""
@@ -35,7 +37,7 @@ class Survey:
 
     def has_files(self, backup: Manifest) -> bool:
         return not any(
-            self.chains.gap(each.file) if each.chain else each.file not in self.names for each in backup.parts
+            self.chains.gap(part.file) if part.chain else part.file not in self.names for part in backup.parts
         )
 
     def without_series(self, recorded: Iterable[str], heard: Iterable[str]) -> list[str]:
@@ -50,7 +52,7 @@ class Survey:
                 raise cause  # A passing error must not cut the line of descent for good.
             if name in self.manifests:
                 known.update(self.manifests[name].earlier or ())
-        present = [*self.unreadable, *[name for name, each in self.manifests.items() if not each.series]]
+        present = [*self.unreadable, *[name for name, backup in self.manifests.items() if not backup.series]]
         return sorted(known.intersection(map(backup_of, present)))
 
 
@@ -61,14 +63,14 @@ def survey(location: Location, before: Survey | None = None) -> Survey:
 
 def survey_of(location: Location, names: set[str], before: Survey) -> Survey:
     """The same, if the names of the files are known."""
-    known = {name: each for name, each in before.manifests.items() if name in names}
+    cached = {name: manifest for name, manifest in before.manifests.items() if name in names}
     archived = {
         name: error
         for name, error in before.unreadable.items()
         if name in names and isinstance(error.__cause__, Archived)
     }
-    wanted = sorted([name for name in names.difference(known, archived) if name.endswith((COMPLETE, INCOMPLETE))])
-    if names == before.names and known.keys() == before.manifests.keys() and not wanted:
+    unread = sorted([name for name in names.difference(cached, archived) if name.endswith((COMPLETE, INCOMPLETE))])
+    if names == before.names and cached.keys() == before.manifests.keys() and not unread:
         return before
-    found, unreadable = read_manifests(location, wanted)
-    return Survey(names, known | found, archived | unreadable)
+    manifests, unreadable = read_manifests(location, unread)
+    return Survey(names, cached | manifests, archived | unreadable)

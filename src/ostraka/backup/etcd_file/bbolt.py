@@ -324,8 +324,8 @@ class BboltFile:
         if len(fields) < _META_FIELDS.size or self.data[end : end + 8] != _fnv1a(fields):
             return None
         magic, version, page_size, _, root, _, _, pages, transaction = _META_FIELDS.unpack(fields)
-        known = magic == _MAGIC and version == _VERSION and page_size >= 512 and offset in (0, page_size)
-        return (transaction, page_size, root, pages) if known else None
+        is_valid = magic == _MAGIC and version == _VERSION and page_size >= 512 and offset in (0, page_size)
+        return (transaction, page_size, root, pages) if is_valid else None
 
     def _tree(self, root: int) -> Iterator[tuple[bytes, int, bytes]]:
         """Key, flags and value of each row of a tree.

@@ -89,19 +89,19 @@ def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
 
 def with_only(buckets: Buckets, current: Iterable[Row], revision: int) -> Buckets:
     """Like `without_history`, if the rows of the present keys are known."""
-    found, compacted = dict(buckets), revision.to_bytes(8, "big") + b"_" + bytes(8)
-    meta = dict(found[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
-    found[b"key"], found[b"meta"] = current, sorted(meta.items())
-    return list(found.items())
+    by_name, compacted = dict(buckets), revision.to_bytes(8, "big") + b"_" + bytes(8)
+    meta = dict(by_name[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
+    by_name[b"key"], by_name[b"meta"] = current, sorted(meta.items())
+    return list(by_name.items())
 
 
 def without_obsolete(buckets: Callable[[], Buckets], compacted: int) -> Buckets:
     """The buckets of a backup without the rows that a compaction at this revision removes. Raises StorageError."""
     later = (compacted + 1).to_bytes(8, "big")
     positions = current_positions(takewhile(lambda row: row[0] < later, dict(buckets())[b"key"]))
-    found = dict(buckets())
-    found[b"key"] = at_positions(found[b"key"], positions, compacted.to_bytes(8, "big"))
-    return list(found.items())
+    by_name = dict(buckets())
+    by_name[b"key"] = at_positions(by_name[b"key"], positions, compacted.to_bytes(8, "big"))
+    return list(by_name.items())
 
 
 def current_positions(rows: Iterable[Row]) -> Iterator[int]:
@@ -111,12 +111,12 @@ def current_positions(rows: Iterable[Row]) -> Iterator[int]:
 
 def at_positions(rows: Iterable[Row], positions: Iterator[int], rest: bytes = b"\xff") -> Iterator[Row]:
     """The rows at these positions, and all rows whose name is `rest` or later."""
-    wanted = next(positions, None)
+    next_position = next(positions, None)
     for position, row in enumerate(rows):
-        if position == wanted or row[0] >= rest:
+        if position == next_position or row[0] >= rest:
             yield row
-        if position == wanted:
-            wanted = next(positions, None)
+        if position == next_position:
+            next_position = next(positions, None)
 
 
 def revision_of(file: BboltFile) -> int:
@@ -136,7 +136,7 @@ def lease_ttls(file: BboltFile) -> list[tuple[int, int]]:
         leases = [etcd.Lease.FromString(row) for _, row in file.rows(b"lease")]
     except DecodeError as error:
         raise Corruption(f"{file.path} is damaged: a lease can't be read: {error}") from error
-    return [(each.ID, each.TTL) for each in leases]
+    return [(lease.ID, lease.TTL) for lease in leases]
 
 
 def by_creation(pairs: Iterator[Any]) -> Iterator[Any]:
@@ -148,7 +148,9 @@ def by_creation(pairs: Iterator[Any]) -> Iterator[Any]:
 
 def _newest_positions(history: Iterator[KeyChange]) -> Iterator[int]:
     """The position of each existing key's last change, in order."""
-    rows = ((each.pair.key, position, each.is_deletion) for position, each in enumerate(history) if each.pair.key)
+    rows = (
+        (change.pair.key, position, change.is_deletion) for position, change in enumerate(history) if change.pair.key
+    )
     # In SQLite, `deletes` is that of the row with the maximum.
     query = "SELECT max(position), deletes FROM given GROUP BY key ORDER BY 1"
     return (position for position, deletes in _query(("key", "position", "deletes"), rows, query) if not deletes)

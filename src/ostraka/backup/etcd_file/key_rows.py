@@ -39,7 +39,7 @@ class Census(NamedTuple):
 def census(file: BboltFile, advance: Callable[[int], None] = lambda rows: None) -> Census:
     """Read and check all changes, with eight bytes of memory for each. Raises Corruption."""
     hashes = [array("q") for _ in range(HASH_LISTS)]
-    add = [each.append for each in hashes]
+    add = [group.append for group in hashes]
     has_deletions = False
     changes = revision = size = largest = 0
     for name, value in file.rows(b"key"):
@@ -57,7 +57,7 @@ def census(file: BboltFile, advance: Callable[[int], None] = lambda rows: None) 
         changes += 1
         if changes % REPORTED_ROWS == 0:
             advance(REPORTED_ROWS)
-    return Census(changes, has_deletions or any(len(set(each)) < len(each) for each in hashes), largest)
+    return Census(changes, has_deletions or any(len(set(group)) < len(group) for group in hashes), largest)
 
 
 def read_pairs(file: BboltFile, rows: Iterable[Row]) -> Iterator[KeyValue]:

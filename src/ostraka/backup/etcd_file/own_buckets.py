@@ -23,10 +23,10 @@ ROLES: Final = b"ostrakaRoles"  # Each `Role` with permissions for sharded keysp
 def own_buckets(table: TableView, users: AuthState) -> Iterator[tuple[bytes, Iterable[Row]]]:
     """The buckets with their rows. An empty one is omitted."""
     if fences := stored_fences(table):
-        yield FENCES, [(each.to_bytes(8, "big"), b"") for each in fences]
+        yield FENCES, [(fence.to_bytes(8, "big"), b"") for fence in fences]
     if any(_object_rows(table)):
         yield OBJECTS, _object_rows(table)
-    if roles := [(each.name.encode(), msgspec.msgpack.encode(each)) for each in users.roles() if each.in_keyspaces]:
+    if roles := [(role.name.encode(), msgspec.msgpack.encode(role)) for role in users.roles() if role.in_keyspaces]:
         yield ROLES, roles
 
 
@@ -55,4 +55,4 @@ def with_keyspace_permissions(file: BboltFile, roles: Iterable[Role]) -> list[Ro
         whole = {name: msgspec.msgpack.decode(row, type=Role) for name, row in file.rows(ROLES)}
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Corruption(f"{file.path} is damaged: a role can't be read: {error}; use another backup") from error
-    return [whole.get(each.name.encode(), each) for each in roles]
+    return [whole.get(role.name.encode(), role) for role in roles]

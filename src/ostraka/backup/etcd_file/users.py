@@ -27,7 +27,8 @@ def role_rows(state: AuthState) -> list[Row]:
     rows = []
     for role in state.roles():
         permissions = [
-            etcd.Permission(permType=each.kind, key=each.key, range_end=each.range_end) for each in role.permissions
+            etcd.Permission(permType=permission.kind, key=permission.key, range_end=permission.range_end)
+            for permission in role.permissions
         ]
         name = role.name.encode()
         rows.append((name, etcd.Role(name=name, keyPermission=permissions).SerializeToString()))
@@ -72,5 +73,5 @@ def _user(stored: etcd.User) -> User:
 
 
 def _role(stored: etcd.Role) -> Role:
-    permissions = [Permission(each.key, each.range_end, each.permType) for each in stored.keyPermission]
-    return Role(stored.name.decode(), tuple(sorted(permissions, key=lambda each: (each.key, each.range_end))))
+    permissions = [Permission(granted.key, granted.range_end, granted.permType) for granted in stored.keyPermission]
+    return Role(stored.name.decode(), tuple(sorted(permissions, key=lambda granted: (granted.key, granted.range_end))))

@@ -29,23 +29,23 @@ class Coverage:
         self._rule = rule
         self._schedule_state = [*backups.values()][-1].upkeep if backups else None
         self._points = [Point(name, time) for name, time in zip(backups, times, strict=True)]
-        self._present = [each for each in self._points if not backups[each.name].missing]
+        self._present = [point for point in self._points if not backups[point.name].missing]
         self._lost: list[Point] = []
         if seen and seen.series == series and bool(seen.period) == bool(rule.period):
             gone = [Point(name, time) for name, time in seen.times.items() if name not in backups]
             if times:  # In an emptied location, series time begins again, and may be earlier than before.
-                gone = [each._replace(time=min(each.time, times[-1] - 1)) for each in gone]
+                gone = [point._replace(time=min(point.time, times[-1] - 1)) for point in gone]
             # If the settings have changed since then, another member may rightly have deleted by the lower ones.
             lower = Rule(min(seen.keep, rule.keep), min(seen.period, rule.period))
             owed = kept(self._with(gone), lower)
-            self._lost = [each for each in gone if each in owed]
+            self._lost = [point for point in gone if point in owed]
 
     def _with(self, lost: list[Point]) -> list[Point]:
-        return sorted([*lost, *self._present], key=lambda each: each.time)
+        return sorted([*lost, *self._present], key=lambda point: point.time)
 
     def seen(self) -> SeenBackups:
         """The backups to remember: the present ones, and the lost ones that the rule would still keep."""
-        times = {each.name: each.time for each in self._with(self._lost)}
+        times = {point.name: point.time for point in self._with(self._lost)}
         return SeenBackups(self._series, self._rule.keep, self._rule.period, times)
 
     def with_losses(self, schedule_state: ScheduleState) -> ScheduleState:
@@ -53,7 +53,7 @@ class Coverage:
         if not (self._lost and schedule_state.period):
             return schedule_state
         # They are older than this backup, even if the clock has gone back.
-        oldest = min([schedule_state.time - 1, *[each.time for each in self._lost]])
+        oldest = min([schedule_state.time - 1, *[point.time for point in self._lost]])
         return replace(schedule_state, owed_since=min(schedule_state.owed_since, oldest))
 
     def shortfall(self) -> str:
@@ -68,7 +68,7 @@ class Coverage:
         # The manifests record the beginning, too, for a member that has never saved.
         oldest, now = self._points[0].time, self._points[-1].time
         owed_since = min(
-            [self._schedule_state.owed_since if self._schedule_state else oldest, *[each.time for each in self._lost]]
+            [self._schedule_state.owed_since if self._schedule_state else oldest, *[point.time for point in self._lost]]
         )
         if oldest > max(owed_since, now - rule.period):
             return f"the backups reach back only {shown(now - oldest)} of {shown(rule.period)}"

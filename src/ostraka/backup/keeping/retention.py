@@ -74,9 +74,9 @@ class Retention:
         own = self.own().items()
         if not self._series.id:
             # Only dates give an order. A later one shows that a clock is wrong, and it may be the present clock.
-            return {name: each for name, each in own if time_of(name) <= time_of(self._backup)}
+            return {name: backup for name, backup in own if time_of(name) <= time_of(self._backup)}
         twins = self._twins()
-        return {name: each for name, each in own if not any(is_in_past(name, each, twin) for twin in twins)}
+        return {name: backup for name, backup in own if not any(is_in_past(name, backup, twin) for twin in twins)}
 
     def _twins(self) -> list[Series]:
         """The records of other saves, unless they say that they come from a restore or a copy.
@@ -84,9 +84,13 @@ class Retention:
         Their cluster may be the original, and this one its copy. So neither deletes the common past.
         """
         series = self._series
-        others = [each.past for name, each in self.found.unretired.items() if not is_in_past(name, each, series)]
-        others += [each for each in map(_record_in, self._markers.values()) if each and not series.includes(each)]
-        return [each for each in others if each.id == series.id or not each.parent or each.parent.cause == "diverged"]
+        others = [backup.past for name, backup in self.found.unretired.items() if not is_in_past(name, backup, series)]
+        others += [
+            record for record in map(_record_in, self._markers.values()) if record and not series.includes(record)
+        ]
+        return [
+            other for other in others if other.id == series.id or not other.parent or other.parent.cause == "diverged"
+        ]
 
     def delete_unfinished(self, disk: bytes, is_running: bool) -> None:
         """Delete the remains of saves that have ended. `is_running`: this save has not."""
@@ -104,7 +108,7 @@ class Retention:
     def _needed_links(self) -> set[str]:
         """The files that manifests need. A link may outlast its own manifest."""
         bases = self.found.chains.bases
-        return {*bases.values(), *[part.file for each in self.found.manifests.values() for part in each.parts]}
+        return {*bases.values(), *[part.file for manifest in self.found.manifests.values() for part in manifest.parts]}
 
     def _has_ended(self, marker: bytes, disk: bytes) -> bool:
         series, other = self._series, _record_in(marker)
@@ -115,7 +119,7 @@ class Retention:
         if other.member == series.member:
             return True
         # Another member may still be saving. Its files stay for a day, or until its backup would be too old to keep.
-        later = [each for each in self.own().values() if not each.missing and each.past.number > other.number]
+        later = [backup for backup in self.own().values() if not backup.missing and backup.past.number > other.number]
         if self._rule.period:
             times = times_of(later)
             return bool(times) and times[-1] - times[0] >= min(self._rule.period, DAY)
@@ -137,14 +141,16 @@ class Retention:
         only each other, and the older ones stay as their own writer would have kept them.
         """
         own = self._deletable()
-        points = [each for each in self._points(own) if backup_of(each.name) + EVICTED not in self.found.names]
+        points = [point for point in self._points(own) if backup_of(point.name) + EVICTED not in self.found.names]
         staying = kept(points, self._rule)
         if not self._rule.period:
             staying |= _kept_by_own_settings(points, own)
-        if not is_settled and (older := [each for each in points if own[each.name].past.writer != self._series.writer]):
+        if not is_settled and (
+            older := [point for point in points if own[point.name].past.writer != self._series.writer]
+        ):
             last = own[older[-1].name]
             staying |= kept(older, self._rule) | kept(older, Rule(last.past.keep or len(older), last.period))
-        spared = {each.name for each in staying} | beside_unreadable(self.found)
+        spared = {point.name for point in staying} | beside_unreadable(self.found)
         names = [name for name in own if name not in spared and backup_of(name) != self._backup]
         self._delete({name: _replaced_parts(own[name], own[points[-1].name]) for name in names})
         for backup in [name.removesuffix(EVICTED) for name in self.found.names if name.endswith(EVICTED)]:
@@ -159,12 +165,12 @@ class Retention:
     def _evict(self, backups: dict[str, list[Part]]) -> None:
         """Delete backups that the rule would keep. Without markers, a crash would leave them broken for days."""
         markers = [backup_of(name) + EVICTED for name in backups]
-        for each in markers:
+        for marker in markers:
             with suppress(OSError):  # It exists, or the disk is completely full.
-                self._location.create(each, b"")
+                self._location.create(marker, b"")
         self._delete(backups)
-        for each in markers:
-            self._location.delete(each)
+        for marker in markers:
+            self._location.delete(marker)
 
     def _evictable(self, is_restorable: Callable[[Manifest], bool]) -> dict[str, list[Part]]:
         """The backups that may go for space, in that order. The newest whole one never does, nor a protected one."""
@@ -180,7 +186,7 @@ class Retention:
         spared.add(self._series.newest + COMPLETE)  # A running save continues it, even if a later one was not recorded.
         spared |= self._protected(own, shutil.disk_usage(directory).total)
         spared |= {name for name in own if all(has_hard_links(directory / part.file) for part in own[name].parts)}
-        names = [each.name for each in eviction_order(self._points(own), self._rule) if each.name not in spared]
+        names = [point.name for point in eviction_order(self._points(own), self._rule) if point.name not in spared]
         return {name: _replaced_parts(own[name], own[complete[-1]]) for name in names}
 
     def _protected(self, backups: dict[str, Manifest], volume: int) -> set[str]:
@@ -212,7 +218,7 @@ class Retention:
                 if self.found.has_files(self.found.manifests[name]):  # An interrupted deletion has freed them already.
                     released += listed
         # A backup whose links all stay for later ones costs nothing.
-        chosen = {name: parts for name, parts in chosen.items() if not all(uses.is_needed(each.file) for each in parts)}
+        chosen = {name: parts for name, parts in chosen.items() if not all(uses.is_needed(part.file) for part in parts)}
         self._evict(chosen)
         self.evicted += len(chosen)
         return released
@@ -230,7 +236,7 @@ class Retention:
         return Coverage(self._series.id, self.own(), self._rule._replace(period=self._asked_period), seen)
 
 
-def backups_of(series: Series, found: Survey, running: str = "") -> dict[str, Manifest]:
+def backups_of(series: Series, survey: Survey, running: str = "") -> dict[str, Manifest]:
     """The readable backups of a series, the oldest first. `running`: the name of the present save."""
 
     def is_own(name: str, manifest: Manifest) -> bool:
@@ -241,7 +247,7 @@ def backups_of(series: Series, found: Survey, running: str = "") -> dict[str, Ma
         # A cluster's first series takes over its backups from before the upgrade.
         return series.parent is None and backup_of(name) in (*series.earlier, running)
 
-    own = [(name, each) for name, each in found.manifests.items() if is_own(name, each)]
+    own = [(name, backup) for name, backup in survey.manifests.items() if is_own(name, backup)]
     own.sort(key=lambda pair: (pair[1].past.number, time_of(pair[0])))
     return dict(own)
 
@@ -255,7 +261,7 @@ def _in_effect(rule: Rule, backups: list[Manifest]) -> Rule:
     if not rule.period:
         return rule
     times = times_of(backups)
-    recent = [each.period for each, time in zip(backups, times, strict=True) if times[-1] - time < DAY]
+    recent = [backup.period for backup, time in zip(backups, times, strict=True) if times[-1] - time < DAY]
     return rule._replace(period=max([rule.period, *recent]))
 
 
@@ -266,9 +272,9 @@ def _kept_by_own_settings(points: list[Point], backups: dict[str, Manifest]) -> 
     """
     staying: set[Point] = set()
     for point in points:
-        each, newest = backups[point.name], points[-1]
-        is_other_kind = each.is_incremental != backups[newest.name].is_incremental
-        if newest.time - point.time < (each.period or is_other_kind * each.past.keep * each.past.interval):
+        backup, newest = backups[point.name], points[-1]
+        is_other_kind = backup.is_incremental != backups[newest.name].is_incremental
+        if newest.time - point.time < (backup.period or is_other_kind * backup.past.keep * backup.past.interval):
             staying.add(point)
     return staying
 
@@ -282,8 +288,8 @@ def _record_in(marker: bytes) -> Series | None:
 
 def _by_kind(backups: dict[str, Manifest]) -> tuple[list[str], list[str]]:
     """The whole backups, and the incomplete ones."""
-    return [each for each in backups if each.endswith(COMPLETE)], [
-        each for each in backups if each.endswith(INCOMPLETE)
+    return [backup for backup in backups if backup.endswith(COMPLETE)], [
+        backup for backup in backups if backup.endswith(INCOMPLETE)
     ]
 
 

@@ -35,11 +35,11 @@ class Rule(NamedTuple):
 
 def kept(points: Sequence[Point], rule: Rule) -> set[Point]:
     """The points that stay if there is room. The whole ones are chosen by themselves, so no other replaces them."""
-    complete = [each for each in points if each.is_complete]
+    complete = [point for point in points if point.is_complete]
     if rule.period:
         return _within(complete, rule.period) | _within(points, rule.period)
     first = points.index(complete[-rule.keep]) if len(complete) >= rule.keep else 0
-    others = [each for each in points[first:] if not each.is_complete]
+    others = [point for point in points[first:] if not point.is_complete]
     return {*complete[-rule.keep :], *others[-rule.keep :]}
 
 
@@ -49,16 +49,16 @@ def _within(points: Sequence[Point], period: int) -> set[Point]:
         return set()
     now = points[-1].time
     slots = {points[0]: DAY} | {point: _slot_begun(before, point) for before, point in pairwise(points)}
-    frequent = [each for each in points if slots[each] or now - each.time <= HOUR]
+    frequent = [point for point in points if slots[point] or now - point.time <= HOUR]
     chosen = _covering(frequent, now - min(period, HOURLY_SPAN))
     if period > DAY:
-        chosen += _covering([each for each in points if slots[each] == DAY], now - period)
+        chosen += _covering([point for point in points if slots[point] == DAY], now - period)
     return set(chosen)
 
 
 def _covering(points: list[Point], since: int) -> list[Point]:
     """The points after this time, and the last one before it. Without that, a week would reach back only six days."""
-    expired = sum(each.time <= since for each in points)
+    expired = sum(point.time <= since for point in points)
     return points[max(expired - 1, 0) :]
 
 
@@ -99,9 +99,9 @@ def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:
 
     Incomplete points go before all others, or the retries of a save that does not fit would replace the whole ones.
     """
-    complete = [each for each in points if each.is_complete]
+    complete = [point for point in points if point.is_complete]
     if not rule.period or not complete:
-        return sorted(points, key=lambda each: each.is_complete)
+        return sorted(points, key=lambda point: point.is_complete)
     ranks = {complete[0]: (0, 0)}
     for before, point in pairwise(complete):
         slot = _slot_begun(before, point)
@@ -112,4 +112,4 @@ def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:
         rule.period + DAY
     ):  # With room for no successor, it would stay for ever.
         ranks[complete[0]] = DAY + 1, 0
-    return sorted(points, key=lambda each: (each.is_complete, ranks.get(each, (0, 0))))
+    return sorted(points, key=lambda point: (point.is_complete, ranks.get(point, (0, 0))))

@@ -102,7 +102,7 @@ def latest_confirmed(states: Sequence[Continued], needed: int) -> list[Continued
     """The directories with the most advanced state that at least `needed` of them have; [] if there is none."""
     groups = [[other for other in states if other.digest == each.digest] for each in states]
     return max(
-        [each for each in groups if len(each) >= needed], key=lambda each: each[0].state.applied.index, default=[]
+        [group for group in groups if len(group) >= needed], key=lambda group: group[0].state.applied.index, default=[]
     )
 
 
@@ -116,8 +116,8 @@ def _continue(survivor: Survivor, log: CertifiedLog) -> MemberState:
     bootstrap_if_empty(table, birth.administrators)
     database, executed = Database(table, True, CallRecorder), ExecutedBatches(meta.ledger)
     configuration = meta.epoch // VIEWS_PER_CONFIGURATION
-    while (found := log.after(meta, configuration)) is not None:
-        entry, configuration = found
+    while (following := log.after(meta, configuration)) is not None:
+        entry, configuration = following
         configuration += entry.members is not None  # Later decisions of the old members are void.
         stamp = max(meta.stamp, entry.stamp) if entry.epoch >= meta.epoch else meta.stamp
         meta = SnapshotMeta(max(meta.epoch, entry.epoch), entry.index, stamp, entry.members or meta.members)

@@ -40,23 +40,23 @@ class SurvivingBuckets:
         """Raises StorageError."""
         assert known.ring is not None, "the first bucket creates the ring"
         self._placement: Final = Placement(known.ring)
-        self._losses: Final = [each.losses_of(BUCKETS) for each in survivors]
+        self._losses: Final = [survivor.losses_of(BUCKETS) for survivor in survivors]
         self._shows_loss: Final = shows_loss(survivors)
         self._data: Final[dict[NodeId, Data]] = {}
         self._set_aside: Final[dict[NodeId, Data]] = {}
-        for each in survivors:
-            if each.store is not None:
+        for survivor in survivors:
+            if survivor.store is not None:
                 # The changes stay in memory, since the tables are never committed.
-                table = each.store.table(_PREFIX)
+                table = survivor.store.table(_PREFIX)
                 # A damaged log may lack records that the table has. Its earlier ones would then undo those.
                 flushed = Store(table, ()).written
-                newer = [record for record in _rows_in(each.records) if record.number > flushed]
-                self._data[each.identity.member] = Data(table, newer)
+                newer = [record for record in _rows_in(survivor.records) if record.number > flushed]
+                self._data[survivor.identity.member] = Data(table, newer)
                 # The replica has gone on without these records, perhaps for months. So they count only as hints.
-                if records := _rows_in(each.set_aside):
-                    self._set_aside[each.identity.member] = Data(each.store.table(_PREFIX), records)
-        members = {each.member for each in (*known.ring.members, *known.ring.before)} - {*known.ring.lost}
-        undamaged = {each.identity.member for each in survivors if each.has_whole_log} & self._data.keys()
+                if records := _rows_in(survivor.set_aside):
+                    self._set_aside[survivor.identity.member] = Data(survivor.store.table(_PREFIX), records)
+        members = {owner.member for owner in (*known.ring.members, *known.ring.before)} - {*known.ring.lost}
+        undamaged = {survivor.identity.member for survivor in survivors if survivor.has_whole_log} & self._data.keys()
         self.missing: Final = len(members - undamaged)  # The number of members whose data is not complete.
 
     def may_lack_writes(self, bucket: Bucket) -> bool:
@@ -80,18 +80,18 @@ class SurvivingBuckets:
         return bucket_file.lines(bucket_message(bucket), self._pairs(bucket))
 
     def _pairs(self, bucket: Bucket) -> Iterator[Any]:
-        hints = [DurableHints(each.store) for each in (*self._data.values(), *self._set_aside.values())]
+        hints = [DurableHints(data.store) for data in (*self._data.values(), *self._set_aside.values())]
         for partition in range(PARTITIONS):
             start, stop = rows_of(bucket.number, root_of(partition))
             # Others may still have rows that the owners have deleted.
-            owners = [each for each in self._placement.layout(bucket)[partition].everyone if each in self._data]
-            scans = [self._data[each].store.scan(start, stop) for each in owners]
-            clocks = [self._data[each].knowledge(bucket.number, partition) for each in owners]
-            scans += [_new_hints(each.scan(bucket.number, partition), clocks) for each in hints]
-            earlier = [self._set_aside[each] for each in owners if each in self._set_aside]
-            scans += [_new_hints(each.store.scan(start, stop), clocks) for each in earlier]
-            for stored_key, found in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
-                cell = live_cell(bucket, _merged(found), time.time_ns())
+            owners = [member for member in self._placement.layout(bucket)[partition].everyone if member in self._data]
+            scans = [self._data[owner].store.scan(start, stop) for owner in owners]
+            clocks = [self._data[owner].knowledge(bucket.number, partition) for owner in owners]
+            scans += [_new_hints(hint.scan(bucket.number, partition), clocks) for hint in hints]
+            earlier = [self._set_aside[owner] for owner in owners if owner in self._set_aside]
+            scans += [_new_hints(data.store.scan(start, stop), clocks) for data in earlier]
+            for stored_key, copies in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
+                cell = live_cell(bucket, _merged(copies), time.time_ns())
                 if not is_deleted(cell):
                     yield etcd.BucketPair(
                         key=key_in(stored_key), value=value_message(bucket.type, value(bucket.type, cell))
@@ -107,13 +107,13 @@ def _rows_in(runs: list[list[Record]]) -> list[Rows]:
 def _new_hints(hints: Iterable[tuple[bytes, bytes]], clocks: Sequence[Knowledge]) -> Iterator[tuple[bytes, bytes]]:
     """The hints, at the places of their rows. Those that an owner has had are left out: it may have deleted the key."""
     for stored_key, hint in hints:
-        if not any(each.whole and includes(each.seen, decoded(hint).cell.context) for each in clocks):
+        if not any(clock.whole and includes(clock.seen, decoded(hint).cell.context) for clock in clocks):
             yield ROW + stored_key[1:], hint
 
 
 def _merged(rows: Iterable[tuple[bytes, bytes]]) -> Row:
-    found: Row | None = None
+    result: Row | None = None
     for _, row in rows:
-        found = merged(found, decoded(row))
-    assert found is not None, "each key has at least one row"
-    return found
+        result = merged(result, decoded(row))
+    assert result is not None, "each key has at least one row"
+    return result

@@ -64,9 +64,9 @@ from ostraka.sharding.tears import Tear, find_tear, is_behind
 
 def _without_repeats(state: KeyspaceState) -> Buckets:
     """The state's buckets with one change of each id. After a gap in the log, two groups may have used the same."""
-    found = dict(state.buckets())
-    found[b"key"] = (next(rows) for _, rows in groupby(found[b"key"], itemgetter(0)))
-    return list(found.items())
+    buckets = dict(state.buckets())
+    buckets[b"key"] = (next(rows) for _, rows in groupby(buckets[b"key"], itemgetter(0)))
+    return list(buckets.items())
 
 
 class SurvivingKeyspace:
@@ -90,21 +90,21 @@ class SurvivingKeyspace:
         self._prepared: Final[dict[GroupId, Index | None]] = {}  # See `Progress`.
         for group in reversed(keyspace.groups):  # The ledger comes last: it names log entries of the others.
             self._continue(group)
-        others = [] if self.lost_groups else [each for each in self._machines if each != self._ledger]
+        others = [] if self.lost_groups else [group for group in self._machines if group != self._ledger]
         limits = [self._last_before(group, tear) for group in others if (tear := self._find_tear(group))]
         # The replicas of a minority lag by different amounts. That alone is no tear.
         self.is_torn: Final = bool(limits) and (self.has_all_commits or min(limits) < self.revision)
         for group in self._machines:
             self._resolve(group)
-        held = {each: self._ask(each, ListHeldRanges()) for each in self._machines if each not in self.lost_groups}
-        self._newest: Final = max([self.revision, *[each.newest for each in held.values()]])
+        held = {group: self._ask(group, ListHeldRanges()) for group in self._machines if group not in self.lost_groups}
+        self._newest: Final = max([self.revision, *[reply.newest for reply in held.values()]])
         self._ranges: list[OwnedRange] = []
         if self._ledger in self.lost_groups:
             self._ranges, self.revision = newest_copies(held, self._ledger), self._newest
         elif self.is_torn:
             self._ranges, self.revision = newest_copies(held, self._ledger), min([self.revision, *limits])
-            is_compacted = any(each.compacted > self.revision for each in held.values())
-            if is_compacted or not all(each.epoch for each in self._ranges):
+            is_compacted = any(reply.compacted > self.revision for reply in held.values())
+            if is_compacted or not all(copy.epoch for copy in self._ranges):
                 self.has_gaps, self.revision = True, self._newest
         else:
             self.has_gaps |= not self._is_complete
@@ -126,33 +126,33 @@ class SurvivingKeyspace:
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.sources_of(group), self._recovered.placements.groups.get(group)
         source = self._recovered.best_source_of(group)
-        table, known = source.state_of(group)
+        table, stored = source.state_of(group)
         assert table is not None, "the source has a table"
-        applied = known or genesis(Members(placement.founders if placement else self._keyspace.voters))
-        replicas = [(each, each.replica_of(group, placement)) for each in survivors]
-        runs = [run for each, replica in replicas for run in each.runs_of(log_id(group, replica.since))]
+        applied = stored or genesis(Members(placement.founders if placement else self._keyspace.voters))
+        replicas = [(survivor, survivor.replica_of(group, placement)) for survivor in survivors]
+        runs = [run for survivor, replica in replicas for run in survivor.runs_of(log_id(group, replica.since))]
         log = CONTINUE[survivors[0].engine](applied, runs)
         self.has_gaps = self.has_gaps or bool(log.lost)
         losses = source.losses_of(group)
         losses.doubt_writes(log.entries, decode_command)
         self.losses.keys += losses.keys
-        holders = [each for each, replica in replicas if placement is None or replica.node in placement.nodes]
+        holders = [survivor for survivor, replica in replicas if placement is None or replica.node in placement.nodes]
         if log.lacks_writes or shows_loss(holders):
             self.losses.doubt_all_keys()
         self.losses.history |= losses.history or log.lacks_writes  # After a gap, revisions may repeat.
         # A node that has given its replica away can't tell what the group has committed since.
         intact = {
             replica.id
-            for each, replica in replicas
-            if self._recovered.is_intact(each) and (placement is None or replica.node in placement.nodes)
+            for survivor, replica in replicas
+            if self._recovered.is_intact(survivor) and (placement is None or replica.node in placement.nodes)
         }
         members = log.members
         if placement is not None and not placement.is_changing and self._recovered.has_all_commits:
-            members = [Members(tuple([each.id for each in placement.replicas]))]  # Earlier ones have handed over.
+            members = [Members(tuple([replica.id for replica in placement.replicas]))]  # Earlier ones have handed over.
         has_all_commits = have_all_commits(survivors[0].birth.consensus, members, intact)
         self.has_all_commits &= has_all_commits
         # A group of Multi-Paxos has only promises until its first write.
-        has_survived = known is not None or log.entries or (has_all_commits and any(runs) and not log.lost)
+        has_survived = stored is not None or log.entries or (has_all_commits and any(runs) and not log.lost)
         if not has_survived and self._keyspace.number in self._recovered.placements.keyspaces:
             self.lost_groups.append(group)
         self._tables[group], self._machines[group] = table, self._make_machine(group, table)
@@ -178,7 +178,7 @@ class SurvivingKeyspace:
         for group in snapshot.needed:
             if group not in self._last:  # The surviving members had not learned of this group yet.
                 self._continue(group)
-        is_complete = all(self._has_entry(*each) for each in snapshot.needed.items())
+        is_complete = all(self._has_entry(*needed) for needed in snapshot.needed.items())
         if is_complete or not self.revision:
             self.revision, self._is_complete = snapshot.timestamp, is_complete
 
@@ -222,8 +222,10 @@ class SurvivingKeyspace:
         """Complete the prepared transactions that the ledger has committed, and abort the others."""
         holders = self._ask(group, ListPrepared())
         outcomes = self._ask(self._ledger, ReadOutcomes(holders))
-        self.has_gaps = self.has_gaps or any(each is not None and not isinstance(each, Outcome) for each in outcomes)
-        timestamps = [each.for_groups if isinstance(each, Outcome) else ABORTED for each in outcomes]
+        self.has_gaps = self.has_gaps or any(
+            outcome is not None and not isinstance(outcome, Outcome) for outcome in outcomes
+        )
+        timestamps = [outcome.for_groups if isinstance(outcome, Outcome) else ABORTED for outcome in outcomes]
         last, request = self._last[group], Request(encode(Resolve(tuple(zip(holders, timestamps, strict=True)))))
         entry = Entry(last.index + 1, last.epoch, last.stamp, Kind.REQUESTS, (Batch(1, 1, 1, pack((request,))),))
         self._machines[group].apply(entry, self._tables[group])  # This also stores the first state of a lost group.
@@ -233,12 +235,12 @@ class SurvivingKeyspace:
 
 def newest_copies(held: dict[GroupId, HeldRanges], lost: GroupId) -> list[OwnedRange]:
     """A range map that gives each key to the group with its newest complete copy, or else to the lost group."""
-    starts = sorted({b"", *[each.start for found in held.values() for each in found.ranges]})
+    starts = sorted({b"", *[copy.start for reply in held.values() for copy in reply.ranges]})
     ranges = []
     for start, end in pairwise([*starts, b""]):
         copies = [(0, False, lost)]
-        for group, found in held.items():
-            copy = found.ranges[bisect_right(found.ranges, start, key=lambda each: each.start) - 1]
+        for group, reply in held.items():
+            copy = reply.ranges[bisect_right(reply.ranges, start, key=lambda copy: copy.start) - 1]
             if copy.holding in READABLE:  # After a move, the frozen source has the same epoch as the target.
                 copies.append((copy.epoch, copy.holding not in (Holding.FROZEN, Holding.LEFT), group))
         epoch, _, owner = max(copies)

@@ -70,7 +70,9 @@ def continue_raft(state: SnapshotMeta, runs: Runs) -> Continuation:
             break
         before: Position | None = previous.get(at, Position(at.epoch, at.index - 1))
         if before not in entries:  # It is lost: continue with the most advanced log before it.
-            before = max((each for each in entries if each.index < at.index and each.epoch <= at.epoch), default=None)
+            before = max(
+                (entry for entry in entries if entry.index < at.index and entry.epoch <= at.epoch), default=None
+            )
         at = before
     return _without_gaps(state, chosen, [state.members], max(chosen, default=0))
 
@@ -92,7 +94,7 @@ def continue_multipaxos(state: SnapshotMeta, runs: Runs) -> Continuation:
                     best[slot] = pvalue
         ends = [first for first, _ in schedule[1:]]
         members += [
-            each for (_, each), end in zip(schedule, [*ends, None], strict=False) if not end or end > state.index
+            members for (_, members), end in zip(schedule, [*ends, None], strict=False) if not end or end > state.index
         ]
     return _without_gaps(state, {slot: pvalue.value for slot, pvalue in best.items()}, members, decided)
 
@@ -114,7 +116,7 @@ def _without_gaps(
     for index in sorted(chosen):
         if index > expected:
             lost.append((expected, index - 1))
-            entries += [Entry(each, epoch, stamp) for each in range(expected, index)]
+            entries += [Entry(missing, epoch, stamp) for missing in range(expected, index)]
         entry, expected = chosen[index], index + 1
         if entry.epoch >= epoch:
             epoch, stamp = entry.epoch, max(stamp, entry.stamp)
@@ -131,7 +133,7 @@ def have_all_commits(protocol: str, members: Iterable[Members], survivors: set[N
     """
     size = int(protocol.partition(":")[2] or 0)
 
-    def elects(each: Members) -> Quorum:
-        return phases(each.voters, min(size, len(each.voters) // 2 + 1))[0] if size else quorum_of(each)
+    def elects(config: Members) -> Quorum:
+        return phases(config.voters, min(size, len(config.voters) // 2 + 1))[0] if size else quorum_of(config)
 
-    return all(elects(each)(survivors) for each in members)
+    return all(elects(config)(survivors) for config in members)

@@ -147,7 +147,7 @@ class Survivor(msgspec.Struct):
         """The newest replica of a keyspace's group that this node may have. Its table and the catalog may both lag."""
         own = self.identity.member
         stored = 0 if self.store is None or self.table is None else stored_since(self.store.table(DESCRIPTORS), group)
-        placed = [each.since for each in placement.replicas if each.node == own] if placement else []
+        placed = [replica.since for replica in placement.replicas if replica.node == own] if placement else []
         return PlacedReplica(own, max([stored, *placed]))
 
     def runs_of(self, log: GroupId) -> list[list[Any]]:
@@ -173,9 +173,9 @@ class Survivor(msgspec.Struct):
 
 def shows_loss(holders: Sequence[Survivor]) -> bool:
     """True if each of these holders of some data has lost writes. One whole copy may have all that the others lack."""
-    readable = [each for each in holders if each.table is not None]
-    has_other_log = any(each.table is None and not each.log_damage for each in holders)
-    return bool(readable) and not has_other_log and all(each.lost_writes for each in readable)
+    readable = [holder for holder in holders if holder.table is not None]
+    has_other_log = any(holder.table is None and not holder.log_damage for holder in holders)
+    return bool(readable) and not has_other_log and all(holder.lost_writes for holder in readable)
 
 
 def read_survivor(path: Path) -> Survivor:
@@ -210,11 +210,11 @@ def read_survivor(path: Path) -> Survivor:
         kept = read_hard_states(files).groups
     except Corruption:  # The log has the same terms and votes.
         kept = {}
-    damage += sorted({each.log_damage for each in kept.values() if each.log_damage})
+    damage += sorted({log.log_damage for log in kept.values() if log.log_damage})
     set_aside = read_set_aside(files, identity)
-    if recovering := {group for group, each in kept.items() if each.log_damage and group != BUCKETS}:
+    if recovering := {group for group, log in kept.items() if log.log_damage and group != BUCKETS}:
         # If most members have set their logs aside, only those logs have the entries since the last flush.
-        earlier = [[each for each in run if each[0] in recovering] for run in set_aside]
+        earlier = [[record for record in run if record[0] in recovering] for run in set_aside]
         records = earlier + records
     decode = record_decoder(engine.record)
     own = [] if birth.machine else records  # A data node has no log of the default group.
@@ -265,16 +265,18 @@ def _use_store(survivor: Survivor, store: ReadOnlyStore) -> None:
 def _salvage_unless_whole(survivors: Sequence[Survivor]) -> None:
     """Salvage the tables of these survivors if all are damaged. Raises StorageError, OSError."""
     damage = []
-    for each in survivors:
-        damage.append(each.store_damage or _hidden_damage(each))
+    for survivor in survivors:
+        damage.append(survivor.store_damage or _hidden_damage(survivor))
         if not damage[-1]:
             return
-    for each, reason in zip(survivors, damage, strict=True):
-        path = each.store_path
+    for survivor, reason in zip(survivors, damage, strict=True):
+        path = survivor.store_path
         marked = marked_damage(path)
-        each.store_damage = reason
-        each.salvaged = salvage(path, _log_of(each), is_distrusted=bool(marked) and not is_damage_of_files(marked))
-        _use_store(each, each.salvaged.store)
+        survivor.store_damage = reason
+        survivor.salvaged = salvage(
+            path, _log_of(survivor), is_distrusted=bool(marked) and not is_damage_of_files(marked)
+        )
+        _use_store(survivor, survivor.salvaged.store)
 
 
 def _hidden_damage(survivor: Survivor) -> str:
@@ -304,29 +306,33 @@ def _log_of(survivor: Survivor) -> SurvivingLog:
 def _most_advanced_table(survivors: Sequence[Survivor]) -> tuple[Survivor, Table]:
     """The least damaged table with the highest log position. To find damage, all its rows are read."""
 
-    def rank(each: Survivor) -> tuple[tuple[bool, ...], Index]:
-        return each.losses_of(DEFAULT_GROUP).rank, each.applied.index if each.applied else 0
+    def rank(survivor: Survivor) -> tuple[tuple[bool, ...], Index]:
+        return survivor.losses_of(DEFAULT_GROUP).rank, survivor.applied.index if survivor.applied else 0
 
     _salvage_unless_whole(survivors)
-    for each in sorted(survivors, key=rank, reverse=True):
-        if each.table is not None:
+    for survivor in sorted(survivors, key=rank, reverse=True):
+        if survivor.table is not None:
             try:
-                for _ in each.table.scan(b"", None):
+                for _ in survivor.table.scan(b"", None):
                     pass
-                return each, each.table
+                return survivor, survivor.table
             except StorageError as error:
-                each.table, each.applied, each.store_damage = None, None, str(error)
-    damage = "; ".join(each.store_damage for each in survivors)
+                survivor.table, survivor.applied, survivor.store_damage = None, None, str(error)
+    damage = "; ".join(survivor.store_damage for survivor in survivors)
     raise Corruption(f"{damage}. No survivor has a readable table: restore a backup with `ostraka snapshot restore`")
 
 
 def _readable_catalogs(survivors: Sequence[Survivor]) -> dict[Path, Table]:
-    found = {}
-    for each in survivors:
+    tables = {}
+    for survivor in survivors:
         with suppress(StorageError):
-            if each.table is not None and not each.losses_of(DEFAULT_GROUP).settings and catalog.rows(each.table):
-                found[each.path] = each.table
-    return found
+            if (
+                survivor.table is not None
+                and not survivor.losses_of(DEFAULT_GROUP).settings
+                and catalog.rows(survivor.table)
+            ):
+                tables[survivor.path] = survivor.table
+    return tables
 
 
 class Counts(NamedTuple):
@@ -343,21 +349,21 @@ class Recovered:
 
     def __init__(self, survivors: Sequence[Survivor]) -> None:
         """Raises ConfigurationError, WrongIdentity, StorageError."""
-        self.survivors: Final = sorted(survivors, key=lambda each: each.identity.member)
+        self.survivors: Final = sorted(survivors, key=lambda survivor: survivor.identity.member)
         require_one_cluster(self.survivors)
-        members = [each for each in self.survivors if not each.is_data_node]
+        members = [survivor for survivor in self.survivors if not survivor.is_data_node]
         self.has_member: Final = bool(members)  # Data nodes alone have only sharded keyspaces and buckets.
         members = members or self.survivors
         birth = members[0].birth
-        voters = next((each.birth.voters for each in members if each.birth.voters), ())
+        voters = next((member.birth.voters for member in members if member.birth.voters), ())
         self.base, self.table = _most_advanced_table(members)
-        for each in self.survivors:
-            each.lost_writes = each.find_lost_writes()
+        for survivor in self.survivors:
+            survivor.lost_writes = survivor.find_lost_writes()
         catalogs = _readable_catalogs(self.survivors)
         require_one_lineage(catalogs)
         self.state: Final = self.base.applied or genesis(Members(voters))
         self.losses: Final = self.base.losses_of(DEFAULT_GROUP)
-        runs = [] if self.losses.position else [run for each in members for run in each.runs]
+        runs = [] if self.losses.position else [run for member in members for run in member.runs]
         self.log: Final[Continuation] = CONTINUE[birth.consensus.partition(":")[0]](self.state, runs)
         self.losses.doubt_writes(self.log.entries, decode_command)
         if self.log.lacks_writes or shows_loss(members):
@@ -378,18 +384,18 @@ class Recovered:
         revision = self.database.read(ReadStatus(), self.table).revision
         self.revision: Final[int] = revision + 1 if self.structures.collections else revision
         self.needs_lock: Final = needs_lock(self.database.read(ReadAuth(), self.table), self.losses, self.log.entries)
-        undamaged = {each.identity.member for each in self.survivors if self.is_intact(each)}
+        undamaged = {survivor.identity.member for survivor in self.survivors if self.is_intact(survivor)}
         is_quorum = have_all_commits(birth.consensus, self.log.members, undamaged)
         if is_quorum:  # Then the entries of the logs count as committed, so they must fit, too.
             require_one_lineage(catalogs)
-        newer = [each for each in catalogs.values() if not continues(self.table, each)]
+        newer = [table for table in catalogs.values() if not continues(self.table, table)]
         self.catalog: Final = max(newer, key=changes, default=self.table)  # A data node may know more than the members.
         self.has_all_commits: Final = is_quorum and not newer and not self.losses.is_partial
         self.keyspaces: Final = keyspaces.known(self.catalog)
         self.placements: Final = known_placements(self.catalog)
         self.buckets: Final = buckets.known(self.catalog)
-        groups = [DEFAULT_GROUP, *[group for each in self.keyspaces for group in each.groups]]
-        require_no_fork([each.path for each in self.survivors], [self._tables_of(group) for group in groups])
+        groups = [DEFAULT_GROUP, *[group for keyspace in self.keyspaces for group in keyspace.groups]]
+        require_no_fork([survivor.path for survivor in self.survivors], [self._tables_of(group) for group in groups])
 
     def _pairs(self) -> Iterator[Pair]:
         for _, row in Deletions(TrackedTable(self.table)).table.scan(b"c", b"d"):
@@ -397,40 +403,44 @@ class Recovered:
             yield pair.key, pair.value
 
     def _tables_of(self, group: GroupId) -> dict[Path, Table]:
-        found = {}
-        for each in self.sources_of(group):
+        tables = {}
+        for source in self.sources_of(group):
             with suppress(StorageError):
-                if (table := each.state_of(group)[0]) is not None and not each.losses_of(group).settings:
-                    found[each.path] = table
-        return found
+                if (table := source.state_of(group)[0]) is not None and not source.losses_of(group).settings:
+                    tables[source.path] = table
+        return tables
 
     def sources_of(self, group: GroupId) -> list[Survivor]:
         """The survivors whose replicas of a group count. An older copy of a node may have continued a removed one."""
         placed = self.placements.groups.get(group)
         if placed is None or placed.is_changing or self.catalog is self.table:
             return self.survivors
-        holders = [each for each in self.survivors if each.identity.member in placed.nodes and each.table is not None]
+        holders = [
+            survivor
+            for survivor in self.survivors
+            if survivor.identity.member in placed.nodes and survivor.table is not None
+        ]
         return holders or self.survivors
 
     def best_source_of(self, group: GroupId) -> Survivor:
         """The survivor with the least damaged and most advanced table of a keyspace's group."""
 
-        def rank(each: Survivor) -> tuple[tuple[bool, ...], Index]:
-            applied = each.state_of(group)[1]
-            return each.losses_of(group).rank, applied.index if applied else 0
+        def rank(source: Survivor) -> tuple[tuple[bool, ...], Index]:
+            applied = source.state_of(group)[1]
+            return source.losses_of(group).rank, applied.index if applied else 0
 
-        return max([each for each in self.sources_of(group) if each.table is not None], key=rank)
+        return max([source for source in self.sources_of(group) if source.table is not None], key=rank)
 
     def unlisted_groups(self) -> list[GroupId]:
         """The salvaged groups whose keyspaces may be missing in the damaged list of keyspaces."""
         if self.base.salvaged is None or not self.losses.settings:
             return []
-        listed = {DEFAULT_GROUP, BUCKETS, *[group for each in self.keyspaces for group in each.groups]}
+        listed = {DEFAULT_GROUP, BUCKETS, *[group for keyspace in self.keyspaces for group in keyspace.groups]}
         return sorted(self.base.salvaged.losses.keys() - listed)
 
     def is_intact(self, survivor: Survivor) -> bool:
         """True if this survivor still has all entries that it has acknowledged."""
-        disks = {each.member.id: each.disk for each in self.known.registrations}
+        disks = {registration.member.id: registration.disk for registration in self.known.registrations}
         own = survivor.identity
         if not survivor.has_whole_log or (survivor.store_damage and self.log.lost):
             return False
@@ -438,19 +448,21 @@ class Recovered:
 
     def missing_members(self) -> dict[NodeId, str]:
         """The names or peer URLs of the members that are not among the survivors."""
-        present = {each.identity.member for each in self.survivors}
-        names = {each.member.id: each.member.name for each in self.known.registrations}
+        present = {survivor.identity.member for survivor in self.survivors}
+        names = {registration.member.id: registration.member.name for registration in self.known.registrations}
         urls = {member: ",".join(address.peer_urls) for member, address in self.known.addresses}
         latest = self.log.members[-1]
         return {
-            each: names.get(each) or urls.get(each) or f"{each:x}" for each in latest.everyone() if each not in present
+            member: names.get(member) or urls.get(member) or f"{member:x}"
+            for member in latest.everyone()
+            if member not in present
         }
 
     def peer_urls(self, survivor: Survivor) -> Sequence[str]:
         """The latest peer URLs of this member."""
         own_id = survivor.identity.member
-        known = next((address.peer_urls for member, address in self.known.addresses if member == own_id), ())
-        return known or survivor.birth.peer_urls.get(own_id, ())
+        urls = next((address.peer_urls for member, address in self.known.addresses if member == own_id), ())
+        return urls or survivor.birth.peer_urls.get(own_id, ())
 
     def counts(self) -> Counts:
         """The numbers of keys, leases, sessions and users."""
@@ -460,10 +472,10 @@ class Recovered:
 
     def origin(self) -> bytes:
         """A hash of the recovered state."""
-        found = blake2b(_encode((self.survivors[0].identity.cluster, self.state.index)), digest_size=16)
+        hasher = blake2b(_encode((self.survivors[0].identity.cluster, self.state.index)), digest_size=16)
         for entry in self.log.entries:
-            found.update(_encode(entry))
-        return found.digest()
+            hasher.update(_encode(entry))
+        return hasher.digest()
 
     def fill(self, table: Table, commit: Callable[[], None], bump: int | None, mark_compacted: bool) -> None:
         """Write the state to an empty table, without the old members, sharded keyspaces and buckets.
@@ -500,13 +512,13 @@ class Recovered:
 
 def require_one_cluster(survivors: Sequence[Survivor]) -> None:
     first = survivors[0]
-    for before, each in pairwise(survivors):
-        if each.identity.cluster != first.identity.cluster:
+    for before, survivor in pairwise(survivors):
+        if survivor.identity.cluster != first.identity.cluster:
             raise WrongIdentity(
-                f"{each.path} belongs to cluster {each.identity.cluster:x}, and {first.path} to cluster "
+                f"{survivor.path} belongs to cluster {survivor.identity.cluster:x}, and {first.path} to cluster "
                 f"{first.identity.cluster:x}: give the directories of one cluster; nothing was changed"
             )
-        if each.identity.member == before.identity.member:
+        if survivor.identity.member == before.identity.member:
             raise ConfigurationError(
-                f"{before.path} and {each.path} belong to the same member, {each.birth.name}: give only the newer one"
+                f"{before.path} and {survivor.path} belong to the same member, {survivor.birth.name}: give only the newer one"
             )

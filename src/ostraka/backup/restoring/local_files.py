@@ -66,7 +66,7 @@ class LocalFiles:
             yield path
 
     def _has_space_for(self, path: Path) -> bool:
-        size = sum(each.stat().st_size for each in [path, *self._kept.values()])
+        size = sum(file.stat().st_size for file in [path, *self._kept.values()])
         return len(self._kept) < MAX_KEPT_FILES and shutil.disk_usage(path).free >= MIN_FREE_PER_KEPT_BYTE * size
 
     @contextmanager

@@ -71,7 +71,7 @@ def write_directory(
 
     def require_empty() -> None:
         for path, flag in flags.items():
-            names = [each.name for each in path.iterdir() if each not in flags] if path.exists() else []
+            names = [entry.name for entry in path.iterdir() if entry not in flags] if path.exists() else []
             for name in sorted({*names} - {LOCK, "lost+found"}):
                 if not (is_unfinished(path) if _WRITTEN.fullmatch(name) else allow_other_files):
                     raise ConfigurationError(
@@ -102,7 +102,7 @@ def write_directory(
 
 def _remove_written(directory: Path) -> None:
     """Remove the files that `write_directory` writes. The marker file of an interruption is removed last."""
-    for entry in sorted(directory.iterdir(), key=lambda each: each.name == _UNFINISHED):
+    for entry in sorted(directory.iterdir(), key=lambda child: child.name == _UNFINISHED):
         if _WRITTEN.fullmatch(entry.name):
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
 

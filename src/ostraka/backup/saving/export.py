@@ -175,7 +175,7 @@ def buckets_of(state: MemberState) -> Buckets:
 def _changes(table: Table, first_revision: int = 0) -> Iterable[Row]:
     start = b"h" + mvcc.encode_change_id(first_revision, 0)
     stored, deletions = table.scan(start, b"i"), Deletions(TrackedTable(table))
-    if all(each.revision < first_revision for each in deletions.pending):
+    if all(deletion.revision < first_revision for deletion in deletions.pending):
         return stored
     return merge(stored, (row for row in deletions.missing_history() if row[0] >= start))
 
@@ -213,7 +213,7 @@ def _export(directory: Path, flags: list[str]) -> Iterator[bytes]:
 
 
 def since_in(flags: list[str]) -> int | None:
-    return next((int(each.removeprefix("--since=")) for each in flags if each.startswith("--since=")), None)
+    return next((int(flag.removeprefix("--since=")) for flag in flags if flag.startswith("--since=")), None)
 
 
 def write_out(content: Callable[[], Iterator[bytes]]) -> int:

@@ -75,9 +75,9 @@ class KeyspaceState:
         self._starts: Final = [owned.start for owned in ranges]
         self._owners: Final = [owner_at(owned, complete or timestamp) for owned in ranges]
         states = [self._state_of(group) for group in set(self._owners)]
-        limits = [saved_compaction(each.compacted, each.retained, timestamp) for each in states]
+        limits = [saved_compaction(state.compacted, state.retained, timestamp) for state in states]
         self._compacted: Final = max(limits, default=0)
-        self._is_swept: Final = all(each.sweep_from is None and each.kept_from is None for each in states)
+        self._is_swept: Final = all(state.sweep_from is None and state.kept_from is None for state in states)
         if self._compacted > timestamp:
             raise StorageError("the keyspace was compacted while the backup began: try again")
 
@@ -134,7 +134,7 @@ class ReceivedHistory:
             self._file.execute("CREATE TABLE changes (name BLOB, row BLOB)")
             for page in map(_decode_page, pages):
                 if isinstance(page, dict):
-                    self._ttls = {number: each.ttl for number, each in page.items()}
+                    self._ttls = {number: lease.ttl for number, lease in page.items()}
                 elif isinstance(page, int):
                     self._compacted = page
                 else:
@@ -173,7 +173,7 @@ def keyspace_buckets(compacted: Timestamp, changes: Iterable[Row], ttls: dict[in
     return (
         *[(name, ()) for name in _BUCKETS],
         (b"key", changes),
-        (b"lease", sorted([lease_row(*each) for each in ttls.items()])),
+        (b"lease", sorted([lease_row(*lease) for lease in ttls.items()])),
         *[(name, ()) for name in _LATER_BUCKETS],
         (b"meta", meta),
     )

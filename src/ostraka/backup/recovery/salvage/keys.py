@@ -96,13 +96,13 @@ class RebuiltKeys:
     def _history_holes(self) -> list[tuple[bytes, bytes]]:
         holes = self._holes(HISTORY_FAMILY, b"h", b"i")
         # The oldest changes may be from the time before the history had its own family.
-        own = [each for each in self._rows.version if each.family == HISTORY_FAMILY]
+        own = [file for file in self._rows.version if file.family == HISTORY_FAMILY]
         first = next(self._stored(b"h", b"i", HISTORY_FAMILY), (_AFTER_HISTORY,))[0]
         if first == _FIRST_CHANGE:
             return holes
         has_old_rows = any(self._stored(b"h", first, COMMON_FAMILY))
         for hole in self._rows.holes_in(COMMON_FAMILY, self._prefix + b"h", self._prefix + first):
-            if has_old_rows or not any(0 < each.newest < hole.file.oldest for each in own):
+            if has_old_rows or not any(0 < file.newest < hole.file.oldest for file in own):
                 holes.append(hole.within(self._prefix, b"h", first))
         return holes
 
@@ -116,13 +116,13 @@ class RebuiltKeys:
             stored = row[MARK_BYTES + len(self._prefix) :] if is_reference else mvcc.history_key(row)
             current_row, deletion = self._table.get(name), self._table.get(b"d" + key)
             last = current_row or deletion
-            found = b"" if last is None else mvcc.history_key(last)
-            if stored > found and not is_reference and not mvcc.is_stub(row):
+            newest_key = b"" if last is None else mvcc.history_key(last)
+            if stored > newest_key and not is_reference and not mvcc.is_stub(row):
                 sub = int.from_bytes(stored[-4:], "big")
                 mvcc.append_after(self._table, current_row, deletion, mvcc.decode_pair(row), sub)
-                found = stored
+                newest_key = stored
             summary = None if index is None else index.get(key)
-            if found < max(stored, b"" if summary is None else mvcc.history_key(summary)):
+            if newest_key < max(stored, b"" if summary is None else mvcc.history_key(summary)):
                 self._losses.doubt_key(key)
 
     def _index(self) -> KeyIndex | None:
@@ -170,7 +170,7 @@ class RebuiltKeys:
     def _holes(self, family: str, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
         """The parts of the holes between two of the group's rows."""
         holes = self._rows.holes_in(family, self._prefix + start, self._prefix + stop)
-        return [each.within(self._prefix, start, stop) for each in holes]
+        return [hole.within(self._prefix, start, stop) for hole in holes]
 
     def _committing(self, items: Iterator[Item]) -> Iterator[Item]:
         """These items. Between them, the writes so far leave the memory."""

@@ -30,7 +30,7 @@ def newest_versions(tables: Sequence[TableView]) -> tuple[Iterator[bytes], Struc
                 ttls[pair.lease] = LOST_LEASE_TTL
 
     def buckets() -> Buckets:
-        history = History(lambda: merge(*[each.scan(b"h", b"i") for each in tables]), revision, 0)
+        history = History(lambda: merge(*[table.scan(b"h", b"i") for table in tables]), revision, 0)
         return keyspace_buckets(0, history, ttls)
 
     current = partial(without_history, buckets, revision)

@@ -86,5 +86,5 @@ def _written(part: object, is_in_doubt: bool) -> Iterator[KeyRange]:
         case msgspec.Struct():
             yield from _written(msgspec.structs.astuple(part), is_in_doubt)
         case tuple() | list():
-            for each in part:
-                yield from _written(each, is_in_doubt)
+            for item in part:
+                yield from _written(item, is_in_doubt)

@@ -143,9 +143,9 @@ class _GroupCopy:
 
     def _is_history_ahead(self) -> bool:
         """True if the history has a flush of which the file with the log position is lost."""
-        common = max([each.newest for each in self._rows.version if each.family == COMMON_FAMILY], default=0)
-        history = [each for each in self._rows.version if each.family == HISTORY_FAMILY]
-        return self._is_guess and any(each.oldest > common for each in history)
+        common = max([file.newest for file in self._rows.version if file.family == COMMON_FAMILY], default=0)
+        history = [file for file in self._rows.version if file.family == HISTORY_FAMILY]
+        return self._is_guess and any(file.oldest > common for file in history)
 
     def _complete_state(self) -> None:
         """The general state may be missing, or older than the keys."""

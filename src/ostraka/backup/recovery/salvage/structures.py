@@ -39,7 +39,7 @@ class Structures:
         self.sagas: Final[set[bytes]] = set()
         if self._doubted:
             # The only item of a queue may be a missing key.
-            for key, value in chain(pairs, [(each.start, b"") for each in self._doubted]):
+            for key, value in chain(pairs, [(doubt.start, b"") for doubt in self._doubted]):
                 self._note(key, value)
 
     def _note(self, key: bytes, value: bytes) -> None:
@@ -56,7 +56,7 @@ class Structures:
 
     def _touches(self, prefix: bytes) -> bool:
         """True if a key with this prefix is in doubt."""
-        before = bisect_left(self._doubted, _end_of(prefix), key=lambda each: each.start)
+        before = bisect_left(self._doubted, _end_of(prefix), key=lambda doubt: doubt.start)
         return before > 0 and not b"" < self._doubted[before - 1].end <= prefix
 
     def reset_in_table(self, table: Table, commit: Callable[[], None], revision: int) -> None:

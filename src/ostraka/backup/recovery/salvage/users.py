@@ -38,7 +38,7 @@ def needs_lock(auth: AuthState, losses: Losses, entries: Iterable[Entry]) -> boo
     if losses.users:
         return True
     # Lost entries may have enabled users. Without any trace of users, all saved data is from the time before that.
-    traces = (isinstance(each, _TRACE_OF_USERS) for each in commands_in(entries, decode_command))
+    traces = (isinstance(command, _TRACE_OF_USERS) for command in commands_in(entries, decode_command))
     return losses.ranges() == [*ALL_KEYS] and (bool(auth.users()) or any(traces))
 
 
@@ -46,7 +46,7 @@ def lock(auth: AuthState, password: bytes) -> None:
     """Enable users, and give root all rights. `password`: the hash of its new one; b"": it keeps any that it has."""
     old = auth.user(ROOT) or User(ROOT)
     root = User(ROOT, password or old.password, tuple(sorted({*old.roles, ROOT})))
-    users = [root, *[each for each in auth.users() if each.name != ROOT]]
+    users = [root, *[user for user in auth.users() if user.name != ROOT]]
     roles = auth.roles() if auth.role(ROOT) else [*auth.roles(), Role(ROOT)]
     auth.tokens.end_all()  # Some may be back after their end.
     auth.restore(users, roles, enabled=True, revision=auth.revision + 1)

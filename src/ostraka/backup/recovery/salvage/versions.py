@@ -87,18 +87,20 @@ def choose_version(directory: Path, scratch: Path, log: SurvivingLog) -> Choice:
 
     for is_usable in (is_whole, has_last_flush):
         # The log can't continue an older version if it can't continue this one.
-        version = next((each for each in [*reversed(versions), ()] if is_usable(each)), None)
+        version = next((candidate for candidate in [*reversed(versions), ()] if is_usable(candidate)), None)
         if version is not None:
             rows = ReadableRows(files, version)
             prefixes = group_prefixes(rows.table(GROUPS))
-            known = [group for group in prefixes if all(rows.is_certain(each + APPLIED) for each in prefixes[group])]
-            positions = log_positions(rows.table, known)
+            certain = [
+                group for group in prefixes if all(rows.is_certain(prefix + APPLIED) for prefix in prefixes[group])
+            ]
+            positions = log_positions(rows.table, certain)
             if log.continues(positions) or (version is last and is_complete and not log.has_gap_after(positions)):
                 needs_log = version is not last or not is_complete
                 return Choice(rows, may_lack_writes and version is not last, needs_log)
     # RocksDB's own order needs no MANIFEST, but it leaves out each file with a bad block.
-    guesses = [files.without_manifest(), *[(files, each) for each in reversed(versions)]]
-    best = max(guesses, key=lambda guess: sum([each.size for each in guess[1] if guess[0].exists(each)]))
+    guesses = [files.without_manifest(), *[(files, candidate) for candidate in reversed(versions)]]
+    best = max(guesses, key=lambda guess: sum([file.size for file in guess[1] if guess[0].exists(file)]))
     return Choice(ReadableRows(*best), may_lack_writes=True, is_guess=True)
 
 
@@ -127,4 +129,4 @@ def log_positions(table_of: Callable[[bytes], TableView], groups: Iterable[Group
 
 
 def _newest_common_file(version: Version) -> TableFile | None:
-    return max([each for each in version if each.family == COMMON_FAMILY], key=attrgetter("newest"), default=None)
+    return max([file for file in version if file.family == COMMON_FAMILY], key=attrgetter("newest"), default=None)

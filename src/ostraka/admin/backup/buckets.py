@@ -117,7 +117,7 @@ def _unreachable(client: Client) -> str:
     """The ids of the members that can't be reached. A member notices that after some seconds."""
     for _ in range(SEARCHES):
         if lost := client.call(LIST, etcd.BucketListRequest()).replica.unreachable:
-            return ", ".join([f"{each:x}" for each in lost])
+            return ", ".join([f"{member:x}" for member in lost])
         time.sleep(UNREACHABLE_PAUSE)
     return ""
 
@@ -161,7 +161,7 @@ def _operations(value: Any, max_bytes: int) -> Iterator[Any]:
         case "flag":
             yield etcd.BucketOperation(set_flag=value.flag)
         case "set":
-            for batch in _batches([(each, each, len(each)) for each in value.elements], max_bytes):
+            for batch in _batches([(element, element, len(element)) for element in value.elements], max_bytes):
                 yield etcd.BucketOperation(change_set=etcd.BucketSetChange(add=batch))
         case "register":
             for sibling in value.siblings:  # Without a context, none replaces another one.
@@ -173,9 +173,9 @@ def _operations(value: Any, max_bytes: int) -> Iterator[Any]:
 
 def _field_changes(value: Any, max_bytes: int) -> Iterator[tuple[Any, Any, int]]:
     """The changes that create the fields of a map, for `_batches`."""
-    for each in value.fields:
-        field = etcd.BucketFieldName(name=each.name, type=each.value.type)
-        for operation in _operations(each.value, max_bytes - field.ByteSize()):
+    for entry in value.fields:
+        field = etcd.BucketFieldName(name=entry.name, type=entry.value.type)
+        for operation in _operations(entry.value, max_bytes - field.ByteSize()):
             change = etcd.BucketFieldChange(field=field, operation=operation)
             yield change, (field.name, field.type), change.ByteSize()
 

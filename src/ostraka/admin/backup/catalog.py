@@ -163,20 +163,20 @@ class Backup:
 
     def _way_back(self) -> str:
         """The advice for a backup with a broken chain."""
-        found = survey(self._location)
-        manifests = found.manifests | {self._file: self._manifest}
+        contents = survey(self._location)
+        manifests = contents.manifests | {self._file: self._manifest}
         checks = ChainChecks(self._location, self._location.stamps(), {})
         past = sorted(past_of(self._file, manifests).items(), key=lambda pair: (pair[1].past.number, pair[1].began))
         advice = "put that file back, since no backup before it is whole"
-        for name, each in reversed(past):
-            if not each.is_empty and checks.is_restorable(each):
-                last = Backup(self.path.removesuffix(self._file) + name, self._location, each)
+        for name, manifest in reversed(past):
+            if not manifest.is_empty and checks.is_restorable(manifest):
+                last = Backup(self.path.removesuffix(self._file) + name, self._location, manifest)
                 advice = (
                     f"put that file back, or give the last whole backup before it, of {last._shown_end()}: {last.path}"
                 )
                 break
-        unread = [name for name, each in checks.files.items() if not each.stamp]
-        unread += [name for name, error in found.unreadable.items() if _may_pass(error)]
+        unread = [name for name, file in checks.files.items() if not file.stamp]
+        unread += [name for name, error in contents.unreadable.items() if _may_pass(error)]
         if unread:  # The advice may go back too far.
             return f"put that file back; to learn the last whole backup, try again once {unread[0]} can be read"
         return advice
@@ -193,24 +193,24 @@ class Catalog:
         storage = location_of(self._text)
         files = set(storage.names())
         names = sorted([name for name in files if names_manifest(name) and named in ("", name)])
-        found, unreadable = read_manifests(storage, names)
+        manifests, unreadable = read_manifests(storage, names)
         self.backups: Final[list[Backup]] = [
-            Backup(f"{self._text.rstrip('/')}/{name}", storage, found[name]) for name in found
+            Backup(f"{self._text.rstrip('/')}/{name}", storage, manifests[name]) for name in manifests
         ]
         """The readable backups, the oldest first."""
         self.unreadable: Final[dict[str, StorageError]] = unreadable
         """The manifests that are damaged, archived, inaccessible or of a newer release, by their names."""
-        self.retired: Final[set[str]] = set() if named else retired_series(found, files)
+        self.retired: Final[set[str]] = set() if named else retired_series(manifests, files)
         """The series that `retire_series` has taken out of the choice."""
         chains = Chains(files)
         self.broken: Final[dict[str, str]] = {
-            each.path: gap
-            for each in self.backups
-            for part in each._manifest.parts
+            backup.path: gap
+            for backup in self.backups
+            for part in backup._manifest.parts
             if part.chain and (gap := chains.gap(part.file))
         }
         """The paths of the incremental backups that lack a file, each with its name or pattern."""
-        self.backups.sort(key=lambda each: each.began)
+        self.backups.sort(key=lambda backup: backup.began)
         self._wanted: Final = named or MANIFEST
         self._is_series: Final = not named and any(name != MANIFEST for name in names)
 
@@ -244,15 +244,15 @@ class Catalog:
         The caller reports `Backup._warning`.
         """
         fitting = self._fitting(cluster, series)
-        begun = next((each for each in _ended_by(before, fitting) if each._source == source), None)
+        begun = next((backup for backup in _ended_by(before, fitting) if backup._source == source), None)
         if begun is None:
             for error in self.unreadable.values():
                 if source and _may_pass(error):  # It may be the begun one.
                     raise error
             return self._newest(self._branch(cluster, series), before, reporter)
-        by_file = {each._file: each for each in fitting}
-        branches = branches_of({each._file: each._manifest for each in fitting})
-        names = next((each.manifests for each in branches if begun._file in each.manifests), [begun._file])
+        by_file = {backup._file: backup for backup in fitting}
+        branches = branches_of({backup._file: backup._manifest for backup in fitting})
+        names = next((branch.manifests for branch in branches if begun._file in branch.manifests), [begun._file])
         own = [by_file[name] for name in names]
         begun._last = _continued_after(begun, own)
         if (newest := _ended_by(before, own)[-1]) is not begun:
@@ -264,7 +264,7 @@ class Catalog:
             for error in self.unreadable.values():
                 raise error
             raise Refused(f"this location has no {self._wanted}: it is no backup, or its save has not finished")
-        number = read_id(cluster, {read_id(each.cluster, UNSIGNED_IDS) or 0 for each in self.backups})
+        number = read_id(cluster, {read_id(backup.cluster, UNSIGNED_IDS) or 0 for backup in self.backups})
         fitting = self._of_cluster(f"{number:x}" if number else cluster.lower().lstrip("0"))
         return self._of_series(series.lower(), fitting) if series else fitting
 
@@ -272,32 +272,32 @@ class Catalog:
         """The backups of the only branch that fits, the oldest first."""
         fitting = self._fitting(cluster, series)
         if not series:
-            fitting = [each for each in fitting if each.series not in self.retired] or fitting
-        branch, *others = branches_of({each._file: each._manifest for each in fitting})
-        by_file = {each._file: each for each in fitting}
+            fitting = [backup for backup in fitting if backup.series not in self.retired] or fitting
+        branch, *others = branches_of({backup._file: backup._manifest for backup in fitting})
+        by_file = {backup._file: backup for backup in fitting}
         if others:
             raise Refused(self._describe([branch, *others], by_file))
         return [by_file[name] for name in branch.manifests]
 
     def _describe(self, branches: list[Branch], by_file: dict[str, Backup]) -> str:
-        tips = [by_file[each.newest] for each in branches]
+        tips = [by_file[branch.newest] for branch in branches]
         options = ""
-        if len({each.series for each in tips}) > 1:
+        if len({tip.series for tip in tips}) > 1:
             options += "--series ID, or "
-        if len({each.cluster for each in tips}) > 1:
+        if len({tip.cluster for tip in tips}) > 1:
             options += "--from-cluster ID, or "
         return (
             f"{self._text} has backups of several clusters or branches, which end with "
-            f"{', and '.join([each._file + each._shown_series() for each in tips])}: see `ostraka backup list`, and "
+            f"{', and '.join([tip._file + tip._shown_series() for tip in tips])}: see `ostraka backup list`, and "
             f"give {options}the path of a manifest"
         )
 
     def _of_series(self, series: str, backups: list[Backup]) -> list[Backup]:
-        manifests = {each._file: each._manifest for each in backups}
+        manifests = {backup._file: backup._manifest for backup in backups}
         names = {name for tip in tips_of(of_series(series, manifests)) for name in past_of(tip, manifests)}
         if not names:
             raise Refused(f"{self._text} has no backup with data of the series {series!r}: see `ostraka backup list`")
-        return [each for each in backups if each._file in names]
+        return [backup for backup in backups if backup._file in names]
 
     def _choose(
         self, own: list[Backup], before: datetime | None, is_early: Callable[[Backup], bool] | None, reporter: Reporter
@@ -306,12 +306,12 @@ class Catalog:
         latest = datetime.now(UTC) + MAX_CLOCK_ERROR
         prefers_manual = before is None and is_early is None
 
-        def rank(each: Backup) -> tuple[bool, bool, int, bool, datetime]:
-            is_manual = each._name == MANIFEST
-            number = each._manifest.number
+        def rank(backup: Backup) -> tuple[bool, bool, int, bool, datetime]:
+            is_manual = backup._name == MANIFEST
+            number = backup._manifest.number
             if is_manual:  # It has no number, so its time gives its place.
-                number = max(other._manifest.number for other in own if other.began <= each.began)
-            return prefers_manual and is_manual, not each.missing, number, each.began <= latest, each.began
+                number = max(other._manifest.number for other in own if other.began <= backup.began)
+            return prefers_manual and is_manual, not backup.missing, number, backup.began <= latest, backup.began
 
         chosen = next(filter(is_early, sorted(_ended_by(before, own), key=rank, reverse=True)), None)
         if chosen is None and is_early is not None:
@@ -332,16 +332,16 @@ class Catalog:
 
     def _of_cluster(self, cluster: str) -> list[Backup]:
         # A new cluster with the location of the lost one saves a backup at its start, before anybody can restore.
-        filled = [each for each in self.backups if not each.is_empty] or self.backups
+        filled = [backup for backup in self.backups if not backup.is_empty] or self.backups
         if not cluster:
             return filled
         # A backup of an earlier release names no cluster. If there are later ones, they show whether it belongs.
-        named = [each for each in self.backups if each.cluster == cluster]
-        ancestors = {name for each in named for name in each._manifest.past.earlier}
-        unnamed = [each for each in self.backups if not each.cluster and (not named or each._name in ancestors)]
-        if found := [each for each in filled if each in named or each in unnamed]:
-            return found
-        others = ", ".join(sorted({each.cluster or "an earlier release" for each in filled}))
+        named = [backup for backup in self.backups if backup.cluster == cluster]
+        ancestors = {name for backup in named for name in backup._manifest.past.earlier}
+        unnamed = [backup for backup in self.backups if not backup.cluster and (not named or backup._name in ancestors)]
+        if matching := [backup for backup in filled if backup in named or backup in unnamed]:
+            return matching
+        others = ", ".join(sorted({backup.cluster or "an earlier release" for backup in filled}))
         raise Refused(
             f"{self._text} has no backup with data of the cluster {cluster}, only of {others}: check the location, or "
             "give --from-cluster ID"
@@ -365,12 +365,12 @@ class Catalog:
 
 
 def _ended_by(before: datetime | None, backups: list[Backup]) -> list[Backup]:
-    return [each for each in backups if before is None or each.ended <= before.astimezone()]
+    return [backup for backup in backups if before is None or backup.ended <= before.astimezone()]
 
 
 def _continued_after(chosen: Backup, branch: list[Backup]) -> Backup:
     """The value for `Backup._last`."""
-    return branch[-1] if all(each.missing for each in branch[branch.index(chosen) + 1 :]) else chosen
+    return branch[-1] if all(backup.missing for backup in branch[branch.index(chosen) + 1 :]) else chosen
 
 
 def _may_pass(error: StorageError) -> bool:

@@ -32,21 +32,21 @@ def saved_data_nodes(client: Client) -> SavedDataNodes | UnsetType:
     """The field of a manifest."""
     with suppress(OstrakaError):  # An earlier release has no such list, and no backup may fail for it.
         # Dead ones count: a disaster may have taken them a few backups before the members.
-        if count := sum(not (each.member or each.draining) for each in _list(client).nodes):
+        if count := sum(not (node.member or node.draining) for node in _list(client).nodes):
             return SavedDataNodes(count)
     return UNSET
 
 
 def is_lost(client: Client) -> bool:
     """True if the cluster waits for a restore. Any other new cluster may be smaller on purpose."""
-    return any(each.kind == "restore" for each in _list(client).findings)
+    return any(finding.kind == "restore" for finding in _list(client).findings)
 
 
 def await_data_nodes(client: Client, saved: int, reporter: Reporter) -> None:
     """Wait until this number of data nodes runs, or warn. Raises OstrakaError."""
     most = -1
     deadline = 0.0
-    while (running := sum(not each.member and each.state == "active" for each in _list(client).nodes)) < saved:
+    while (running := sum(not node.member and node.state == "active" for node in _list(client).nodes)) < saved:
         if running > most:
             most = running
             deadline = time.monotonic() + DATA_NODES_TIMEOUT
@@ -75,12 +75,12 @@ def load_with_moves(client: Client, load: Callable[[], Iterator[int]]) -> Iterat
             return
         except NoSpace:
             listed = _list(client)
-            can_move = any(each.wanted < len(listed.nodes) for each in listed.groups)
+            can_move = any(group.wanted < len(listed.nodes) for group in listed.groups)
             if not can_move or time.monotonic() > progress_at + SPACE_TIMEOUT:
                 raise
         while True:
             time.sleep(SPACE_RETRY_INTERVAL)
-            is_moving = any(each.joining or each.leaving for each in _list(client).groups)
+            is_moving = any(group.joining or group.leaving for group in _list(client).groups)
             yield 0  # The caller checks that no other restore has taken over.
             if not is_moving:
                 break

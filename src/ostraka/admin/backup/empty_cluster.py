@@ -60,15 +60,15 @@ def allow_bootstrap(
         if waiting and may_consent:
             # An error must mean that nothing follows. So the consent must have ended, and shown any effect.
             settled_at = time.monotonic() + CONSENT_LIFETIME + POLL_TIMEOUT
-        for each in waiting:
-            if each.what not in reasons:  # A new reason is progress.
-                reasons.add(each.what)
-                reporter.say(printable(f"{each.where[0]}: {each.what}"))
-                lacks_backup = consent.needs_backup and each.outage and RESTORE_COMMAND not in each.advice
+        for finding in waiting:
+            if finding.what not in reasons:  # A new reason is progress.
+                reasons.add(finding.what)
+                reporter.say(printable(f"{finding.where[0]}: {finding.what}"))
+                lacks_backup = consent.needs_backup and finding.outage and RESTORE_COMMAND not in finding.advice
                 deadline = time.monotonic() + (0 if lacks_backup else step_timeout(client))
         if time.monotonic() >= max(deadline, settled_at):
-            for each in waiting:
-                raise NotExecuted(f"the cluster stays closed: {each.where[0]}: {each.what}; {each.advice}")
+            for finding in waiting:
+                raise NotExecuted(f"the cluster stays closed: {finding.where[0]}: {finding.what}; {finding.advice}")
             return
         time.sleep(POLL_INTERVAL)
     if reasons:
@@ -105,7 +105,7 @@ def begun_source(client: Client, timeout: float | None = None) -> int:
 
 def restore_findings(client: Client) -> list[Finding]:
     """The findings of a founded cluster that waits for its restore. Raises OstrakaError."""
-    return [each for node in list_nodes(client) for each in node.findings if each.kind == "restore"]
+    return [finding for node in list_nodes(client) for finding in node.findings if finding.kind == "restore"]
 
 
 def choose(client: Client, choice: Choice) -> None:
@@ -145,12 +145,12 @@ def _report(client: Client) -> str:
 
 def _is_restored(client: Client) -> bool:
     """True if the members' restore has ended. Raises OstrakaError if it has failed."""
-    found = restore_findings(client)
+    findings = restore_findings(client)
     if client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).phase in OPEN:
         return True
-    for each in found:
-        if each.what.startswith(FAILED_RESTORE):
-            raise NotExecuted(f"{', '.join(each.where)}: {each.what}; {each.advice}")
-    if not found:
+    for finding in findings:
+        if finding.what.startswith(FAILED_RESTORE):
+            raise NotExecuted(f"{', '.join(finding.where)}: {finding.what}; {finding.advice}")
+    if not findings:
         choose(client, Choice.NEWEST)  # It is refused if another operator has opened the empty cluster.
     return False

@@ -28,10 +28,10 @@ class HistoryHolds:
 
     async def end(self, *keyspaces: str) -> None:
         """End the holds of these keyspaces, or else all."""
-        names = [each for each in keyspaces or self._renewals if each in self._renewals]
-        for each in names:
-            self._renewals.pop(each).cancel()
-        await asyncio.gather(*[self._call(each, ends=True) for each in names])
+        names = [name for name in keyspaces or self._renewals if name in self._renewals]
+        for name in names:
+            self._renewals.pop(name).cancel()
+        await asyncio.gather(*[self._call(name, ends=True) for name in names])
 
     async def _begin(self, keyspace: str) -> int:
         revision = await self._call(keyspace)

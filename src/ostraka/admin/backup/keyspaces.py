@@ -67,19 +67,19 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     Raises OutcomeUnknown if a part was written; OstrakaError, OSError.
     """
     snapshot, closed = open_backup(Path(file)), ClosedKeyspace(client, name)
-    found, ttls = summary(snapshot), lease_ttls(snapshot)
-    source, revision = found.hash, max(found.revision, 1)
+    totals, ttls = summary(snapshot), lease_ttls(snapshot)
+    source, revision = totals.hash, max(totals.revision, 1)
     if not _is_closed_for(client, closed.target, source, reporter):
         with another_client(client, keyspace=name) as inner:
             return _fill_open_keyspace(inner, name, snapshot, revision, reporter)
-    advance = reporter.progress("wrote", found.total_key, "keys")
+    advance = reporter.progress("wrote", totals.total_key, "keys")
     try:
         for count in closed.load(source, snapshot, ttls, revision):
             advance(count)
         closed.open()
     except (OstrakaError, OSError) as error:
         raise OutcomeUnknown(f"the restore was interrupted, so run it again. Its last request: {error}") from error
-    return found.total_key
+    return totals.total_key
 
 
 def _is_closed_for(client: Client, target: Target, source: int, reporter: Reporter) -> bool:

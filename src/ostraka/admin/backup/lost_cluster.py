@@ -51,9 +51,9 @@ def restore_lost(job: BackupJob, reporter: Reporter = LOG) -> str:
 def _own_catalog(job: BackupJob) -> Catalog:
     assert job.flags is not None, "members give their flags"
     catalog = Catalog(job.location)
-    scheduled = {each._file: each._manifest for each in catalog.backups if each._file != MANIFEST}
+    scheduled = {backup._file: backup._manifest for backup in catalog.backups if backup._file != MANIFEST}
     own = own_backups(Survey(set(scheduled), scheduled, {}), job.flags).manifests
-    catalog.backups[:] = [each for each in catalog.backups if each._file in own]
+    catalog.backups[:] = [backup for backup in catalog.backups if backup._file in own]
     return catalog
 
 

@@ -98,23 +98,23 @@ def save_scheduled(job: BackupJob, cache: SaverCache | None = None, report: _Rep
     disk = path.name.encode()
     cache = cache or SaverCache()
     stamps = location.stamps()
-    found = survey_of(location, set(stamps), Survey(set(), cache.manifests, {}))
-    series = job.series or Series(earlier=tuple(found.without_series(record.own, job.heard)))
+    survey = survey_of(location, set(stamps), Survey(set(), cache.manifests, {}))
+    series = job.series or Series(earlier=tuple(survey.without_series(record.own, job.heard)))
     if record.unrestored or not (series.newest or series.earlier or series.parent):
-        record.unrestored = _unrestored(job, found)
+        record.unrestored = _unrestored(job, survey)
     if series.is_private:
         record.series = series
         record.write(path)
-    name = _reserve_name(location, found, job, msgspec.json.encode(series) if job.series else disk)
-    retention = Retention(location, series, name, found, Rule(job.keep, job.period))
+    name = _reserve_name(location, survey, job, msgspec.json.encode(series) if job.series else disk)
+    retention = Retention(location, series, name, survey, Rule(job.keep, job.period))
     coverage = retention.coverage(record.seen)  # Before this save deletes any backup for space.
     record.seen = coverage.seen()
     schedule_state = coverage.with_losses(
         next_schedule_state(list(retention.own().values()), int(job.time), job.period)
     )
-    writer = _chain_writer(location, name, job, schedule_state, found, stamps, cache)
+    writer = _chain_writer(location, name, job, schedule_state, survey, stamps, cache)
     try:
-        if any(each.endswith(UNFINISHED) for each in found.names):
+        if any(name.endswith(UNFINISHED) for name in survey.names):
             with suppress(OSError):  # The store may forbid deletions.
                 retention.delete_unfinished(disk, is_running=True)
         if job.series is None:
@@ -161,33 +161,33 @@ def _chain_writer(
     name: str,
     job: BackupJob,
     schedule_state: ScheduleState,
-    found: Survey,
+    survey: Survey,
     stamps: dict[str, str],
     cache: SaverCache,
 ) -> ChainWriter | None:
     if not job.is_incremental or job.series is None:
         return None
     memory = msgspec.msgpack.decode(cache.memory, type=WriterMemory) if cache.memory else WriterMemory()
-    bases = bases_of(job.series, found.manifests)
+    bases = bases_of(job.series, survey.manifests)
     spool = Spool(Path(job.record).with_name("spool"), memory.spooled)
     return ChainWriter(location, stamps, name, schedule_state, bases, memory, spool)
 
 
 def _damage(checks: ChainChecks, retention: Retention, stamps: dict[str, str]) -> str:
     """The value for `BackupRecord.damage`."""
-    kept = [each for name, each in retention.own().items() if name in stamps]
-    problems = checks.known_problems(part for each in kept for part in each.parts if part.chain)
-    broken = [each for each in kept if any(part.file in problems for part in each.parts)]
+    kept = [backup for name, backup in retention.own().items() if name in stamps]
+    problems = checks.known_problems(part for backup in kept for part in backup.parts if part.chain)
+    broken = [backup for backup in kept if any(part.file in problems for part in backup.parts)]
     if not broken:
         return ""
-    last = max(broken, key=lambda each: each.past.number)
+    last = max(broken, key=lambda backup: backup.past.number)
     reason = next(problems[part.file] for part in last.parts if part.file in problems)
     return f"{reason}, so {len(broken)} of the backups up to {last.name} can't be restored"
 
 
-def _reserve_name(location: Location, found: Survey, job: BackupJob, marker: bytes) -> str:
+def _reserve_name(location: Location, survey: Survey, job: BackupJob, marker: bytes) -> str:
     """Create the file `UNFINISHED` of a new backup. Another cluster may have a member with the same name."""
-    taken = files_by_backup(found.names)
+    taken = files_by_backup(survey.names)
     for delay in range(MAX_NAME_DELAY):
         name = backup_name(job.member, datetime.fromtimestamp(job.time, UTC) + timedelta(seconds=delay))
         if name in taken:
@@ -247,26 +247,26 @@ def _delete_old(retention: Retention, job: BackupJob, record: BackupRecord) -> l
     record.shortfall = coverage.shortfall()
     if change := retention.pending_change():
         notes.append(change)
-    found = retention.found
-    if found.unreadable:
-        notes.append(f"{len(found.unreadable)} backups stay, since their manifests can't be read")
+    survey = retention.found
+    if survey.unreadable:
+        notes.append(f"{len(survey.unreadable)} backups stay, since their manifests can't be read")
     if retention.evicted:
         notes.append(f"for lack of space, it has deleted {retention.evicted} backups that its settings would keep")
-    own = {backup_of(name): each for name, each in retention.own().items()}
-    chains = {chain_of(part.file) for each in own.values() for part in each.parts if part.chain}
-    others = [name for each, files in files_by_backup(found.names).items() if each not in own for name in files]
+    own = {backup_of(name): backup for name, backup in retention.own().items()}
+    chains = {chain_of(part.file) for backup in own.values() for part in backup.parts if part.chain}
+    others = [name for backup, files in files_by_backup(survey.names).items() if backup not in own for name in files]
     if foreign := sum(chain_of(name) not in chains for name in others):
         notes.append(f"it never deletes {foreign} similar files, which may have other data")
     return notes
 
 
-def _unrestored(job: BackupJob, found: Survey) -> str:
+def _unrestored(job: BackupJob, survey: Survey) -> str:
     """The value for `BackupRecord.unrestored`."""
     if job.flags is None or not job.founded_at:
         return ""
-    lost = reversed(own_backups(found, job.flags).manifests.items())
+    lost = reversed(own_backups(survey, job.flags).manifests.items())
     return next(
-        (name for name, each in lost if name in found.unretired and each.ended.timestamp() < job.founded_at), ""
+        (name for name, backup in lost if name in survey.unretired and backup.ended.timestamp() < job.founded_at), ""
     )
 
 

@@ -118,7 +118,7 @@ class Restore:
 
     def _require_fitting_client(self) -> None:
         login, users = arguments_of(self._client), self._contents.users
-        if login["cluster_keys"] or (users.enabled and any(is_stored_key(each.password) for each in users.users)):
+        if login["cluster_keys"] or (users.enabled and any(is_stored_key(user.password) for user in users.users)):
             first = self._parts[0]
             file = f"{first.plain_name}, from `ostraka backup verify --extract DIR`," if first.chain else first.file
             raise Refused(
@@ -175,18 +175,18 @@ class Restore:
 
     def _nodes(self) -> list[Any]:
         listed = self._call("/ostraka.v1.Nodes/List", etcd.NodeListRequest())
-        return [each for each in listed.nodes if each.state != "draining"]
+        return [node for node in listed.nodes if node.state != "draining"]
 
     def _take_over(self) -> None:
         self._reporter.say("continuing an earlier restore")
         time.sleep(TAKEOVER_PAUSE)
         saved = {part.name for part in self._parts}
-        for each in self._call(f"{KEYSPACES}/List", etcd.KeyspaceListRequest()).keyspaces:
-            if each.name in saved:
-                self._call(f"{KEYSPACES}/Delete", etcd.KeyspaceDeleteRequest(name=each.name))
-        for each in self._call(LIST, etcd.BucketListRequest()).buckets:
-            if each.name in saved:
-                self._call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name=each.name))
+        for existing in self._call(f"{KEYSPACES}/List", etcd.KeyspaceListRequest()).keyspaces:
+            if existing.name in saved:
+                self._call(f"{KEYSPACES}/Delete", etcd.KeyspaceDeleteRequest(name=existing.name))
+        for existing in self._call(LIST, etcd.BucketListRequest()).buckets:
+            if existing.name in saved:
+                self._call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name=existing.name))
 
     def _begin_series(self) -> None:
         if not Feature.BACKUP_SERIES.is_in(self._target.status.command_version):
@@ -214,12 +214,12 @@ class Restore:
         if whole_users != users:
             revision, _ = wait_for(self._client, self._target.auth_version())
             self._send(replace(whole_users, revision=revision + 1))
-        for each in self._confirmed(self._closed):  # Last, since their leases begin to expire.
-            each.open()
+        for keyspace in self._confirmed(self._closed):  # Last, since their leases begin to expire.
+            keyspace.open()
 
     def _with_revocations(self, saved: actions.SetUsers) -> actions.SetUsers:
         """Add the revocations in the client's folder. They may be newer than the backup and the nodes' folders."""
-        missing = missing_roles(self._revoked, [each.name for each in saved.roles])
+        missing = missing_roles(self._revoked, [role.name for role in saved.roles])
         return replace(saved, roles=[*saved.roles, *map(Role, missing)]) if missing else saved
 
     def _load_default(self, part: Part, path: Path) -> Iterator[int]:
@@ -267,7 +267,7 @@ class Restore:
     def _load_bucket(self, part: Part, path: Path) -> Iterator[int]:
         settings, pairs = bucket_file.read(path)
         members = self._call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest(linearizable=True)).members
-        machines = {each.machine for each in self._nodes()} - {each.ID for each in members if each.isLearner}
+        machines = {node.machine for node in self._nodes()} - {member.ID for member in members if member.isLearner}
         settings.replicas = self._fitted(part, "replicas", settings.replicas, len(machines))
         for quorum in ("read", "write", "durable_write"):  # Quorums that have overlapped still do.
             setattr(settings, quorum, min(getattr(settings, quorum), settings.replicas))
@@ -287,14 +287,14 @@ class Restore:
 
 def _with_login(saved: actions.SetUsers) -> actions.SetUsers:
     """The saved users, enabled, with the root of `--require-users`."""
-    users = [each for each in saved.users if each.name != ROOT] + [User(ROOT, roles=(ROOT,), no_password=True)]
-    roles = [each for each in saved.roles if each.name != ROOT] + [Role(ROOT)]
+    users = [user for user in saved.users if user.name != ROOT] + [User(ROOT, roles=(ROOT,), no_password=True)]
+    roles = [role for role in saved.roles if role.name != ROOT] + [Role(ROOT)]
     return replace(saved, users=users, roles=roles, enabled=True)
 
 
 def group_capacity(part: Part, parts: list[Part], nodes: int) -> int:
     """The groups that a keyspace can have on these nodes. Each keyspace gets one, and its share of the other room."""
-    keyspaces = [(each.groups, min(each.replicas or DEFAULT_REPLICAS, nodes)) for each in parts if each.groups]
+    keyspaces = [(part.groups, min(part.replicas or DEFAULT_REPLICAS, nodes)) for part in parts if part.groups]
     free = (MAX_GROUPS - 1) * nodes - sum(replicas for _, replicas in keyspaces)
-    wanted = sum((groups - 1) * replicas for groups, replicas in keyspaces)
-    return min(1 + (part.groups - 1) * max(free, 0) // max(wanted, 1), MAX_FIRST_GROUPS)
+    requested = sum((groups - 1) * replicas for groups, replicas in keyspaces)
+    return min(1 + (part.groups - 1) * max(free, 0) // max(requested, 1), MAX_FIRST_GROUPS)

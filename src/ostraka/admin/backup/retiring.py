@@ -23,20 +23,20 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
     Raises Refused, OSError, or OutcomeUnknown if it is interrupted: call it again.
     """
     storage = location_of(str(location))
-    found = survey(storage)
-    backups = of_series(series.lower(), found.manifests)
+    contents = survey(storage)
+    backups = of_series(series.lower(), contents.manifests)
     if not backups:
         raise Refused(f"{location} has no backup of the series {series!r}: see `ostraka backup list`; nothing was done")
-    others = [each for name, each in found.unretired.items() if name not in backups]
-    has_data = not all(each.is_empty for each in backups.values())
+    others = [backup for name, backup in contents.unretired.items() if name not in backups]
+    has_data = not all(backup.is_empty for backup in backups.values())
     checks = ChainChecks(storage, storage.stamps(), {})
-    if delete and has_data and not any(not each.is_empty and checks.is_restorable(each) for each in others):
+    if delete and has_data and not any(not backup.is_empty and checks.is_restorable(backup) for backup in others):
         raise Refused(
             f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
             "room, delete the files of the oldest backups yourself. But never delete a .zst file, which newer backups "
             "need: move all files to another place instead; nothing was done"
         )
-    last = max(backups.values(), key=lambda each: each.ended)
+    last = max(backups.values(), key=lambda backup: backup.ended)
     if delete and not force and (datetime.now(UTC) - last.ended).total_seconds() < live_seconds(last):
         raise Refused(
             f"the series {series} has saved a backup at {last.ended:%Y-%m-%d %H:%M:%S} UTC, so its cluster may still "
@@ -47,10 +47,10 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
             with suppress(FileExistsError):
                 storage.create(backup_of(name) + RETIRED, b"Delete this file to undo `ostraka backup retire`.\n")
         if delete:
-            found = survey(storage, found)
+            contents = survey(storage, contents)
             # The tips go last, so the series stays retired if this is interrupted.
             names = sorted(backups, key=lambda name: (backups[name].past.number, backups[name].began))
-            delete_backups(storage, {name: backups[name].parts for name in names}, found)
+            delete_backups(storage, {name: backups[name].parts for name in names}, contents)
     except OSError as error:
         raise OutcomeUnknown(f"{error}; correct that, and run the command again") from error
     return len(backups)

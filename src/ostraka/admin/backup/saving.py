@@ -169,11 +169,11 @@ class ClusterSave:
                     self._reporter.warn(left_out(name))
         finally:
             wait_for(client, holds.end())
-        for each in client.call(LIST, etcd.BucketListRequest()).buckets:
-            self._try(Part("bucket", each.name, "", id=each.id), partial(self._save_bucket, each))
+        for bucket in client.call(LIST, etcd.BucketListRequest()).buckets:
+            self._try(Part("bucket", bucket.name, "", id=bucket.id), partial(self._save_bucket, bucket))
         version = SECOND_FORMAT if self._missing else FORMAT
         origin.leader_zones = {
-            name: each["leader_zones"] for name, each in self._settings.items() if "leader_zones" in each
+            name: settings["leader_zones"] for name, settings in self._settings.items() if "leader_zones" in settings
         }
         return Manifest(
             version,
@@ -323,10 +323,12 @@ def _write_certified(client: Client, calls: QuorumCalls, part: Part, path: Path)
 
 
 def _keyspace_ids(client: Client) -> dict[str, int]:
-    return {each.name: each.id for each in client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces}
+    return {
+        keyspace.name: keyspace.id for keyspace in client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces
+    }
 
 
 def _splits(ranges: Any) -> list[bytes]:
     """The first keys of the ranges: as many as the request for a new keyspace can have, evenly spread."""
-    keys = sorted({each.key[:MAX_SPLIT_KEY_BYTES] for each in ranges} - {b""})
+    keys = sorted({key_range.key[:MAX_SPLIT_KEY_BYTES] for key_range in ranges} - {b""})
     return keys[:: max(len(keys) - 1, 0) // MAX_SPLITS + 1]

@@ -61,9 +61,9 @@ def left_out(keyspace: str) -> str:
 
 def _count_keys(file: BboltFile, advance: Callable[[int], None]) -> int:
     """Check that a restore can load all present keys, and count them."""
-    found = census(file, advance)
-    if not found.has_history and found.largest_revision_bytes < MAX_ACTION_BYTES // 2:  # It fits in any encoding.
-        return found.changes
+    counts = census(file, advance)
+    if not counts.has_history and counts.largest_revision_bytes < MAX_ACTION_BYTES // 2:  # It fits in any encoding.
+        return counts.changes
     count = 0
     for pairs in batches(current_pairs(file)):
         _require_size(Load(pairs, pairs[-1].mod_revision), "the keys of one revision")

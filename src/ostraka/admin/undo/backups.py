@@ -61,18 +61,18 @@ class SavedKeys:
             return
         later = "the next one"
         if largest[3]._manifest.is_incremental and len(span := whole_mistake(steps, largest)) > 1:
-            backups = [*[each[3] for each in steps], self._candidates[-1]]
+            backups = [*[step[3] for step in steps], self._candidates[-1]]
             [largest] = compare([backups[span.start], backups[span.stop]]) or [largest]
             later = f"that of {backups[span.stop]._shown_end()}"
         lost, added, total, backup = largest
         end = backup._shown_end()
-        found = f"between the backup of {end} and {later}, {lost} of {total} keys were deleted or overwritten"
-        found += f", and {added} were added" * bool(added)
+        text = f"between the backup of {end} and {later}, {lost} of {total} keys were deleted or overwritten"
+        text += f", and {added} were added" * bool(added)
         advice = f"to undo that, add --to '{end}'"
         if not planned or lost > max(planned, total / 2):
             advice += f"; to take the newest one, give {self._candidates[-1].path}"
-            raise Refused(f"{found}, so the newest one may be from after the mistake: {advice}")
-        self._reporter.warn(f"{found}, which the newest one does not undo: {advice}")
+            raise Refused(f"{text}, so the newest one may be from after the mistake: {advice}")
+        self._reporter.warn(f"{text}, which the newest one does not undo: {advice}")
 
     def _choose(self, own_cluster: str, from_cluster: str, series: str, to: datetime | int | None) -> Backup:
         catalog = Catalog(self._location)
@@ -100,9 +100,9 @@ class SavedKeys:
             return revision_of(open_backup(path, skip_hash_check=True)) <= revision
 
     def _part(self, backup: Backup) -> Part:
-        wanted = ("keyspace", self._keyspace) if self._keyspace else ("default", "default")
+        target = ("keyspace", self._keyspace) if self._keyspace else ("default", "default")
         for part in backup._manifest.parts:
-            if (part.kind, part.name) == wanted:
+            if (part.kind, part.name) == target:
                 return part
         raise Refused(
             f"the backup has no keyspace {self._keyspace}: check --keyspace, or give one of the backup's files"

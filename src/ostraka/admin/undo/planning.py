@@ -130,9 +130,9 @@ def plan_undo(
 def _read_history(client: Client, difference: _Difference, to: Any, reporter: Reporter) -> None:
     try:
         if isinstance(to, datetime):
-            found = revision_at(client, to.astimezone(to.tzinfo))
-            reporter.say(str(found))
-            to = found.revision
+            moment = revision_at(client, to.astimezone(to.tzinfo))
+            reporter.say(str(moment))
+            to = moment.revision
         wait_for(client, difference.read_earlier(to))
     except Compacted as error:
         raise Compacted(f"{error}: keep this option and add --backup LOCATION, or choose a later state") from None
@@ -162,10 +162,10 @@ class _Difference:
     async def subtract_current(self, only_deleted: bool) -> None:
         plan = self._plan
         async for pair in self._client.scan(prefix=self._prefix, page=PAGE):
-            wanted = plan.get(pair.key)
-            value = None if wanted is None else wanted.value
-            is_kept = only_deleted and not (wanted and kind_of(pair.key) is Kind.SCHEMA)
-            if pair.lease or is_kept or value == pair.value or (wanted is None and plan.is_spared(pair.key)):
+            planned = plan.get(pair.key)
+            value = None if planned is None else planned.value
+            is_kept = only_deleted and not (planned and kind_of(pair.key) is Kind.SCHEMA)
+            if pair.lease or is_kept or value == pair.value or (planned is None and plan.is_spared(pair.key)):
                 plan.remove(pair.key)
             else:
                 plan.add(PlannedWrite(pair.key, value, digest(pair.value)))

@@ -65,8 +65,8 @@ async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]
 
 
 async def _write_batch(t: AsyncTransaction, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
-    pairs = await asyncio.gather(*[t.get(each.key) for each in batch])
-    t._pairs.update({each.key: pair for each, pair in zip(batch, pairs, strict=True)})
+    pairs = await asyncio.gather(*[t.get(change.key) for change in batch])
+    t._pairs.update({change.key: pair for change, pair in zip(batch, pairs, strict=True)})
     skipped = []
     for write, pair in zip(batch, pairs, strict=True):
         if await t._value(write.key) != write.value:
@@ -128,7 +128,7 @@ class _Collection:
         self._rows: Final = self._entries.row_prefix
         # As while an index is built, an entry is deleted only if it belongs to the row.
         self._indexes: Final = [
-            replace(each, state="building") for each in schema.indexes.values() if each.state != "dropping"
+            replace(index, state="building") for index in schema.indexes.values() if index.state != "dropping"
         ]
 
     async def write_row(self, first: PlannedWrite, plan: Plan) -> None:

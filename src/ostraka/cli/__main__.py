@@ -71,7 +71,7 @@ def _advice(path: str, group: Group, wrong: str) -> str:
     """The next step after an unknown command: commands with a similar name, and subcommands with this one."""
     from difflib import get_close_matches
 
-    owners = [name for name, each in group.commands.items() if isinstance(each, Group) and wrong in each.commands]
+    owners = [name for name, child in group.commands.items() if isinstance(child, Group) and wrong in child.commands]
     names = get_close_matches(wrong.lower(), group.commands, n=2) + [f"{name} {wrong}" for name in owners]
     if not names:
         return f"see {path} --help"

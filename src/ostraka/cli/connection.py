@@ -93,7 +93,7 @@ def complete_tls(parser: argparse.ArgumentParser, options: argparse.Namespace) -
         parser.error("--key needs --cert, the certificate that belongs to the key")
     needs_tls = options.cacert or options.cert or options.insecure_skip_tls_verify
     if needs_tls or options.insecure_transport == "false":
-        options.endpoints = [each if "://" in each else f"https://{each}" for each in options.endpoints]
+        options.endpoints = [endpoint if "://" in endpoint else f"https://{endpoint}" for endpoint in options.endpoints]
 
 
 def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:

@@ -105,7 +105,7 @@ def read_input(first_line: bool = False) -> str:
 
 def is_confirmed(question: str, in_scripts: bool = True) -> bool:
     """Ask on the terminal. `in_scripts`: the answer if input or output is not a terminal."""
-    if not all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout, sys.stderr)):
+    if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
         return in_scripts
     print(printable(f"{question} [y/N] "), end="", flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
@@ -181,12 +181,12 @@ class Parser(argparse.ArgumentParser):
                 break
             name = text.partition("=")[0]
             action = self._option_string_actions.get(name)
-            known = action is not None and (action.nargs == 0 or "=" in text or index < len(arguments) - 1)
-            if text.startswith("-") and text != "-" and not text[1].isdigit() and not known:
+            is_known = action is not None and (action.nargs == 0 or "=" in text or index < len(arguments) - 1)
+            if text.startswith("-") and text != "-" and not text[1].isdigit() and not is_known:
                 command = f"{self.prog} {shlex.join([*arguments[:index], '--', *arguments[index:]])}"
                 shown = name if name in SECRET_OPTIONS else text
                 message += f"\n{shown} was read as an option. If it is a key or a value, put -- before it"
-                if not any(each.partition("=")[0] in SECRET_OPTIONS for each in arguments):
+                if not any(argument.partition("=")[0] in SECRET_OPTIONS for argument in arguments):
                     message += f": {command}"
                 break
         super().error(message)
@@ -258,7 +258,7 @@ def add_consistency_options(parser: argparse.ArgumentParser) -> None:
     """Add the options for the consistency level of a read."""
     parser.add_argument(
         "--consistency",
-        choices=[each.value for each in Consistency if each is not Consistency.SESSION],
+        choices=[level.value for level in Consistency if level is not Consistency.SESSION],
         default="",
         help="how new the data must be; default: linearizable. The other levels are faster, and also work while the "
         "members can't reach each other",
@@ -290,23 +290,23 @@ def integer(minimum: int, maximum: int = (1 << 63) - 1) -> Callable[[str], int]:
 
     def read(text: str) -> int:
         try:
-            found = int(text)
+            number = int(text)
         except ValueError:
-            found = minimum - 1
-        if not minimum <= found <= maximum:
+            number = minimum - 1
+        if not minimum <= number <= maximum:
             raise argparse.ArgumentTypeError(f"{text!r} is not an integer from {minimum} to {maximum}")
-        return found
+        return number
 
     return read
 
 
 def lease_id(text: str) -> int:
     """Parse the id of a lease."""
-    if not (found := read_id(text, SIGNED_IDS)):
+    if not (lease := read_id(text, SIGNED_IDS)):
         raise argparse.ArgumentTypeError(
             f"{text!r} is not the id of a lease: give up to 16 hexadecimal digits, not all zero"
         )
-    return found
+    return lease
 
 
 def keyspace_name(text: str) -> str:
@@ -317,10 +317,10 @@ def keyspace_name(text: str) -> str:
 
 def positive_seconds(text: str) -> float:
     """Parse a positive number of seconds, or a duration with units."""
-    found = seconds_argument(text)
-    if not 0 < found < 1e9:
+    seconds = seconds_argument(text)
+    if not 0 < seconds < 1e9:
         raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of seconds")
-    return found
+    return seconds
 
 
 def whole_seconds(maximum: int = (1 << 63) - 1) -> Callable[[str], int]:
@@ -328,24 +328,24 @@ def whole_seconds(maximum: int = (1 << 63) - 1) -> Callable[[str], int]:
 
     def read(text: str) -> int:
         try:
-            found = seconds_argument(text)
+            seconds = seconds_argument(text)
         except argparse.ArgumentTypeError:
-            found = 0.0
-        if not (1 <= found <= maximum and found.is_integer()):
+            seconds = 0.0
+        if not (1 <= seconds <= maximum and seconds.is_integer()):
             raise argparse.ArgumentTypeError(
                 f"{text!r} is not an integer from 1 to {maximum}: give whole seconds, such as 90, 90s or 2m"
             )
-        return int(found)
+        return int(seconds)
 
     return read
 
 
 def endpoint_list(text: str) -> list[str]:
     """Parse endpoints with commas between them."""
-    found = database_address(text)
-    if isinstance(found, Path):
+    address = database_address(text)
+    if isinstance(address, Path):
         raise argparse.ArgumentTypeError(f"{text!r} is not an endpoint: give host:port, such as 127.0.0.1:2379")
-    return found
+    return address
 
 
 def database_address(text: str) -> Path | list[str]:

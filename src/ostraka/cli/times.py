@@ -54,15 +54,15 @@ def past_time(text: str) -> datetime:
     now = datetime.now(UTC)
     try:
         if written := _DATE_AND_TIME.fullmatch(text.strip().upper()):
-            found = _with_zone(_date_and_time(written, now))
+            moment = _with_zone(_date_and_time(written, now))
         else:
-            found = (now - _age(text)).astimezone()
+            moment = (now - _age(text)).astimezone()
     except (ValueError, OverflowError, OSError):
         forms = "90s, 10m, 2d, 14:05 or '2026-03-01 14:05'"
         raise argparse.ArgumentTypeError(f"{text!r} is no time: write {forms}") from None
-    if found > now + MAX_CLOCK_ERROR:
-        raise argparse.ArgumentTypeError(f"{shown(found)} is in the future: check the date and the zone")
-    return found
+    if moment > now + MAX_CLOCK_ERROR:
+        raise argparse.ArgumentTypeError(f"{shown(moment)} is in the future: check the date and the zone")
+    return moment
 
 
 def _date_and_time(written: re.Match[str], now: datetime) -> datetime:
@@ -109,8 +109,8 @@ def chosen_revision(options: argparse.Namespace) -> int:
         if not options.cluster_keys:  # The server may still be starting.
             call_when_ready(client, "/etcdserverpb.Maintenance/Status", etcd.StatusRequest(), options.timeout)
         try:
-            found = revision_at(client, options.time)
+            moment = revision_at(client, options.time)
         except Compacted as error:
             raise Refused(f"{error}: give a later time, or --rev") from None
-    print(found, file=sys.stderr)
-    return found.revision
+    print(moment, file=sys.stderr)
+    return moment.revision

@@ -59,24 +59,24 @@ def list_backups(arguments: Sequence[str]) -> int:
     columns = ("ended", "cluster", "size", "state", "manifest", "series", "parent", "added", "buckets")
     rows = [
         (
-            each._shown_end(),
-            each.cluster,
-            each.size,
-            _state(each, catalog),
-            each.path,
-            each.series,
-            each._shown_parent(),
-            each.added,
-            f"{each.buckets_began:%Y-%m-%d %H:%M:%S} UTC" if each.buckets_began else "",
+            backup._shown_end(),
+            backup.cluster,
+            backup.size,
+            _state(backup, catalog),
+            backup.path,
+            backup.series,
+            backup._shown_parent(),
+            backup.added,
+            f"{backup.buckets_began:%Y-%m-%d %H:%M:%S} UTC" if backup.buckets_began else "",
         )
-        for each in catalog.backups
+        for backup in catalog.backups
     ]
     print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
     for name, error in catalog.unreadable.items():
         TERMINAL.warn(f"{name} can't be read: {error.__cause__ or error}")
     for name in sorted({*catalog.broken.values()}):
         TERMINAL.warn(f"{name} is missing, so the backups that need it are broken")
-    is_readable = all(isinstance(each.__cause__, Archived) for each in catalog.unreadable.values())
+    is_readable = all(isinstance(error.__cause__, Archived) for error in catalog.unreadable.values())
     return DONE if is_readable and not catalog.broken else NOT_DONE
 
 
@@ -146,10 +146,12 @@ def restore(arguments: Sequence[str]) -> int:
             empty_cluster.confirm_older_backup()
         return backup
 
-    found = partial(allow_bootstrap, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout)
+    bootstrap = partial(
+        allow_bootstrap, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout
+    )
     with open_client(options) as client:
         try:
-            backup = choose_and_restore(client, choose, found, options.incomplete, TERMINAL)
+            backup = choose_and_restore(client, choose, bootstrap, options.incomplete, TERMINAL)
         except Refused as error:
             if options.directory is None or NOT_NEW.message not in str(error):
                 raise

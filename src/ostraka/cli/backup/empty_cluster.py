@@ -40,13 +40,13 @@ def restore_newest(options: argparse.Namespace) -> int:
 
     def review(findings: Sequence[Finding]) -> None:
         nonlocal is_warned
-        for each in findings:
-            if each.kind == "waiting" and not each.outage and not options.without:
+        for finding in findings:
+            if finding.kind == "waiting" and not finding.outage and not options.without:
                 continue  # A member is still silent. It may have the data, so `--without` must not be advised here.
             # The members choose the newest whole backup. If newer ones are incomplete, their advice ends with a
             # warning. Show it before the restore: if one keyspace has been missing from the backups for a week, all
             # others go back a week, too. Each poll repeats the findings, so ask only once.
-            _, start, rest = each.advice.partition(NEWER_INCOMPLETE)
+            _, start, rest = finding.advice.partition(NEWER_INCOMPLETE)
             if start and not is_warned:
                 is_warned = True
                 TERMINAL.warn(start + rest)

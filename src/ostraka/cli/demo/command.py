@@ -159,10 +159,10 @@ def _count(text: str) -> int:
 
 
 @contextlib.contextmanager
-def _directory(wanted: Path | None) -> Iterator[Path]:
+def _directory(given: Path | None) -> Iterator[Path]:
     """The given directory, or a temporary one, which is deleted at the end."""
-    if wanted is not None:
-        yield wanted
+    if given is not None:
+        yield given
         return
     directory = Path(tempfile.mkdtemp(prefix="ostraka-demo-"))
     try:

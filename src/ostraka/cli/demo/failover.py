@@ -132,8 +132,8 @@ class FailoverDemo:
         others = [node for node in self.cluster.nodes if node is not leader]
 
         def elected() -> bool:
-            found = self.observers.leader()
-            return found is not None and found[0] is not leader and found[1].term > sample.term
+            leading = self.observers.leader()
+            return leading is not None and leading[0] is not leader and leading[1].term > sample.term
 
         self._wait_until(elected, ELECTION_TIMEOUT, f"none of the other {len(others)} nodes leads")
         successor, successor_sample = self._leader()
@@ -169,11 +169,11 @@ class FailoverDemo:
         compared = 0
         wrong = list(load.errors)
         for node in nodes:
-            compared, found = self._in_background(partial(load.verify, node.endpoint))
-            wrong += found
+            compared, mismatches = self._in_background(partial(load.verify, node.endpoint))
+            wrong += mismatches
         if wrong:
             raise DemoFailed(
-                f"{len(wrong)} keys have a wrong value:\n" + "\n".join(f"    {each}" for each in wrong[:10])
+                f"{len(wrong)} keys have a wrong value:\n" + "\n".join(f"    {mismatch}" for mismatch in wrong[:10])
             )
         count, names = load.acknowledged, _joined([node.name for node in nodes])
         self.say(f"Read {compared:,} keys back from {names}: none of {count:,} acknowledged writes is lost or doubled.")
@@ -208,15 +208,15 @@ class FailoverDemo:
 
     def _leader(self) -> tuple[MemberProcess, Sample]:
         """Wait until there is a leader."""
-        found: list[tuple[MemberProcess, Sample]] = []
+        leaders: list[tuple[MemberProcess, Sample]] = []
 
         def known() -> bool:
             leading = self.observers.leader()
-            found[:] = [] if leading is None else [leading]
-            return bool(found)
+            leaders[:] = [] if leading is None else [leading]
+            return bool(leaders)
 
         self._wait_until(known, ELECTION_TIMEOUT, "there is no leader")
-        return found[0]
+        return leaders[0]
 
     def _wait_until(self, condition: Callable[[], bool], timeout: float, problem: str) -> None:
         """Wait for a condition. After `timeout` seconds, raises ClusterFailed with the problem and the nodes' logs."""

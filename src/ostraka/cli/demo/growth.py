@@ -38,7 +38,7 @@ class GrowthDemo(FailoverDemo):
         self.load.pause = load.pause = LATER_REQUEST_PAUSE
         with Client(self.cluster.endpoints, timeout=PLACEMENT_TIMEOUT / 10) as client:
             listed = client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces
-            if all(each.name != KEYSPACE for each in listed):
+            if all(keyspace.name != KEYSPACE for keyspace in listed):
                 splits = [load.prefix + b"%d" % caller.number for caller in load.callers[1:]]
                 create = etcd.KeyspaceCreateRequest(name=KEYSPACE, sharded=True, data_groups=GROUPS, splits=splits)
                 client.call("/ostraka.v1.Keyspaces/Create", create)
@@ -64,7 +64,7 @@ class GrowthDemo(FailoverDemo):
         self.say(f"kill -9 {lost.pid}: this was {lost.name}. After {' '.join(FLAGS)}, others take its replicas.")
         lost.kill()
         self._await_placement(
-            client, lambda now: not any(each.replicas for each in now.nodes if each.name == lost.name)
+            client, lambda now: not any(node.replicas for node in now.nodes if node.name == lost.name)
         )
         self._verify(others, load)
         self.cluster.launch(lost)
@@ -77,8 +77,8 @@ class GrowthDemo(FailoverDemo):
             self.cluster.sleep(PLACEMENT_INTERVAL)
             with suppress(OstrakaError):
                 now = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
-                if is_wanted(now) and not any(each.joining or each.leaving for each in now.groups):
-                    counts = [(each.zone, f"{each.name} {each.replicas}") for each in now.nodes]
+                if is_wanted(now) and not any(group.joining or group.leaving for group in now.groups):
+                    counts = [(node.zone, f"{node.name} {node.replicas}") for node in now.nodes]
                     zones = [f"{zone}: {', '.join(text for own, text in counts if own == zone)}" for zone in ZONES]
                     self.say(f"Replicas in {'; '.join(zones)}.")
                     return True
@@ -89,6 +89,6 @@ class GrowthDemo(FailoverDemo):
 
 def _is_even(placement: Any) -> bool:
     """True if all nodes have replicas, and those of one zone about equally many."""
-    keyspaces = len({each.keyspace for each in placement.groups})
-    counts = [[each.replicas for each in placement.nodes if each.zone == zone] for zone in ZONES]
-    return all(min(each) and max(each) - min(each) <= keyspaces for each in counts)
+    keyspaces = len({group.keyspace for group in placement.groups})
+    counts = [[node.replicas for node in placement.nodes if node.zone == zone] for zone in ZONES]
+    return all(min(in_zone) and max(in_zone) - min(in_zone) <= keyspaces for in_zone in counts)

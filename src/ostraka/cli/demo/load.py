@@ -46,15 +46,15 @@ class ExpectedKey:
 
         `before`: the acknowledged state when the read began.
         """
-        found = KeyState(int(pair.value), pair.version) if pair is not None else MISSING
-        if found.number < before.number:
-            return f"has the value {found.number or '(none)'}, but {before.number} was acknowledged"
-        if found.number > self.last_attempt:
-            return f"has the value {found.number}, which was never written"
-        if found.number in self.failed:
-            return f"has the value {found.number}, but this put was reported as not executed"
-        if not before.puts <= found.puts <= self.attempts - len(self.failed):
-            return f"was put {found.puts} times; {before.puts} of {self.attempts} puts were acknowledged"
+        actual = KeyState(int(pair.value), pair.version) if pair is not None else MISSING
+        if actual.number < before.number:
+            return f"has the value {actual.number or '(none)'}, but {before.number} was acknowledged"
+        if actual.number > self.last_attempt:
+            return f"has the value {actual.number}, which was never written"
+        if actual.number in self.failed:
+            return f"has the value {actual.number}, but this put was reported as not executed"
+        if not before.puts <= actual.puts <= self.attempts - len(self.failed):
+            return f"was put {actual.puts} times; {before.puts} of {self.attempts} puts were acknowledged"
         return None
 
 
@@ -184,11 +184,11 @@ class Load:
             if expected.acknowledged.puts
         }
         with Client([endpoint], timeout=3 * REQUEST_TIMEOUT, keyspace=self.keyspace) as client:
-            found = {pair.key: pair for pair in client.get_prefix(self.prefix).kvs}
+            pairs = {pair.key: pair for pair in client.get_prefix(self.prefix).kvs}
         errors = []
         for caller in self.callers:
             for key, expected in list(caller.expected.items()):
-                error = expected.error_in(found.get(key), before.get(key, MISSING))
+                error = expected.error_in(pairs.get(key), before.get(key, MISSING))
                 if error is not None:
                     errors.append(f"{endpoint}: {key.decode()} {error}")
         return len(before), errors

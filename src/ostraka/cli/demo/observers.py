@@ -105,7 +105,7 @@ class Observers:
             for observer in self.observers
             if (sample := observer.sample) is not None and sample.leads
         ]
-        return max(leaders, key=lambda found: found[1].term, default=None)
+        return max(leaders, key=lambda leader: leader[1].term, default=None)
 
 
 def requests_served(metrics: str) -> float:

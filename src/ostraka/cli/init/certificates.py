@@ -57,10 +57,10 @@ class Authority(NamedTuple):
     @classmethod
     def read(cls, folder: Path, stem: str) -> Self:
         """Read the files `stem`.crt and `stem`.key. Raises ConfigurationError."""
-        found = cls(read_certificate(folder / f"{stem}.crt"), pem.read_private_key("the key", folder / f"{stem}.key"))
-        if found.certificate.public_key() != found.key.public_key():
+        loaded = cls(read_certificate(folder / f"{stem}.crt"), pem.read_private_key("the key", folder / f"{stem}.key"))
+        if loaded.certificate.public_key() != loaded.key.public_key():
             raise ConfigurationError(f"{folder / stem}.key does not belong to {stem}.crt: put the original files back")
-        return found
+        return loaded
 
     @property
     def name(self) -> str:
@@ -121,13 +121,17 @@ def read_certificate(path: Path) -> x509.Certificate:
 
 def hosts_of(certificate: x509.Certificate) -> list[str]:
     """The names and addresses for which a certificate is valid."""
-    found = [each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
-    return [str(name.value) for names in found for name in names]
+    alternatives = [
+        extension.value
+        for extension in certificate.extensions
+        if isinstance(extension.value, x509.SubjectAlternativeName)
+    ]
+    return [str(name.value) for names in alternatives for name in names]
 
 
 def generation_of(certificate: x509.Certificate) -> int:
-    found = certificate.subject.get_attributes_for_oid(NameOID.GENERATION_QUALIFIER)
-    return int(found[-1].value) if found and str(found[-1].value).isdecimal() else 0
+    attributes = certificate.subject.get_attributes_for_oid(NameOID.GENERATION_QUALIFIER)
+    return int(attributes[-1].value) if attributes and str(attributes[-1].value).isdecimal() else 0
 
 
 def as_pem(certificate: x509.Certificate) -> bytes:

@@ -22,4 +22,4 @@ def members_of(client: Client) -> Sequence[Any]:
 
 
 def endpoints_of(members: Sequence[Any]) -> list[str]:
-    return sorted(url for each in members for url in each.clientURLs)
+    return sorted(url for member in members for url in member.clientURLs)

@@ -172,10 +172,10 @@ def _address(text: str) -> Address:
     """Parse HOST, HOST:PORT or [IPv6]:PORT. The port is 0 if none is given."""
     if text.startswith("*."):
         raise argparse.ArgumentTypeError("for the wildcard names of pods, give --kubernetes NAMESPACE/NAME instead")
-    found = re.fullmatch(r"([\w-][\w.-]*|\[[\da-f:.]+\])(?::([1-9]\d{0,4}))?", text.lower(), re.ASCII)
-    host, port = (found[1].strip("[]").rstrip("."), int(found[2] or 0)) if found else (text, 0)
+    match = re.fullmatch(r"([\w-][\w.-]*|\[[\da-f:.]+\])(?::([1-9]\d{0,4}))?", text.lower(), re.ASCII)
+    host, port = (match[1].strip("[]").rstrip("."), int(match[2] or 0)) if match else (text, 0)
     number = ip_address(host)
-    if port >= 65535 or (number.is_unspecified if number else not found or ":" in host):
+    if port >= 65535 or (number.is_unspecified if number else not match or ":" in host):
         raise argparse.ArgumentTypeError(f"{text!r} is no host that others can reach: write db1, 192.0.2.1 or db1:2379")
     return Address(str(number or host), port)
 
@@ -220,13 +220,13 @@ def _create(options: argparse.Namespace) -> None:
     members: dict[str, Address] = {}
     for number, (host, given) in enumerate(options.hosts, 1):
         taken = taken_ports(host, members.values())
-        port = given or next(each for each in count(CLIENT_PORT, PORT_STEP) if each not in taken)
+        port = given or next(candidate for candidate in count(CLIENT_PORT, PORT_STEP) if candidate not in taken)
         if port in taken:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
         members[f"n{number}"] = Address(host, port)
     peers = [(name, address.peer_url) for name, address in members.items()]
     folders = {name: issuer.member(name, address, peers, "auto") for name, address in members.items()}
-    folders[ADMIN] = issuer.administrator(each.client_url for each in members.values())
+    folders[ADMIN] = issuer.administrator(member.client_url for member in members.values())
     write_folder(options.dir, {f"{top}/{name}": data for top, files in folders.items() for name, data in files.items()})
     for name, address in members.items():
         _print_start(options.dir / name, address)
@@ -238,14 +238,14 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
     members = members_of(client)
     address = _unused_address(options.add_member, _nodes(client))
     # A member that has never started has no name. It is left from an attempt that wrote no folder.
-    if not any(address.peer_url in each.peerURLs and not each.name for each in members):
+    if not any(address.peer_url in member.peerURLs and not member.name for member in members):
         request = etcd.MemberAddRequest(peerURLs=[address.peer_url])
         members = client.call("/etcdserverpb.Cluster/MemberAdd", request).members
-    name = _free_name("n", options.dir, [each.name for each in members])
+    name = _free_name("n", options.dir, [member.name for member in members])
     peers = [
-        (name if url == address.peer_url else each.name or f"{each.ID:x}", url)
-        for each in members
-        for url in each.peerURLs
+        (name if url == address.peer_url else member.name or f"{member.ID:x}", url)
+        for member in members
+        for url in member.peerURLs
     ]
     write_folder(options.dir / name, issuer.member(name, address, peers, "existing"))
     admin = SettingsFile(options.dir / ADMIN / CLIENT_FILE)
@@ -269,7 +269,7 @@ def _warn_about_values(path: Path) -> None:
 
 def _record_members(directory: Path, members: Sequence[Any]) -> None:
     """Tell the members' folders of the growth. One may later be copied to a machine that has lost its disk."""
-    urls = [url for each in members for url in each.peerURLs[:1]]
+    urls = [url for member in members for url in member.peerURLs[:1]]
     for config_file in directory.glob(f"[!.]*/{NODE_FILE}"):
         try:
             if token := SettingsFile(config_file).items("initial-cluster-token"):
@@ -281,7 +281,7 @@ def _record_members(directory: Path, members: Sequence[Any]) -> None:
 def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
     endpoints, nodes = endpoints_of(members_of(client)), _nodes(client)
     address = _unused_address(options.add_data_node, nodes)
-    name = _free_name("d", options.dir, [each.name for each in nodes])
+    name = _free_name("d", options.dir, [node.name for node in nodes])
     write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
     _print_start(options.dir / name, address)
     print(f"Its first start must be within {JOIN_DAYS} days.")
@@ -343,8 +343,8 @@ def _nodes(client: Client) -> Sequence[Any]:
 
 def _free_name(letter: str, directory: Path, used: Sequence[str]) -> str:
     """A name with a higher number than all nodes and folders."""
-    matches = [re.fullmatch(rf"{letter}(\d+)", each) for each in (*used, *os.listdir(directory))]
-    return f"{letter}{1 + max((int(each[1]) for each in matches if each), default=0)}"
+    matches = [re.fullmatch(rf"{letter}(\d+)", name) for name in (*used, *os.listdir(directory))]
+    return f"{letter}{1 + max((int(match[1]) for match in matches if match), default=0)}"
 
 
 def _print_start(folder: Path, address: Address) -> None:

@@ -140,7 +140,7 @@ class Issuer(NamedTuple):
 
     def member(self, name: str, address: Address, peers: Iterable[tuple[str, str]], state: str) -> Files:
         """The files of a member. `peers`: name and peer URL of all members."""
-        cluster = [f"{each}={url}" for each, url in peers]
+        cluster = [f"{peer}={url}" for peer, url in peers]
         files = self._node(name, address, {"initial-cluster": cluster, "initial-cluster-state": state})
         files[NODE_FILE] = merged(files[NODE_FILE], self.member_settings)
         return files
@@ -195,19 +195,19 @@ class Issuer(NamedTuple):
 
     def renewed(self, directory: Path) -> dict[Path, bytes]:
         """New contents for the certificates in all folders. Raises ConfigurationError."""
-        found = {}
+        files = {}
         for stem in ("ca", "client", "server", "peer-ca", "peer"):
             authority = self.peers if stem.startswith("peer") else self.clients
             for path in directory.glob(f"[!.]*/{stem}.crt"):
                 try:
-                    found[path] = authority.renew(read_certificate(path), self.days)
+                    files[path] = authority.renew(read_certificate(path), self.days)
                 except (ValueError, InvalidSignature):
                     raise ConfigurationError(
                         f"{path} is not from this cluster's CA, and nothing was renewed: move its folder elsewhere"
                     ) from None
         for path in directory.glob("[!.]*/join.crt"):
-            found |= {path.with_name(name): content for name, content in self._renewed_join(path).items()}
-        return found
+            files |= {path.with_name(name): content for name, content in self._renewed_join(path).items()}
+        return files
 
     def _renewed_join(self, path: Path) -> Files:
         """The files with which a data node can join again. It gets a new key if root has got one since."""

@@ -35,15 +35,15 @@ class Release(NamedTuple):
         return f"https://{self.name}.{self.namespace}.svc:2379"
 
     def hosts(self, *patterns: str) -> list[str]:
-        return [f"{each.format(self.name)}.{self.namespace}.svc" for each in patterns]
+        return [f"{pattern.format(self.name)}.{self.namespace}.svc" for pattern in patterns]
 
 
 def release_argument(text: str) -> Release:
     """Parse NAMESPACE/NAME. The chart would shorten a longer name."""
-    found = re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62})(?<!-)/([a-z][a-z0-9-]{0,44})(?<!-)", text)
-    if found is None:
+    match = re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62})(?<!-)/([a-z][a-z0-9-]{0,44})(?<!-)", text)
+    if match is None:
         raise argparse.ArgumentTypeError("give the namespace, and a release name of up to 45 characters, as data/db")
-    return Release(found[1], found[2])
+    return Release(match[1], match[2])
 
 
 def create(directory: Path, issuer: Issuer, release: Release) -> None:
@@ -52,10 +52,12 @@ def create(directory: Path, issuer: Issuer, release: Release) -> None:
     admin = issuer.administrator([FORWARDED_URL, release.url]) | {RELEASE_FILE: "/".join(release).encode()}
     nodes, services = release.hosts("*.{}-members", "*.{}-data-nodes"), release.hosts("{}", "{}-data")
     # The short forms, which a pod's search path completes, and the long form in the usual domain.
-    aliases = [name for each in services for name in (each.split(".")[0], each[:-4], f"{each}.cluster.local")]
+    aliases = [
+        name for service in services for name in (service.split(".")[0], service[:-4], f"{service}.cluster.local")
+    ]
     pods = issuer.pods(release.name, nodes, [*services, *aliases, "localhost", "127.0.0.1"])
     pods |= {name: admin[name] for name in _ROOT_FILES}
-    files = {f"{top}/{name}": data for top, each in ((ADMIN, admin), (PODS, pods)) for name, data in each.items()}
+    files = {f"{top}/{name}": data for top, folder in ((ADMIN, admin), (PODS, pods)) for name, data in folder.items()}
     write_folder(directory, files | {VALUES_FILE: _values("/".join(release), pods)})
     print(f"Keep {directory} private: it has the keys of the CAs and of root. Install the chart:")
     _print_helm("install", directory, release, "--create-namespace")
@@ -86,7 +88,7 @@ def update_values(directory: Path, release: Release) -> None:
     for name in _ROOT_FILES:
         write_file(directory / PODS / name, (directory / ADMIN / name).read_bytes())
     path = directory / VALUES_FILE
-    files = {each.name: each.read_bytes() for each in (directory / PODS).glob("[!.]*") if each.is_file()}
+    files = {file.name: file.read_bytes() for file in (directory / PODS).glob("[!.]*") if file.is_file()}
     values = _values("/".join(release), files)
     if not path.exists() or path.read_bytes() != values:
         write_file(path, values)

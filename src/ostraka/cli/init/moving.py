@@ -58,14 +58,14 @@ def move(issuer: Issuer, directory: Path, name: str, given: Address) -> None:
 def _other_files(folder: Path) -> list[SettingsFile]:
     """The settings of the administrator, and of the nodes and users beside this node's folder."""
     directory = folder.parent
-    found = [SettingsFile(directory / ADMIN / CLIENT_FILE)]
+    files = [SettingsFile(directory / ADMIN / CLIENT_FILE)]
     for path in sorted([*directory.glob(f"[!.]*/{NODE_FILE}"), *directory.glob(f"[!.]*/{CLIENT_FILE}")]):
         if path.parent.name not in (ADMIN, folder.name):
             try:
-                found.append(SettingsFile(path))
+                files.append(SettingsFile(path))
             except (ConfigurationError, OSError) as error:  # It may belong to another user.
                 print(f"warning: change the address of {folder.name} in {path} yourself: {error}", file=sys.stderr)
-    return found
+    return files
 
 
 def _warn_if_taken(new: Address, others: Sequence[SettingsFile]) -> None:
@@ -97,7 +97,7 @@ def _with_references(
 
 def _entries(file: SettingsFile, member: str) -> list[str]:
     """A member's items in `initial-cluster`. Another member may have had the same URL."""
-    return [each for each in file.items("initial-cluster") if each.partition("=")[0].strip() == member]
+    return [entry for entry in file.items("initial-cluster") if entry.partition("=")[0].strip() == member]
 
 
 def _address(url: str) -> Address | None:
@@ -112,10 +112,10 @@ def _addresses(urls: Sequence[str]) -> dict[str, Address]:
 
 def _main_address(node: SettingsFile, setting: str, host: str = "") -> Address:
     """The setting's first address at this host, or else the first one that other machines can reach."""
-    found = _addresses(node.items(setting)).values()
-    if not found:
+    addresses = _addresses(node.items(setting)).values()
+    if not addresses:
         raise ConfigurationError(f"{node.path} has no https://HOST:PORT in {setting}: add the node's present URL")
-    return min(found, key=lambda each: (each.host != host, is_loopback(each.host)))
+    return min(addresses, key=lambda address: (address.host != host, is_loopback(address.host)))
 
 
 def _changes(node: SettingsFile, advertise: str, listen: str, old: Address, new: Address) -> dict[str, Replacements]:
@@ -123,15 +123,15 @@ def _changes(node: SettingsFile, advertise: str, listen: str, old: Address, new:
 
     def moved(setting: str) -> Replacements:
         return {
-            url: (new if each == old else Address(new.host, each.port)).client_url
-            for url, each in _addresses(node.items(setting)).items()
-            if each == old or (each.host == old.host and not is_loopback(old.host))
+            url: (new if address == old else Address(new.host, address.port)).client_url
+            for url, address in _addresses(node.items(setting)).items()
+            if address == old or (address.host == old.host and not is_loopback(old.host))
         }
 
     listening = {url: listen_url(replacement) for url, replacement in moved(listen).items()}
     bound = _addresses(node.items(listen))
     if bound and old not in bound.values():  # The node listens at all addresses, or at the IP address of its name.
-        url = min(bound, key=lambda each: (bound[each].port != old.port, is_loopback(bound[each].host)))
+        url = min(bound, key=lambda candidate: (bound[candidate].port != old.port, is_loopback(bound[candidate].host)))
         # Further names may lead to any address of the machine.
         is_open_on_purpose = url != listen_url(old.client_url) or len(node.items(advertise)) > 1
         host = bound[url].host if bound[url].host in ALL_ADDRESSES and is_open_on_purpose else new.host
@@ -142,9 +142,9 @@ def _changes(node: SettingsFile, advertise: str, listen: str, old: Address, new:
 def _references(items: Sequence[str], urls: Replacements) -> Replacements:
     """The replacements of items of the form URL or NAME=URL, in any spelling of the moved URLs."""
     moved = {_address(url): replacement for url, replacement in urls.items()}
-    found = {}
+    replacements = {}
     for item in items:
         name, sign, url = item.rpartition("=")
         if replacement := moved.get(_address(url.strip())):
-            found[item] = name + sign + replacement
-    return found
+            replacements[item] = name + sign + replacement
+    return replacements

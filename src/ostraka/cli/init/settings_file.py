@@ -45,12 +45,12 @@ class SettingsFile:
         values, expected = {}, {}
         for name, scalars in self._settings.items():
             replacements = changes.get(name, {})
-            expected[name] = _split(",".join(replacements.get(each, each) for each in _items(scalars)))
+            expected[name] = _split(",".join(replacements.get(item, item) for item in _items(scalars)))
             for scalar in scalars:
                 items = _split(scalar.value)
-                if any(replacements.get(each, each) != each for each in items):
+                if any(replacements.get(item, item) != item for item in items):
                     values[scalar.end_mark.index] = ",".join(
-                        filter(None, [replacements.get(each, each) for each in items])
+                        filter(None, [replacements.get(item, item) for item in items])
                     )
         text = self._text
         # Unlike a node, a token begins after its anchor and tag. Edits from the end keep the earlier positions valid.
@@ -75,7 +75,7 @@ class SettingsFile:
         settings = {}
         for key, value in document.value:
             parts = value.value if isinstance(value, yaml.SequenceNode) else [value]
-            settings[str(key.value).lower()] = [each for each in parts if isinstance(each, yaml.ScalarNode)]
+            settings[str(key.value).lower()] = [part for part in parts if isinstance(part, yaml.ScalarNode)]
         return settings
 
 
@@ -123,11 +123,11 @@ def _compose(path: Path, text: str) -> Any:
 
 
 def _split(text: str) -> list[str]:
-    return [each.strip() for each in text.split(",") if each.strip()]
+    return [item.strip() for item in text.split(",") if item.strip()]
 
 
 def _items(scalars: Sequence[Any]) -> list[str]:
-    return [item for each in scalars for item in _split(each.value)]
+    return [item for scalar in scalars for item in _split(scalar.value)]
 
 
 def _written(value: str, old: str, style: str | None) -> str:

@@ -48,8 +48,8 @@ def add(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], key
             _grant(client, name, prefixes, keyspace)
         else:
             endpoints = list(client.endpoints)
-            issuer, known = _ask_if_running(issuer, directory, client)
-            if known is not None and name not in known:
+            issuer, users = _ask_if_running(issuer, directory, client)
+            if users is not None and name not in users:
                 raise ConfigurationError(f"there is no user {name}: give --prefix ('' for all keys) to add it")
     write_folder(folder, issuer.user(name, endpoints))
     print(f"Give {folder} to the application. To use the cluster as {name}:")
@@ -132,14 +132,14 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
     try:
         with connect(directory) as client:
             endpoints = list(client.endpoints)
-            issuer, known = _ask_if_running(issuer, directory, client)
+            issuer, users = _ask_if_running(issuer, directory, client)
     except ConfigurationError as error:
         # Root's key may be lost or damaged. The CA's key is enough to replace it.
         if not (replaces and name == ROOT and has_folder):
             raise
         print(f"Continuing without the cluster: {error}")
-        endpoints, known = [], None
-    if not (has_folder or issuer.owner(name) in issuer.revoked or name in (known or ())):
+        endpoints, users = [], None
+    if not (has_folder or issuer.owner(name) in issuer.revoked or name in (users or ())):
         raise ConfigurationError(f"no user {name} is known: check the name, or start the cluster; nothing was done")
     issuer = _next_generation(issuer, directory, name)
     if replaces:
@@ -226,8 +226,8 @@ def _next_generation(issuer: Issuer, directory: Path, name: str, revokes: bool =
 def _publish(client: Client, issuer: Issuer, *names: str) -> None:
     """Let the cluster refuse the revoked keys of these users, and record their rotations."""
     owners = list(map(issuer.owner, names))
-    known = {each: issuer.revoked.get(each, 0) for each in (*owners, *map(revocations.newest, owners))}
-    for role in revocations.missing_roles(known, _roles(client)):
+    revoked = {owner: issuer.revoked.get(owner, 0) for owner in (*owners, *map(revocations.newest, owners))}
+    for role in revocations.missing_roles(revoked, _roles(client)):
         try:
             client.call(f"{_AUTH}RoleAdd", etcd.AuthRoleAddRequest(name=role))
         except Refused:

@@ -265,7 +265,7 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
             f"other members call this one at {url}, but --listen-peer-urls is {','.join(config.listen_peer_urls)}: "
             "unless a proxy forwards their connections, listen there"
             for url in config.initial_advertise_peer_urls
-            if not any(reaches(url, each) for each in config.listen_peer_urls)
+            if not any(reaches(url, listened) for listened in config.listen_peer_urls)
         ]
     if config.holds_version:
         warnings.append(
@@ -304,7 +304,7 @@ def _check_support(settings: Mapping[str, Setting], warnings: list[str]) -> None
     for name in sorted(settings):
         text, source = settings[name]
         default, harm = UNSUPPORTED.get(name) or (IGNORED.get(name), "")
-        if default is None or text == "" or normal(name, text) in [normal(name, each) for each in default.split("|")]:
+        if default is None or text == "" or normal(name, text) in [normal(name, value) for value in default.split("|")]:
             continue
         if harm:
             raise ConfigurationError(

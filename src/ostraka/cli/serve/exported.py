@@ -59,10 +59,10 @@ def _exported_directory(address: str) -> Path | None:
     from ostraka.client.address import parse_address  # Other servers don't load the client.
 
     try:
-        found = parse_address(address)
+        parsed = parse_address(address)
     except (ValueError, RuntimeError):  # No program can use this address either. `~` may be unknown.
         return None
-    return found if isinstance(found, Path) else None
+    return parsed if isinstance(parsed, Path) else None
 
 
 def _rejection_reason(config: ServerConfig, own: Setting | None, exported: Path) -> str:

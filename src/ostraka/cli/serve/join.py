@@ -74,10 +74,10 @@ def _own_address(data_dir: Path, urls: Sequence[str]) -> str:
     """
     with suppress(OSError, StorageError):  # The directory is new, or the server reports its problem.
         birth = read_birth(DirectoryFiles(data_dir))
-        known = bootstrap.initial_addresses(birth)
-        urls = [*urls, *known.values()]
-        if birth.machine in known:
-            host = endpoint(known[birth.machine])[0]
+        addresses = bootstrap.initial_addresses(birth)
+        urls = [*urls, *addresses.values()]
+        if birth.machine in addresses:
+            host = endpoint(addresses[birth.machine])[0]
             bind(host, 0).close()
             return host
     problems = []
@@ -101,7 +101,7 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
         *[("--listen-keyspace-urls", urls) for urls in config.listen_keyspace_urls.values()],
         ("--listen-metrics-urls", config.listen_metrics_urls),
         ("--listen-peer-urls", config.listen_peer_urls),
-        *[("--process-peer-port", each.listen_peer_urls) for each in additional],
+        *[("--process-peer-port", process.listen_peer_urls) for process in additional],
     )
     bootstrap.load_client_credentials(config)
     text = {name: setting.text for name, setting in settings.items() if setting.text}

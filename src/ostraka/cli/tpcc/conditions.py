@@ -97,11 +97,11 @@ class _Check:
         scope = f"warehouse {warehouse}, district {district}"
         lines: dict[int, Ordered] = {}
         async for (order, _), line in self._rows(warehouse_key(warehouse, "line", district), OrderLine):
-            each = lines.setdefault(order, Ordered())
-            each.lines += 1
+            total = lines.setdefault(order, Ordered())
+            total.lines += 1
             if line.delivered:
-                each.delivered += 1
-                each.amount += line.amount
+                total.delivered += 1
+                total.amount += line.amount
         orders = {key[0]: row async for key, row in self._rows(warehouse_key(warehouse, "order", district), Order)}
         new = [key[0] async for key, _ in self._rows(warehouse_key(warehouse, "new_order", district), Row)]
         self._require(2, scope, at.next_order - 1, max(orders))
@@ -110,11 +110,11 @@ class _Check:
         self._require(4, scope, sum(row.lines for row in orders.values()), sum(row.lines for row in lines.values()))
         delivered = Counter[int]()
         for order, row in orders.items():
-            found = lines.get(order, Ordered())
+            ordered = lines.get(order, Ordered())
             self._require(5, f"{scope}, order {order}", row.carrier == 0, order in new)
-            self._require(6, f"{scope}, order {order}", row.lines, found.lines)
-            self._require(7, f"{scope}, order {order}", found.delivered, row.lines if row.carrier else 0)
-            delivered[row.customer] += found.amount
+            self._require(6, f"{scope}, order {order}", row.lines, ordered.lines)
+            self._require(7, f"{scope}, order {order}", ordered.delivered, row.lines if row.carrier else 0)
+            delivered[row.customer] += ordered.amount
         self._require(11, scope, len(orders), len(new) + sum(row.carrier != 0 for row in orders.values()))
         async for (customer,), found_customer in self._rows(warehouse_key(warehouse, "customer", district), Customer):
             paid = self._by_customer[warehouse, district, customer]

@@ -43,9 +43,9 @@ async def load(client: AsyncClient, sizes: Sizes) -> int:
 
     Raises ConfigurationError if the keyspace has tables of other sizes.
     """
-    found = await client.get(SIZES_KEY)
-    if found is not None:
-        stored = msgspec.json.decode(found.value, type=Sizes)
+    pair = await client.get(SIZES_KEY)
+    if pair is not None:
+        stored = msgspec.json.decode(pair.value, type=Sizes)
         if stored != sizes:
             raise ConfigurationError(
                 f"the keyspace has tables of other sizes ({stored}): give the same options as before, or another "

@@ -117,9 +117,9 @@ def decode(value: bytes, kind: type[AnyRow]) -> AnyRow:
 
 async def read(kv: AsyncBasicKV, key: str, kind: type[AnyRow]) -> AnyRow:
     """Read a row that exists."""
-    found = await kv.get(key)
-    assert found is not None, f"{key} is missing"
-    return decode(found.value, kind)
+    pair = await kv.get(key)
+    assert pair is not None, f"{key} is missing"
+    return decode(pair.value, kind)
 
 
 def last_number(key: bytes) -> int:

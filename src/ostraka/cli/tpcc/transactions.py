@@ -69,10 +69,10 @@ async def new_order(t: AsyncTransaction, rng: Rng, sizes: Sizes, home: int) -> N
 
 async def _add_line(t: AsyncTransaction, home: int, district: int, order: int, number: int, line: Line) -> None:
     stock_key = warehouse_key(line.warehouse, "stock", line.item)
-    item, found = await asyncio.gather(t.get(item_key(line.item)), t.get(stock_key))
-    if item is None or found is None:
+    item, stock_pair = await asyncio.gather(t.get(item_key(line.item)), t.get(stock_key))
+    if item is None or stock_pair is None:
         raise UnknownItem(line.item)
-    stock = decode(found.value, Stock)
+    stock = decode(stock_pair.value, Stock)
     stock.quantity -= line.quantity
     if stock.quantity < 10:
         stock.quantity += 91
@@ -165,5 +165,5 @@ async def _find_customer(t: AsyncTransaction, rng: Rng, warehouse: int, district
     """The number of a random customer. 60 % are found by last name: the middle one of all customers with this name."""
     if rng.between(1, 100) > 60:
         return rng.customer()
-    found = await t.get_prefix(name_key(warehouse, district, rng.name()), keys_only=True)
-    return last_number(found.kvs[len(found.kvs) // 2].key)
+    customers = await t.get_prefix(name_key(warehouse, district, rng.name()), keys_only=True)
+    return last_number(customers.kvs[len(customers.kvs) // 2].key)

@@ -65,7 +65,7 @@ def _list(command: str, description: str, method: str, request: Callable[[], Any
 
     def run(arguments: Sequence[str]) -> int:
         options = command_parser(command, description).parse_args(arguments)
-        table: Table = (("name",), lambda reply: [(each,) for each in getattr(reply, field)])
+        table: Table = (("name",), lambda reply: [(name,) for name in getattr(reply, field)])
         return send_request(options, _SERVICE + method, request(), lambda reply: list(getattr(reply, field)), table)
 
     return run
@@ -162,8 +162,8 @@ def get_user(arguments: Sequence[str]) -> int:
         )
     try:
         with open_client(options) as client:
-            found = client.call(f"{_SERVICE}UserGet", etcd.AuthUserGetRequest(name=options.name))
-            roles = {each: _permissions(client, options, each) for each in found.roles}
+            user = client.call(f"{_SERVICE}UserGet", etcd.AuthUserGetRequest(name=options.name))
+            roles = {role: _permissions(client, options, role) for role in user.roles}
     except OstrakaError as error:
         return print_error(error)
     lines: list[Cell] = [f"User: {options.name}"]
@@ -172,7 +172,7 @@ def get_user(arguments: Sequence[str]) -> int:
     rows = [(name, *row) for name, replies in roles.items() for row in _permission_rows(replies)]
     permissions = {name: as_dict(replies[""]).get("perm", []) for name, replies in roles.items()}
     document = {"user": options.name, "roles": permissions}
-    others = {name: found for name, replies in roles.items() if (found := _in_keyspaces(replies))}
+    others = {name: user for name, replies in roles.items() if (user := _in_keyspaces(replies))}
     if others:
         document["keyspaces"] = others
     print_as(options.output, lines, ("role", *_PERMISSION_COLUMNS), rows, document, options.hex)
@@ -213,10 +213,10 @@ def _permissions(client: Client, options: argparse.Namespace, role: str) -> dict
     replies = {"": call_when_ready(client, path, request, options.timeout)}
     if not options.keyspace and role != "root":
         with contextlib.suppress(PermissionDenied, NotSupported, Unauthenticated):
-            for each in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
-                reply = client.call(path, request, metadata=[(KEYSPACE, each.name)])
+            for keyspace in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
+                reply = client.call(path, request, metadata=[(KEYSPACE, keyspace.name)])
                 if reply.perm:
-                    replies[each.name] = reply
+                    replies[keyspace.name] = reply
     return replies
 
 
@@ -227,9 +227,9 @@ def _in_keyspaces(replies: dict[str, Any]) -> dict[str, Any]:
 
 def _permission_rows(replies: dict[str, Any]) -> list[Sequence[Cell]]:
     return [
-        (_type_of(each), each.key, each.range_end, keyspace)
+        (_type_of(permission), permission.key, permission.range_end, keyspace)
         for keyspace, reply in replies.items()
-        for each in reply.perm
+        for permission in reply.perm
     ]
 
 
@@ -252,11 +252,11 @@ def _permission_lines(reply: Any) -> list[Cell]:
     lines: list[Cell] = []
     for title, kind in (("KV Read:", "READ"), ("KV Write:", "WRITE")):
         lines.append(title)
-        for each in reply.perm:
-            if kind in _type_of(each):
-                is_prefix = each.key and prefix_end(each.key) == each.range_end
-                suffix = (" (prefix ", each.key, ")") if is_prefix else ()
-                lines.append((INDENT, *_range_text(each.key, each.range_end), *suffix))
+        for permission in reply.perm:
+            if kind in _type_of(permission):
+                is_prefix = permission.key and prefix_end(permission.key) == permission.range_end
+                suffix = (" (prefix ", permission.key, ")") if is_prefix else ()
+                lines.append((INDENT, *_range_text(permission.key, permission.range_end), *suffix))
     return lines
 
 

@@ -32,7 +32,7 @@ def create(arguments: Sequence[str]) -> int:
     parser = command_parser("bucket create", "Create a bucket.")
     parser.add_argument("name", help="lower-case letters, digits, '.', '_' and '-'")
     parser.add_argument(
-        "--type", choices=[str(each) for each in ValueType], default="register", help="type of all values"
+        "--type", choices=[str(kind) for kind in ValueType], default="register", help="type of all values"
     )
     _add_settings(parser, replicas="3, once the cluster has as many", quorums="a majority of the replicas")
     options = parser.parse_args(arguments)
@@ -70,7 +70,7 @@ def _confirm_ttl(options: argparse.Namespace) -> None:
     """Warn if keys will expire sooner, and ask in a terminal. Raises OstrakaError."""
     with open_client(options) as client:
         buckets = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).buckets
-    current = next((each.ttl_ms for each in buckets if each.name == options.name), None)
+    current = next((bucket.ttl_ms for bucket in buckets if bucket.name == options.name), None)
     if current is None or 0 < current <= options.ttl_ms:
         return
     ttl = _in_words(options.ttl_ms)
@@ -120,7 +120,7 @@ def list_buckets(arguments: Sequence[str]) -> int:
     """Run `ostraka bucket list`. Returns the exit code."""
     options = command_parser("bucket list", "List the buckets.").parse_args(arguments)
     options.output = options.output or "table"
-    table: Table = (_COLUMNS, lambda reply: [_row(each) for each in reply.buckets])
+    table: Table = (_COLUMNS, lambda reply: [_row(bucket) for bucket in reply.buckets])
     return send_request(options, LIST, etcd.BucketListRequest(), lambda reply: [], table)
 
 
@@ -160,7 +160,7 @@ def ring(arguments: Sequence[str]) -> int:
         if options.member:
             return _change_ring(options, action)
     options.output = options.output or "table"
-    table: Table = (("member", "state", "domain"), lambda reply: [_ring_row(each, reply) for each in reply.members])
+    table: Table = (("member", "state", "domain"), lambda reply: [_ring_row(member, reply) for member in reply.members])
     return send_request(options, LIST, etcd.BucketListRequest(), lambda reply: [], table)
 
 
@@ -182,7 +182,7 @@ def _confirm_drop(options: argparse.Namespace, node: int) -> None:
     """Warn if a drop may lose data, and ask in a terminal. Raises OstrakaError."""
     with open_client(options) as client:
         members = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).members
-    member = next((each for each in members if each.id == node), etcd.BucketMember())
+    member = next((member for member in members if member.id == node), etcd.BucketMember())
     if member.last_copies:
         print(
             f"ostraka: warning: member {node:x} has the last copy of keys in these buckets: "
@@ -207,15 +207,15 @@ _NO_TABLE: Final[Table] = ((), lambda reply: [])
 _ONE_BUCKET: Final[Table] = (_COLUMNS, lambda reply: [_row(reply.bucket)])
 
 
-def _row(each: Any) -> Sequence[object]:
-    options = ["available"] if each.available else []
-    if each.ttl_ms:
-        options.append(f"ttl={each.ttl_ms / 1000:.15g}s")
-    return each.name, each.type, each.replicas, each.read, each.write, each.durable_write, ",".join(options)
+def _row(bucket: Any) -> Sequence[object]:
+    options = ["available"] if bucket.available else []
+    if bucket.ttl_ms:
+        options.append(f"ttl={bucket.ttl_ms / 1000:.15g}s")
+    return bucket.name, bucket.type, bucket.replicas, bucket.read, bucket.write, bucket.durable_write, ",".join(options)
 
 
-def _ring_row(each: Any, reply: Any) -> Sequence[object]:
-    state = "joining" if each.joining else "leaving" if each.leaving else "stores data"
+def _ring_row(member: Any, reply: Any) -> Sequence[object]:
+    state = "joining" if member.joining else "leaving" if member.leaving else "stores data"
     if reply.handing_over and not any(member.joining or member.leaving for member in reply.members):
         state = "updating"
-    return f"{each.id:x}", state, each.domain
+    return f"{member.id:x}", state, member.domain

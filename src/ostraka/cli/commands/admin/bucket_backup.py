@@ -73,11 +73,11 @@ def restore(arguments: Sequence[str]) -> int:
     try:
         with _regular_file(options.file) as path, open_client(options) as client:
             saved, count = bucket_file.check(path)
-            found = _found_or_created(client, options.bucket, saved)
-            if found.type != saved.type:
+            bucket = _found_or_created(client, options.bucket, saved)
+            if bucket.type != saved.type:
                 raise Refused(
                     f"{options.file} has values of the type {saved.type}, but the bucket {options.bucket} has the type "
-                    f"{found.type}: restore to a new bucket; nothing was written"
+                    f"{bucket.type}: restore to a new bucket; nothing was written"
                 )
             if next(bucket_pairs(client, options.bucket), None) is not None:
                 raise Refused(f"the bucket {options.bucket} has keys already: create a new one; nothing was written")

@@ -31,19 +31,19 @@ def top(arguments: Sequence[str]) -> int:
     parser.add_argument("--slow", action="store_true", help="list the last slow requests instead, the newest first")
     options = parser.parse_args(arguments)
     try:
-        found = _ask_callers(options)
+        report = _ask_callers(options)
     except OstrakaError as error:
         return print_error(error)
     if options.slow:
-        rows = [_slow_row(each) for each in found.slow]
-        print_as(options.output or "table", (), SLOW_COLUMNS, rows, msgspec.to_builtins(found.slow))
+        rows = [_slow_row(call) for call in report.slow]
+        print_as(options.output or "table", (), SLOW_COLUMNS, rows, msgspec.to_builtins(report.slow))
     else:
-        caps = {(each.kind, each.name): f"{each.percent}%" for each in found.caps}
-        rows = [_row(each, caps.get((each.kind, each.name), "")) for each in found.callers]
-        print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(found.callers))
-        if found.denials and options.output in (None, "table"):
+        caps = {(cap.kind, cap.name): f"{cap.percent}%" for cap in report.caps}
+        rows = [_row(caller, caps.get((caller.kind, caller.name), "")) for caller in report.callers]
+        print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(report.callers))
+        if report.denials and options.output in (None, "table"):
             print()
-            print_table(DENIAL_COLUMNS, [_denial_row(each) for each in found.denials])
+            print_table(DENIAL_COLUMNS, [_denial_row(denial) for denial in report.denials])
     return DONE
 
 
@@ -60,7 +60,7 @@ def cap(arguments: Sequence[str]) -> int:
         caps = _set_cap(options) if options.kind else _ask_callers(options).caps
     except OstrakaError as error:
         return print_error(error)
-    rows = [(f"{each.kind} {each.name}", f"{each.percent}%") for each in caps]
+    rows = [(f"{cap.kind} {cap.name}", f"{cap.percent}%") for cap in caps]
     print_as(options.output or "table", (), ("caller", "cap"), rows, msgspec.to_builtins(caps))
     return DONE
 
@@ -84,19 +84,36 @@ def _percent(text: str) -> int:
     return int(text.removesuffix("%"))
 
 
-def _row(it: Usage, cap: str) -> tuple[str, ...]:
-    rates = it.calls, it.received / 1000, it.sent / 1000, it.refused, it.abandoned
-    figures = [f"{each:.1f}" if 0 < each < 10 else f"{each:.0f}" for each in rates]
-    caller = f"{it.kind} {it.name}", it.address if it.kind == "user" else ""
-    return *caller, f"{it.time:.0%} of {it.node}", cap, *figures, str(it.waiting), str(it.connections)
+def _row(usage: Usage, cap: str) -> tuple[str, ...]:
+    rates = usage.calls, usage.received / 1000, usage.sent / 1000, usage.refused, usage.abandoned
+    figures = [f"{rate:.1f}" if 0 < rate < 10 else f"{rate:.0f}" for rate in rates]
+    caller = f"{usage.kind} {usage.name}", usage.address if usage.kind == "user" else ""
+    return *caller, f"{usage.time:.0%} of {usage.node}", cap, *figures, str(usage.waiting), str(usage.connections)
 
 
-def _slow_row(it: SlowCall) -> tuple[str, ...]:
-    return _local_time(it.time), it.node, f"{1000 * it.seconds:.0f}", it.method, it.status, it.user, it.address, it.keys
+def _slow_row(call: SlowCall) -> tuple[str, ...]:
+    return (
+        _local_time(call.time),
+        call.node,
+        f"{1000 * call.seconds:.0f}",
+        call.method,
+        call.status,
+        call.user,
+        call.address,
+        call.keys,
+    )
 
 
-def _denial_row(it: Denial) -> tuple[str, ...]:
-    return _local_time(it.time), it.node, str(it.count), it.user, it.address, it.method, it.keys
+def _denial_row(denial: Denial) -> tuple[str, ...]:
+    return (
+        _local_time(denial.time),
+        denial.node,
+        str(denial.count),
+        denial.user,
+        denial.address,
+        denial.method,
+        denial.keys,
+    )
 
 
 def _local_time(seconds: float) -> str:

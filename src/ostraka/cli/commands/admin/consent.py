@@ -25,15 +25,20 @@ def list_consents(arguments: Sequence[str]) -> int:
     description = "List the consents that wait for other organisations, as f + 1 members confirm them."
     options = command_parser("consent list", description).parse_args(arguments)
     try:
-        found = _execute(options, ListConsents())
+        reply = _execute(options, ListConsents())
     except OstrakaError as error:
         return print_error(error)
-    assert isinstance(found, ConsentList), "a correct member has signed it"
+    assert isinstance(reply, ConsentList), "a correct member has signed it"
     rows = [
-        (each.id, f"{each.voter:x}" if each.voter else "agreed", each.seconds_left, _describe(each.subject))
-        for each in found.consents
+        (
+            consent.id,
+            f"{consent.voter:x}" if consent.voter else "agreed",
+            consent.seconds_left,
+            _describe(consent.subject),
+        )
+        for consent in reply.consents
     ]
-    names = [each.replace(" ", "_") for each in _COLUMNS]
+    names = [column.replace(" ", "_") for column in _COLUMNS]
     print_as(options.output or "table", [], _COLUMNS, rows, [dict(zip(names, row, strict=True)) for row in rows])
     return DONE
 

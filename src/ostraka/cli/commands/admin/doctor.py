@@ -24,15 +24,21 @@ def doctor(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     access = Access(lambda: http_context(options), options.timeout)
     statuses, findings = diagnose(options.endpoints, lambda endpoint: open_client(options, [endpoint]), access)
-    endpoints = [_describe(*each) for each in statuses.items()]
+    endpoints = [_describe(*status) for status in statuses.items()]
     rows = [
-        ("outage" if each.outage else "warning", each.kind, ", ".join(each.where) or "cluster", each.what, each.advice)
-        for each in findings
+        (
+            "outage" if finding.outage else "warning",
+            finding.kind,
+            ", ".join(finding.where) or "cluster",
+            finding.what,
+            finding.advice,
+        )
+        for finding in findings
     ]
-    lines = ["{endpoint}: node {id}, etcd API {version}, {state}".format(**each) for each in endpoints]
+    lines = ["{endpoint}: node {id}, etcd API {version}, {state}".format(**endpoint) for endpoint in endpoints]
     for _, _, where, what, advice in rows:
         lines += [f"{where}: {what}", f"    {advice}"]
-    is_healthy = all(each.kind in ADVISORY for each in findings)
+    is_healthy = all(finding.kind in ADVISORY for finding in findings)
     if is_healthy:
         lines.append("apart from that, nothing is wrong" if findings else "nothing is wrong")
     document = {"healthy": is_healthy, "endpoints": endpoints, "findings": msgspec.to_builtins(findings)}

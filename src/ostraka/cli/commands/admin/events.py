@@ -38,9 +38,9 @@ def events(arguments: Sequence[str]) -> int:
             errors.append(error)
     else:
         return max(map(print_error, errors))
-    found = msgspec.json.decode(reply.json, type=list[ClusterEvent])[-options.limit :]
-    rows = [(_local(each.time), "warning" if each.warning else "info", each.kind, each.text) for each in found]
-    print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(found))
+    recent = msgspec.json.decode(reply.json, type=list[ClusterEvent])[-options.limit :]
+    rows = [(_local(event.time), "warning" if event.warning else "info", event.kind, event.text) for event in recent]
+    print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(recent))
     if silent:
         print(printable(f"the member gets no reports from {silent}: their newest events are missing"), file=sys.stderr)
     return DONE

@@ -45,19 +45,19 @@ def evidence(arguments: Sequence[str]) -> int:
     if not proofs:
         print("nothing is proven against any member")
     for proof in proofs:
-        found = msgspec.msgpack.decode(proof.proof, type=Equivocation)
+        equivocation = msgspec.msgpack.decode(proof.proof, type=Equivocation)
         signed = accusation(proof.proof, proof.key)
         prefix = domain(proof.cluster, proof.group)
         valid = signed and all(is_valid_signature(key, prefix + data, signature) for key, data, signature in signed)
         print(printable(f"member {proof.culprit:x} at {', '.join(urls.get(proof.culprit, ('an unknown address',)))}"))
         print(f"  public key {proof.key.hex()}")
         print(
-            f"  signed two different {found.kind.name} messages for sequence number {found.index} in view {found.view}:"
+            f"  signed two different {equivocation.kind.name} messages for sequence number {equivocation.index} in view {equivocation.view}:"
         )
         result = (
             "both signatures are valid: remove this member" if valid else "a signature is invalid: this is no proof"
         )
-        for digest, signature in (found.one, found.other):
+        for digest, signature in (equivocation.one, equivocation.other):
             print(f"    digest {digest.hex()}\n    signature {signature.hex()}")
         print(f"  {result}")
     return DONE

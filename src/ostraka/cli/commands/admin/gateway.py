@@ -90,7 +90,7 @@ def gateway(arguments: Sequence[str]) -> int:
                 f"--listen {options.listen} is not a loopback address, so replies could be forged on the network: "
                 "give 127.0.0.1:PORT, or --cert-file and --key-file to use TLS"
             )
-        uses_tls = any(each.startswith("https://") for each in options.endpoints)
+        uses_tls = any(endpoint.startswith("https://") for endpoint in options.endpoints)
         endpoints = Endpoints(options.endpoints, tls_of(options) if uses_tls else None)
         calls = create_quorum_calls(endpoints, options.timeout, options.cluster_keys, options.user_key)
         assert isinstance(calls, QuorumCalls)

@@ -106,7 +106,7 @@ def update(arguments: Sequence[str]) -> int:
         lines = [f"keyspace {options.name} now spreads {value.replace('-', ' ')}"]
     else:
         method, column, value = "SetLeaderZones", "leader zones", options.leader_zones
-        zones = [each.strip() for each in value.split(",") if each.strip()]
+        zones = [zone.strip() for zone in value.split(",") if zone.strip()]
         request = etcd.KeyspaceSetLeaderZonesRequest(name=options.name, zones=zones)
     table: Table = (("name", column), lambda reply: [(options.name, value)])
     return send_request(options, f"/ostraka.v1.Keyspaces/{method}", request, lambda reply: lines, table)
@@ -226,18 +226,25 @@ def _status_lines(reply: etcd.KeyspaceDescribeResponse) -> list[object]:
         role = "ledger and data" if group.ledger else "data"
         leader = f"leader {group.leader:x}" if group.leader else "no leader"
         lines.append(f"group {group.id}: {role}, {leader}")
-        for each in reply.ranges:
-            if each.group == group.id:
-                moving = f", moving to group {each.moving_to}" if each.moving_to else ""
-                lines.append(("  from ", each.key or "the first key", " to ", each.range_end or "the last key", moving))
+        for key_range in reply.ranges:
+            if key_range.group == group.id:
+                moving = f", moving to group {key_range.moving_to}" if key_range.moving_to else ""
+                lines.append(
+                    ("  from ", key_range.key or "the first key", " to ", key_range.range_end or "the last key", moving)
+                )
     return lines
 
 
 def _range_rows(reply: Any) -> list[Sequence[object]]:
     leaders = {group.id: group.leader for group in reply.groups}
     return [
-        (each.key, each.range_end, each.group, f"{leaders[each.group]:x}" if leaders[each.group] else "none")
-        for each in reply.ranges
+        (
+            key_range.key,
+            key_range.range_end,
+            key_range.group,
+            f"{leaders[key_range.group]:x}" if leaders[key_range.group] else "none",
+        )
+        for key_range in reply.ranges
     ]
 
 
@@ -247,7 +254,9 @@ _CREATED_TABLE: Table = (
 )
 _KEYSPACES_TABLE: Table = (
     ("name", "data groups", "replicas"),
-    lambda reply: [(each.name, each.data_groups, each.replicas or "all members") for each in reply.keyspaces],
+    lambda reply: [
+        (keyspace.name, keyspace.data_groups, keyspace.replicas or "all members") for keyspace in reply.keyspaces
+    ],
 )
 _REVISION_TABLE: Table = (("revision",), lambda reply: [(reply.header.revision,)])
 _RANGES_TABLE: Table = (("from", "to", "group", "leader"), _range_rows)

@@ -44,8 +44,8 @@ def defrag(arguments: Sequence[str]) -> int:
             code = print_error(error)
         else:
             done.append(endpoint)
-    lines = [f"{each} is defragmented" for each in done]
-    print_as(options.output, lines, ("defragmented",), [(each,) for each in done], {"defragmented": done})
+    lines = [f"{endpoint} is defragmented" for endpoint in done]
+    print_as(options.output, lines, ("defragmented",), [(endpoint,) for endpoint in done], {"defragmented": done})
     return code
 
 
@@ -70,8 +70,8 @@ def disarm(arguments: Sequence[str]) -> int:
     try:
         with open_client(options) as client:
             active = call_when_ready(client, _ALARM, etcd.AlarmRequest(), options.timeout)
-            for each in active.alarms:
-                client.call(_ALARM, etcd.AlarmRequest(action="DEACTIVATE", memberID=each.memberID, alarm=each.alarm))
+            for alarm in active.alarms:
+                client.call(_ALARM, etcd.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm))
     except OstrakaError as error:
         return print_error(error)
     print_reply(options, active, _lines, _TABLE)
@@ -79,7 +79,7 @@ def disarm(arguments: Sequence[str]) -> int:
 
 
 def _rows(reply: Any) -> list[Sequence[object]]:
-    return [(f"{each.memberID:x}", AlarmKind(each.alarm).name) for each in reply.alarms]
+    return [(f"{alarm.memberID:x}", AlarmKind(alarm.alarm).name) for alarm in reply.alarms]
 
 
 def _lines(reply: Any) -> list[str]:

@@ -66,10 +66,10 @@ def _confirmed_members(options: argparse.Namespace) -> Any:
     with open_client(options) as client:
         calls = calls_of(client)
         assert isinstance(calls, QuorumCalls), "the client has cluster keys"
-        found = wait_for(client, calls.administer(DescribeCluster(), options.timeout))
-        assert isinstance(found, ClusterDescription), "a correct member has signed it"
+        description = wait_for(client, calls.administer(DescribeCluster(), options.timeout))
+        assert isinstance(description, ClusterDescription), "a correct member has signed it"
         header = {"cluster_id": calls.trusted.voters.cluster}
-    return etcd.MemberListResponse(header=header, members=map(member_message, found.members))
+    return etcd.MemberListResponse(header=header, members=map(member_message, description.members))
 
 
 def add(arguments: Sequence[str]) -> int:
@@ -113,7 +113,7 @@ def _add(options: argparse.Namespace, is_learner: bool, metadata: Sequence[tuple
     request = etcd.MemberAddRequest(peerURLs=options.peer_urls, isLearner=is_learner)
 
     def lines(reply: Any) -> list[str]:
-        peers = [f"{each.name or options.name}={url}" for each in reply.members for url in each.peerURLs]
+        peers = [f"{member.name or options.name}={url}" for member in reply.members for url in member.peerURLs]
         name, urls = shell_word(options.name), shell_word(",".join(options.peer_urls))
         listened = shell_word(",".join(dict.fromkeys(map(listen_url, reply.member.peerURLs))))
         key_file = shell_word(options.cluster_keys or "cluster.pub")
@@ -202,20 +202,20 @@ def find_member(options: argparse.Namespace, endpoints: Sequence[str] = (), kind
 
     `endpoints`: default: all. `kind`: "node" includes data nodes.
     """
-    wanted: str = options.member
+    given: str = options.member
     with open_client(options, endpoints) as client:
-        found = client.members() if kind == "member" else _nodes(client, options.timeout)
-    named = [each.id for each in found if each.name == wanted]
+        candidates = client.members() if kind == "member" else _nodes(client, options.timeout)
+    named = [candidate.id for candidate in candidates if candidate.name == given]
     if len(named) > 1:
         ids = ", ".join(f"{node:x}" for node in named)
-        raise ValueError(f"{len(named)} {kind}s have the name {wanted} ({ids}): give an id")
+        raise ValueError(f"{len(named)} {kind}s have the name {given} ({ids}): give an id")
     if named:
         return named[0]
     # The list may be outdated, so the cluster also gets an id that is not in it.
-    node = read_id(wanted, {each.id for each in found}) or read_id(wanted, UNSIGNED_IDS)
+    node = read_id(given, {candidate.id for candidate in candidates}) or read_id(given, UNSIGNED_IDS)
     if node is None:
-        listed = ", ".join(f"{each.id:x} {each.name}".strip() for each in found)
-        raise ValueError(f"there is no {kind} {wanted!r}; the {kind}s are {listed}")
+        listed = ", ".join(f"{candidate.id:x} {candidate.name}".strip() for candidate in candidates)
+        raise ValueError(f"there is no {kind} {given!r}; the {kind}s are {listed}")
     return node
 
 
@@ -272,7 +272,7 @@ def _change(
     if options.user_key and len(options.endpoints) > 1:  # Another member could have a false request signed.
         return print_error(ConfigurationError("with --user-key, give only your own member as --endpoints"))
     failure: OstrakaError | None = None
-    for endpoints in (options.endpoints, *([each] for each in options.endpoints)):
+    for endpoints in (options.endpoints, *([endpoint] for endpoint in options.endpoints)):
         try:
             request = request_to(endpoints)
             with open_client(options, endpoints) as client:
@@ -301,8 +301,8 @@ def _add_urls(parser: argparse.ArgumentParser) -> None:
 _MEMBERS_TABLE: Table = (
     ("id", "name", "peer URLs", "client URLs", "learner"),
     lambda reply: [
-        (f"{each.ID:x}", each.name, ",".join(each.peerURLs), ",".join(each.clientURLs), each.isLearner)
-        for each in reply.members
+        (f"{member.ID:x}", member.name, ",".join(member.peerURLs), ",".join(member.clientURLs), member.isLearner)
+        for member in reply.members
     ],
 )
 _TERM_TABLE: Table = (("term",), lambda reply: [(reply.header.raft_term,)])

@@ -151,11 +151,11 @@ async def _in_all_keyspaces(work: Callable[[Target], Awaitable[None]], target: T
     await target.read_status()
     mirrors, errors = await target.standby_keyspaces()
     await work(target)
-    for each in mirrors:
+    for mirror in mirrors:
         try:
-            await work(each)
+            await work(mirror)
         except OstrakaError as error:
-            errors[each.keyspace] = error
+            errors[mirror.keyspace] = error
     if errors:
         reasons = "".join([f". Keyspace {name}: {error}" for name, error in errors.items()])
         raise OutcomeUnknown(f"it is done in all keyspaces but these, for which the command can be repeated{reasons}")
@@ -228,7 +228,7 @@ def _run_copier(
             try:
                 await work(Copier(Source(calls), target, _report))
             except TlsError as error:
-                if not any(f"{each.name}: " in str(error) for each in calls.endpoints.each):
+                if not any(f"{endpoint.name}: " in str(error) for endpoint in calls.endpoints.each):
                     raise
                 raise TlsError(re.sub(r"--(cacert|cert|key)\b", r"--from-\1", str(error))) from None
 
@@ -254,8 +254,8 @@ def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) 
         return INTERRUPTED
     facts, *others = map(_facts, replies)
     columns = [name.replace("_", " ").upper() for name in facts]
-    rows = [list((each | {"not_copied": ", ".join(each["not_copied"])}).values()) for each in (facts, *others)]
-    print_as(options.output, [_line(each) for each in replies], columns, rows, facts | {"keyspaces": others})
+    rows = [list((row | {"not_copied": ", ".join(row["not_copied"])}).values()) for row in (facts, *others)]
+    print_as(options.output, [_line(reply) for reply in replies], columns, rows, facts | {"keyspaces": others})
     return DONE
 
 
@@ -268,7 +268,7 @@ async def _keyspace_statuses(target: Target) -> list[Any]:
         return []
     for name, reason in errors.items():
         _report(f"warning: the keyspace {name} is not shown: {reason}")
-    return [each.status for each in mirrors]
+    return [mirror.status for mirror in mirrors]
 
 
 async def _show_progress(target: Target) -> None:

@@ -102,11 +102,11 @@ def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -
             raise OutcomeUnknown(
                 f"the node drains, but its progress is unknown: repeat this command ({error})"
             ) from error
-        if any(each.id == node and not each.draining for each in reply.nodes):
+        if any(other.id == node and not other.draining for other in reply.nodes):
             raise Refused("another command has canceled the draining")
-        server = {each.id: each for each in reply.nodes if node in (each.id, each.machine)}
-        sizes = [each.bytes for each in reply.groups if not {node, *server}.isdisjoint(each.nodes)]
-        buckets = " and buckets" if any(each.stores_buckets for each in server.values()) else ""
+        server = {other.id: other for other in reply.nodes if node in (other.id, other.machine)}
+        sizes = [group.bytes for group in reply.groups if not {node, *server}.isdisjoint(group.nodes)]
+        buckets = " and buckets" if any(process.stores_buckets for process in server.values()) else ""
         if not sizes and not buckets:
             return
         lines = [f"replicas left: {len(sizes)} ({decimal(sum(sizes))}){buckets}", *_findings(reply)]
@@ -114,7 +114,7 @@ def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -
             if line not in shown and not options.output:
                 print(printable(line), flush=True)
         shown = lines
-        blocker = next((each.obstacle for each in server.values() if each.obstacle), "")
+        blocker = next((process.obstacle for process in server.values() if process.obstacle), "")
         if not blocker:
             unblocked_at = time.monotonic()
         elif time.monotonic() - unblocked_at >= BLOCKED_TIMEOUT:
@@ -126,26 +126,28 @@ def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -
 
 
 def _names(reply: Any, ids: Iterable[int]) -> str:
-    names = {each.id: each.name for each in reply.nodes}
-    return ", ".join(sorted(names.get(each) or f"{each:x}" for each in ids if each)) or "none"
+    names = {node.id: node.name for node in reply.nodes}
+    return ", ".join(sorted(names.get(node) or f"{node:x}" for node in ids if node)) or "none"
 
 
 def _moves(reply: Any) -> Iterator[str]:
-    for each in reply.groups:
+    for group in reply.groups:
         changes = [
-            f"{verb} {_names(reply, ids)}" for verb, ids in (("adds", each.joining), ("removes", each.leaving)) if ids
+            f"{verb} {_names(reply, ids)}" for verb, ids in (("adds", group.joining), ("removes", group.leaving)) if ids
         ]
         if changes:
-            yield f"group {each.id} of {each.keyspace} {' and '.join(changes)}: {each.reason}"
+            yield f"group {group.id} of {group.keyspace} {' and '.join(changes)}: {group.reason}"
 
 
 def _findings(reply: Any) -> list[str]:
-    return [": ".join(filter(None, (", ".join(each.where), each.what, each.advice))) for each in reply.findings]
+    return [
+        ": ".join(filter(None, (", ".join(finding.where), finding.what, finding.advice))) for finding in reply.findings
+    ]
 
 
 def _node_row(node: Any) -> Sequence[object]:
     state = f"{node.state} for {node.silent_seconds} s" if node.silent_seconds else node.state
-    sizes = [decimal(each) if node.bytes or node.free_bytes else "" for each in (node.bytes, node.free_bytes)]
+    sizes = [decimal(size) if node.bytes or node.free_bytes else "" for size in (node.bytes, node.free_bytes)]
     kind = "member" if node.member else "data"
     return node.name, f"{node.id:x}", kind, node.zone, state, node.replicas, node.leaders, *sizes
 
@@ -157,9 +159,9 @@ def _group_row(reply: Any, group: Any) -> Sequence[object]:
 
 _NODES_TABLE: Table = (
     ("name", "id", "kind", "zone", "state", "replicas", "leaders", "size", "free"),
-    lambda reply: [_node_row(each) for each in reply.nodes],
+    lambda reply: [_node_row(node) for node in reply.nodes],
 )
 _GROUPS_TABLE: Table = (
     ("keyspace", "group", "nodes", "leader", "missing", "size"),
-    lambda reply: [_group_row(reply, each) for each in reply.groups],
+    lambda reply: [_group_row(reply, group) for group in reply.groups],
 )

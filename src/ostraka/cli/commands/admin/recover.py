@@ -60,10 +60,10 @@ For a PBFT cluster, --save writes a backup instead, with the state that f + 1 di
 
 def recover(arguments: Sequence[str]) -> int:
     """Run `ostraka recover DIRECTORY…`. Returns the exit code."""
-    options = _parser().parse_args([BOOLEANS.get(each, each) for each in arguments])
+    options = _parser().parse_args([BOOLEANS.get(argument, argument) for argument in arguments])
     try:
         survivors = [read_survivor(path) for path in options.directories]
-        if options.save is not None or any(each.engine == "pbft" for each in survivors):
+        if options.save is not None or any(survivor.engine == "pbft" for survivor in survivors):
             return _save_confirmed(survivors, options)
         recovered = Recovered(survivors)
         if not recovered.has_member:
@@ -99,7 +99,7 @@ def recover(arguments: Sequence[str]) -> int:
         if options.data_dir is None:
             print("\nNo cluster was created. To create the first member of a new one, add --data-dir NEW_DIRECTORY.")
             return DONE
-        first = next(each for each in survivors if not each.is_data_node)
+        first = next(survivor for survivor in survivors if not survivor.is_data_node)
         config = _config(options, first, recovered)
         may_lack = not recovered.has_all_commits
         mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
@@ -120,7 +120,9 @@ def recover(arguments: Sequence[str]) -> int:
 
 
 def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
-    if of_root := [shell_word(each) for each in config.directories if os.geteuid() == each.stat().st_uid == ROOT]:
+    if of_root := [
+        shell_word(directory) for directory in config.directories if os.geteuid() == directory.stat().st_uid == ROOT
+    ]:
         print(f"If the member does not run as root, first run: chown -R USER: {' '.join(of_root)}")
     others = [name for name in config.initial_cluster if name != config.name]
     if others:
@@ -146,8 +148,8 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
         print(f"Check the users and roles. If the database needs no login, run `{disable}`.")
     print("Never start the members of the old cluster again.")
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
-    known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
-    if data_nodes := sorted(each.name for each in known if not each.is_member):
+    remaining = [node for node in nodes.known(recovered.catalog) if node.state is not NodeState.REMOVED]
+    if data_nodes := sorted(node.name for node in remaining if not node.is_member):
         print(f"Stop the old data nodes, too: {printable(', '.join(data_nodes))}.")
         print("Until they meet the new cluster, they accept writes. Let them join it with empty directories.")
 
@@ -160,7 +162,7 @@ def _is_called_by_directory(config: ServerConfig, recovered: Recovered) -> bool:
 
 def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) -> int:
     """Save the state of a PBFT cluster as a backup. Returns the exit code. Raises OstrakaError, OSError."""
-    if options.data_dir is not None or not all(each.engine == "pbft" for each in survivors):
+    if options.data_dir is not None or not all(survivor.engine == "pbft" for survivor in survivors):
         raise ConfigurationError("give --save for the members of a PBFT cluster, and --data-dir for other engines")
     states = continue_all(survivors)
     for each in survivors:
@@ -174,8 +176,8 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
             f"fewer than {needed} of these directories have the same state, and each may be forged: add those of other "
             "members, or give only one that you trust, with --unconfirmed; nothing was written"
         )
-    print(f"\nThe state of {', '.join([str(each.survivor.path) for each in alike])} counts.")
-    if sum([each.objects == alike[0].objects for each in alike]) < needed:
+    print(f"\nThe state of {', '.join([str(state.survivor.path) for state in alike])} counts.")
+    if sum([state.objects == alike[0].objects for state in alike]) < needed:
         print(f"THE REPLICATED OBJECTS ARE NOT CONFIRMED: they are those of {alike[0].survivor.path}.")
     print("Later writes may be missing, if only absent or faulty members had them.")
     if options.save is None:
@@ -222,7 +224,7 @@ def _save_all(recovered: Recovered, directory: Path) -> _Saved:
 
 def _save_loose_keys(recovered: Recovered, groups: Sequence[GroupId], path: Path, saved: _Saved) -> Path:
     tables = [recovered.best_source_of(group).state_of(group)[0] for group in groups]
-    content, structures = newest_versions([each for each in tables if each is not None])
+    content, structures = newest_versions([table for table in tables if table is not None])
     _write(path, content)
     saved.is_partial = True
     print(f"\n{path}: the readable keys of the groups {', '.join(map(str, groups))}, without the writes in the log")
@@ -292,20 +294,20 @@ def _restore_commands(keyspace: Keyspace, settings: KeyspaceSettings | None, pat
 def _save_buckets(recovered: Recovered, directory: Path, saved: _Saved) -> None:
     if not recovered.buckets.buckets:
         return
-    found = SurvivingBuckets(recovered.survivors, recovered.buckets)
-    for each in recovered.buckets.buckets:
-        path = directory / f"{each.name}{'.partial' if found.is_partial(each) else ''}{SUFFIX}"
-        _write(path, found.backup(each))
-        print(f"\n{path}: the bucket {each.name}, merged from these members")
-        if found.is_partial(each):
+    surviving = SurvivingBuckets(recovered.survivors, recovered.buckets)
+    for bucket in recovered.buckets.buckets:
+        path = directory / f"{bucket.name}{'.partial' if surviving.is_partial(bucket) else ''}{SUFFIX}"
+        _write(path, surviving.backup(bucket))
+        print(f"\n{path}: the bucket {bucket.name}, merged from these members")
+        if surviving.is_partial(bucket):
             saved.is_partial = True
             print("\n".join(_doubts(Losses([*ALL_KEYS]), "  ")))
-        if found.may_lack_writes(each):
+        if surviving.may_lack_writes(bucket):
             print(
-                f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {found.missing} members is missing or damaged, and "
-                f"writes were on {each.fewest_copies} disks when they were acknowledged (durable W)."
+                f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {surviving.missing} members is missing or damaged, and "
+                f"writes were on {bucket.fewest_copies} disks when they were acknowledged (durable W)."
             )
-        print(f"  In the new cluster: ostraka bucket restore {each.name} {shell_word(path)}")
+        print(f"  In the new cluster: ostraka bucket restore {bucket.name} {shell_word(path)}")
 
 
 def _write(path: Path, content: Iterator[bytes], other: str = "another directory for --save-keyspaces") -> None:
@@ -388,7 +390,7 @@ def _doubts(losses: Losses, indent: str = "") -> Iterator[str]:
     """The lines about the losses of a damaged table."""
     if losses.keys:
         yield f"{indent}THESE KEYS MAY BE MISSING, OUTDATED, OR BACK AFTER THEIR DELETION:"
-        yield from (f"{indent}  {_range_text(*each)}" for each in losses.ranges())
+        yield from (f"{indent}  {_range_text(*key_range)}" for key_range in losses.ranges())
     if losses.settings:
         yield f"{indent}USERS, ROLES, LEASES, REPLICATED OBJECTS AND THE LIST OF KEYSPACES AND BUCKETS ARE IN DOUBT."
         yield f"{indent}  An earlier user, password or permission may be back, and a denied write may have happened."
@@ -396,20 +398,20 @@ def _doubts(losses: Losses, indent: str = "") -> Iterator[str]:
         yield f"{indent}The history is damaged, so only the last version of each key is kept."
 
 
-def _structures(found: Structures, indent: str = "") -> Iterator[str]:
+def _structures(structures: Structures, indent: str = "") -> Iterator[str]:
     """The lines about the collections, queues and sagas that have keys in doubt."""
 
     def listed(names: set[bytes]) -> str:
         return ", ".join(map(_key_text, sorted(names)))
 
-    if found.collections:
-        yield f"{indent}THE INDEXES OF THESE COLLECTIONS MUST BE BUILT AGAIN: {listed(found.collections)}"
+    if structures.collections:
+        yield f"{indent}THE INDEXES OF THESE COLLECTIONS MUST BE BUILT AGAIN: {listed(structures.collections)}"
         yield f"{indent}  Call `build_indexes()`, or the first write or lookup does. It names any duplicates."
-    if found.queues:
-        yield f"{indent}THESE QUEUES OR PERIODIC JOBS MAY HAVE LOST ITEMS, OR REPEAT THEM: {listed(found.queues)}"
+    if structures.queues:
+        yield f"{indent}THESE QUEUES OR PERIODIC JOBS MAY HAVE LOST ITEMS, OR REPEAT THEM: {listed(structures.queues)}"
         yield f"{indent}  Before their workers start, check `ostraka get --prefix NAME/`, and the prefix `__NAME/`."
-    if found.sagas:
-        yield f"{indent}THESE SAGAS MAY HAVE LOST RUNS, OR REPEAT STEPS: {listed(found.sagas)}"
+    if structures.sagas:
+        yield f"{indent}THESE SAGAS MAY HAVE LOST RUNS, OR REPEAT STEPS: {listed(structures.sagas)}"
         yield f"{indent}  Before their workers start, check `ostraka saga NAME`."
 
 
@@ -427,15 +429,15 @@ def _key_text(key: bytes) -> str:
 
 def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
-    for each in recovered.survivors:
-        date = "" if each.last_write is None else f", in files dated {each.last_write:%Y-%m-%d %H:%M:%S} UTC"
-        content = "a data node" if each.is_data_node else f"log up to entry {each.last}"
-        yield f"{each.path}: {printable(each.birth.name)}, {content}{date}"
-        yield from (f"  damaged: {damage}" for damage in each.log_damage)
-        if each.store_damage:
-            yield f"  damaged: {each.store_damage}"
-        if each.lost_writes:
-            yield f"  incomplete: {each.lost_writes}"
+    for survivor in recovered.survivors:
+        date = "" if survivor.last_write is None else f", in files dated {survivor.last_write:%Y-%m-%d %H:%M:%S} UTC"
+        content = "a data node" if survivor.is_data_node else f"log up to entry {survivor.last}"
+        yield f"{survivor.path}: {printable(survivor.birth.name)}, {content}{date}"
+        yield from (f"  damaged: {damage}" for damage in survivor.log_damage)
+        if survivor.store_damage:
+            yield f"  damaged: {survivor.store_damage}"
+        if survivor.lost_writes:
+            yield f"  incomplete: {survivor.lost_writes}"
     counts = recovered.counts()
     yield (
         f"\nRecovered: all entries up to {recovered.last}; revision {recovered.revision}, {counts.keys} keys, "
@@ -443,10 +445,10 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     )
     advice = "restore them as shown below" if saves_keyspaces else "save them with --save-keyspaces"
     if recovered.keyspaces:
-        names = ", ".join(each.name for each in recovered.keyspaces)
+        names = ", ".join(keyspace.name for keyspace in recovered.keyspaces)
         yield f"NOT IN THE NEW CLUSTER: the keys of the sharded keyspaces {names}: {advice}"
     if recovered.buckets.buckets:
-        names = ", ".join(each.name for each in recovered.buckets.buckets)
+        names = ", ".join(bucket.name for bucket in recovered.buckets.buckets)
         yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: {advice}"
     if missing := recovered.missing_members():
         yield printable(f"Missing members: {', '.join(missing.values())}")
@@ -469,11 +471,11 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
         yield f"- Entries {first} to {last} are lost. The entries after them were executed without them."
     if recovered.catalog is not recovered.table:
         yield "- Data nodes know later changes than these members. Their list of keyspaces and buckets is used."
-    if any(each.log_damage for each in recovered.survivors):
+    if any(survivor.log_damage for survivor in recovered.survivors):
         yield "- Damaged parts of a log may have had entries that no other log has. They may have written any key."
     if recovered.losses.position:
         yield "- The table has lost its log position, so the writes after its last flush are left out."
-    if any(each.salvaged and each.salvaged.may_lack_writes for each in recovered.survivors):
+    if any(survivor.salvaged and survivor.salvaged.may_lack_writes for survivor in recovered.survivors):
         yield "- Files of a table are missing. If it was copied while its member ran, so are writes during the copy."
     if missing:
         yield (

@@ -91,9 +91,9 @@ def status(arguments: Sequence[str]) -> int:
     parser.add_argument("-o", "--output", choices=FORMATS, default="table", help="output format; default: table")
     _add_hash_option(parser)
     options = parser.parse_args(arguments)
-    found = summary(open_backup(options.file, options.skip_hash_check))
-    row = (f"{found.hash:x}", found.revision, found.total_key, found.total_size)
-    print_as(options.output, [], ("hash", "revision", "keys", "size"), [row], msgspec.to_builtins(found))
+    totals = summary(open_backup(options.file, options.skip_hash_check))
+    row = (f"{totals.hash:x}", totals.revision, totals.total_key, totals.total_size)
+    print_as(options.output, [], ("hash", "revision", "keys", "size"), [row], msgspec.to_builtins(totals))
     return DONE
 
 
@@ -130,7 +130,7 @@ def restore(arguments: Sequence[str]) -> int:
         help="remove the history, so that watches fail and caches read the keys again; default: true",
     )
     _add_hash_option(parser)
-    options = parser.parse_args([BOOLEANS.get(each, each) for each in arguments])
+    options = parser.parse_args([BOOLEANS.get(argument, argument) for argument in arguments])
     _require_token(options.consensus or "", options)  # Before other errors, since all members must agree on it.
     names = ("data-dir", "wal-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
     flags = "config-file", *names, "consensus", *_ENGINE_FLAGS

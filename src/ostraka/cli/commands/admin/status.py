@@ -46,7 +46,7 @@ def status(arguments: Sequence[str]) -> int:
                 elif reply.header.member_id not in names:
                     with suppress(OstrakaError):  # A learner refuses this call. Another endpoint may know its name.
                         listed = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest())
-                        names |= {each.ID: each.name for each in listed.members}
+                        names |= {member.ID: member.name for member in listed.members}
         except OstrakaError as error:
             print(f"ostraka status: {error}", file=sys.stderr)
             code = NOT_DONE
@@ -57,7 +57,7 @@ def status(arguments: Sequence[str]) -> int:
     output_format = options.output or "table"
     if replies or output_format != "table":
         document = [{"endpoint": name, "status": as_dict(reply), **details} for name, reply, details in replies]
-        print_as(output_format, [], _COLUMNS, [_row(*each) for each in replies], document)
+        print_as(output_format, [], _COLUMNS, [_row(*reply) for reply in replies], document)
     return code
 
 

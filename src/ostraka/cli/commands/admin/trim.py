@@ -53,16 +53,16 @@ def trim(arguments: Sequence[str]) -> int:
                 _remove(client, surplus, options)
     except OstrakaError as error:
         return print_error(error)
-    names = [each.name for each in surplus]
-    lines = [f"node {each} is removed" for each in names] or ["no node is removed"]
-    print_as(options.output, lines, ("removed",), [(each,) for each in names], {"removed": names})
+    names = [node.name for node in surplus]
+    lines = [f"node {name} is removed" for name in names] or ["no node is removed"]
+    print_as(options.output, lines, ("removed",), [(name,) for name in names], {"removed": names})
     return DONE
 
 
 def _size(text: str) -> tuple[str, int]:
-    if (found := re.fullmatch(r"(.+)=([0-9]{1,9})", text)) is None:
+    if (match := re.fullmatch(r"(.+)=([0-9]{1,9})", text)) is None:
         raise argparse.ArgumentTypeError("give a name and the number of nodes that stay, as db=3")
-    return found[1], int(found[2])
+    return match[1], int(match[2])
 
 
 def _resolves(host: str) -> bool:
@@ -77,29 +77,29 @@ def _resolves(host: str) -> bool:
 def _nodes(client: Client, timeout: float) -> list[Any]:
     """All nodes. A member that has never started is named after its host."""
     nodes = call_when_ready(client, "/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True), timeout).nodes
-    hosts = {each.id: endpoint(url)[0] for each in client.members() for url in each.peer_urls}
-    for each in nodes:
-        each.name = each.name or hosts.get(each.id, "").partition(".")[0]
-    return [each for each in nodes if not each.member or each.id in hosts]
+    hosts = {member.id: endpoint(url)[0] for member in client.members() for url in member.peer_urls}
+    for node in nodes:
+        node.name = node.name or hosts.get(node.id, "").partition(".")[0]
+    return [node for node in nodes if not node.member or node.id in hosts]
 
 
 def _surplus(nodes: Sequence[Any], sizes: Mapping[str, int]) -> list[Any]:
     """The nodes to remove: first further processes, then the nodes that are down. Raises Refused."""
     servers = set()
-    for each in nodes:
-        name, _, number = each.name.rpartition("-")
+    for node in nodes:
+        name, _, number = node.name.rpartition("-")
         if name in sizes and number.isdecimal() and int(number) >= sizes[name]:
-            servers.add(each.id)
-    staying = [each for each in nodes if each.member and each.id not in servers]
-    if servers and (not staying or any(each.silent_seconds for each in staying)):
+            servers.add(node.id)
+    staying = [node for node in nodes if node.member and node.id not in servers]
+    if servers and (not staying or any(node.silent_seconds for node in staying)):
         raise Refused("at least one member must stay, and all that stay must run: see ostraka nodes; nothing was done")
-    leaving = [each for each in nodes if each.id in servers or each.machine in servers]
-    return sorted(leaving, key=lambda each: (each.id in servers, not each.silent_seconds))
+    leaving = [node for node in nodes if node.id in servers or node.machine in servers]
+    return sorted(leaving, key=lambda node: (node.id in servers, not node.silent_seconds))
 
 
 def _remove(client: Client, surplus: Sequence[Any], options: argparse.Namespace) -> None:
     """Remove nodes only after all are drained, so that a refusal leaves the cluster its size. Raises OstrakaError."""
-    active = [f"{each.id:x}" for each in surplus if not each.draining and each.client_urls]
+    active = [f"{node.id:x}" for node in surplus if not node.draining and node.client_urls]
     try:
         for node in active:
             client.call(_DRAIN, etcd.NodeDrainRequest(node=node))
@@ -124,7 +124,7 @@ def _remove_member(client: Client, member: int) -> None:
     deadline = time.monotonic() + REMOVAL_TIMEOUT
     while True:
         try:
-            if member in [each.ID for each in members_of(client)]:
+            if member in [other.ID for other in members_of(client)]:
                 client.call("/etcdserverpb.Cluster/MemberRemove", etcd.MemberRemoveRequest(ID=member))
             return
         except OstrakaError:

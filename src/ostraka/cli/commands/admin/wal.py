@@ -87,11 +87,11 @@ def _verify(files: DirectoryFiles, identity: Identity) -> None:
     print(f"member {identity.member:x} of cluster {identity.cluster:x}, disk {identity.disk:x}")
     records = torn = 0
     for contents in read_segments(files, identity):
-        found = contents.next - contents.header.first
-        records += found
+        count = contents.next - contents.header.first
+        records += count
         torn = contents.torn
         print(
-            f"{segment_name(contents.header.number)}: {found} records in {len(contents.batches)} batches, "
+            f"{segment_name(contents.header.number)}: {count} records in {len(contents.batches)} batches, "
             f"{contents.end} bytes"
         )
     if torn:
@@ -158,6 +158,6 @@ def text_of_record(value: Any, decode: Callable[[bytes], Any] = decode_command) 
         case IntEnum():
             return value.name
         case tuple() if not hasattr(value, "_fields"):
-            return f"[{', '.join([text_of_record(each, decode) for each in value])}]"
+            return f"[{', '.join([text_of_record(item, decode) for item in value])}]"
         case _:
             return printable(str(value))

@@ -71,12 +71,12 @@ def _data_command(
                 settings = find_bucket(client, options.bucket, os.fsencode(options.key))
                 bucket = client.bucket(options.bucket, min_owners=options.min_owners, **quorums)
                 target = _target(bucket, options, settings.type, shapes)
-                found = act(target, options)
+                result = act(target, options)
                 _warn_of_few_owners(target.owners, settings, options, is_read=act is _get)
         except OstrakaError as error:
             return print_error(error)
-        if found is not None:
-            _print(options, found)
+        if result is not None:
+            _print(options, result)
         return DONE
 
     return run
@@ -112,9 +112,9 @@ def _target(bucket: Bucket, options: argparse.Namespace, kind: str, shapes: Sequ
             raise Refused(f"a value of the type {kind} has no fields: omit --field {text}; nothing was done")
         parent = _object(parent, name, "map", "")
         name, kind = _field(text)
-        present = [each.value for each in value.fields if each.name == name and kind in ("", each.value.type)]
+        present = [field.value for field in value.fields if field.name == name and kind in ("", field.value.type)]
         if len(present) > 1:
-            types = " and ".join([each.type for each in present])
+            types = " and ".join([field.type for field in present])
             raise Refused(
                 f"{text} has fields of the types {types}: give one, as in {text}:{present[0].type}; nothing was done"
             )
@@ -139,8 +139,8 @@ def _field(text: str) -> tuple[bytes, str]:
 
 
 def _get(value: Any, options: argparse.Namespace) -> Plain:
-    found: Plain = value.siblings() if isinstance(value, Register) else value.value()
-    return found
+    plain: Plain = value.siblings() if isinstance(value, Register) else value.value()
+    return plain
 
 
 def _add(value: Any, options: argparse.Namespace) -> Plain:
@@ -150,8 +150,8 @@ def _add(value: Any, options: argparse.Namespace) -> Plain:
         amount = sum(map(int, options.values))
     except ValueError:
         raise Refused("this value is a counter, so give an integer; nothing was done") from None
-    found: int = value.add(amount)
-    return found
+    total: int = value.add(amount)
+    return total
 
 
 def _remove(value: Set, options: argparse.Namespace) -> Plain:
@@ -200,7 +200,7 @@ def add_quorums(parser: argparse.ArgumentParser, default: str) -> None:
 def _print(options: argparse.Namespace, value: Plain, key: bytes = b"") -> None:
     """Print a value, in a line for each element, sibling or field. `key`: printed before it."""
     cells = _cells(value)
-    lines = [(key_cell(key), " ", each) for each in cells] if key else cells
+    lines = [(key_cell(key), " ", cell) for cell in cells] if key else cells
     document = {"key": _json(key), "value": _json(value)} if key else _json(value)
     print_as(
         options.output,
@@ -217,7 +217,7 @@ def _cells(value: Plain) -> Sequence[Cell]:
         case bool():
             return ["enabled" if value else "disabled"]
         case frozenset() | tuple():
-            return [Exact(each) for each in sorted(value)]
+            return [Exact(element) for element in sorted(value)]
         case dict():
             return [(key_cell(name), ": ", cell) for name, part in sorted(value.items()) for cell in _cells(part)]
         case _:
@@ -230,7 +230,7 @@ def _json(value: Plain) -> Any:
         case bytes():
             return value.decode("utf-8", "backslashreplace")
         case frozenset() | tuple():
-            return [_json(each) for each in sorted(value)]
+            return [_json(element) for element in sorted(value)]
         case dict():
             return {_json(name): _json(part) for name, part in sorted(value.items())}
         case _:

@@ -78,7 +78,7 @@ def list_all(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def lines(reply: Any) -> list[str]:
-        return [f"found {len(reply.leases)} leases", *[f"{each.ID:016x}" for each in reply.leases]]
+        return [f"found {len(reply.leases)} leases", *[f"{lease.ID:016x}" for lease in reply.leases]]
 
     return send_request(options, f"{_SERVICE}LeaseLeases", etcd.LeaseLeasesRequest(), lines, _LIST_TABLE)
 
@@ -125,5 +125,5 @@ _TTL_TABLE: Table = (
     ("lease", "ttl", "remaining", "keys"),
     lambda reply: [(f"{reply.ID:016x}", reply.grantedTTL, reply.TTL, _spaced(reply.keys))],
 )
-_LIST_TABLE: Table = (("lease",), lambda reply: [(f"{each.ID:016x}",) for each in reply.leases])
+_LIST_TABLE: Table = (("lease",), lambda reply: [(f"{lease.ID:016x}",) for lease in reply.leases])
 _ALIVE_TABLE: Table = (("lease", "ttl"), lambda reply: [(f"{reply.ID:016x}", reply.TTL)])

@@ -124,8 +124,8 @@ class CommandGroup:
     def _runs(self) -> bool:
         """True if a process of the group still runs. Ended processes are reaped."""
         with contextlib.suppress(ChildProcessError):
-            while (found := os.waitpid(-self._id, os.WNOHANG | os.WUNTRACED))[0]:
-                process, status = found
+            while (waited := os.waitpid(-self._id, os.WNOHANG | os.WUNTRACED))[0]:
+                process, status = waited
                 if os.WIFSTOPPED(status):
                     self._on_command_stopped(os.WSTOPSIG(status))
                 elif process == self._id:
@@ -161,13 +161,13 @@ class CommandGroup:
             # The shell gets the terminal back. When it continues this process with SIGCONT, the signal is forwarded.
             os.kill(os.getpid(), signal.SIGSTOP)
 
-    def _change_foreground(self, current: int, wanted: int) -> bool:
+    def _change_foreground(self, current: int, target: int) -> bool:
         """Give the terminal to the process group `wanted`. Returns False if the foreground group is not `present`."""
         try:
             with open("/dev/tty", "rb", buffering=0) as terminal:
                 if os.tcgetpgrp(terminal.fileno()) != current:
                     return False
-                os.tcsetpgrp(terminal.fileno(), wanted)
+                os.tcsetpgrp(terminal.fileno(), target)
                 return True
         except OSError:  # There is no terminal.
             return False
@@ -183,8 +183,10 @@ class CommandGroup:
         reads, writes = os.pipe()
         os.set_blocking(writes, False)
         signal.set_wakeup_fd(writes, warn_on_full_buffer=False)
-        caught = [each for each in signal.valid_signals() - NOT_FORWARDED if signal.getsignal(each) != signal.SIG_IGN]
-        before = {each: signal.signal(each, forward) for each in (*caught, signal.SIGCHLD)}
+        caught = [
+            number for number in signal.valid_signals() - NOT_FORWARDED if signal.getsignal(number) != signal.SIG_IGN
+        ]
+        before = {number: signal.signal(number, forward) for number in (*caught, signal.SIGCHLD)}
         before[signal.SIGTTOU] = signal.signal(
             signal.SIGTTOU, signal.SIG_IGN
         )  # SIGTTOU would stop `_change_foreground`.

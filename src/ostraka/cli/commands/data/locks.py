@@ -120,14 +120,14 @@ def stopped_by_signals() -> Iterator[None]:
             signal.signal(each, signal.SIG_IGN)
         raise KeyboardInterrupt
 
-    before = {each: signal.getsignal(each) for each in STOP_SIGNALS if signal.getsignal(each) != signal.SIG_IGN}
-    for each in before:
-        signal.signal(each, stop)
+    before = {number: signal.getsignal(number) for number in STOP_SIGNALS if signal.getsignal(number) != signal.SIG_IGN}
+    for number in before:
+        signal.signal(number, stop)
     try:
         yield
     finally:
-        for each, handler in before.items():
-            signal.signal(each, handler)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def _add_name_and_ttl(parser: argparse.ArgumentParser, name_help: str) -> None:
@@ -153,7 +153,7 @@ def _print_leader(options: argparse.Namespace, leader: KeyValue | None) -> None:
 
 def _print(options: argparse.Namespace, fields: dict[str, bytes | int]) -> None:
     cells: dict[str, Callable[[bytes], bytes]] = {"key": key_cell, "value": Exact}
-    lines = [cells[name](each) if isinstance(each, bytes) else f"{name} {each}" for name, each in fields.items()]
-    document = {name: readable(each) if isinstance(each, bytes) else each for name, each in fields.items()}
+    lines = [cells[name](value) if isinstance(value, bytes) else f"{name} {value}" for name, value in fields.items()]
+    document = {name: readable(value) if isinstance(value, bytes) else value for name, value in fields.items()}
     print_as(options.output, lines, tuple(fields), [tuple(fields.values())], document, options.hex)
     sys.stdout.flush()

@@ -89,7 +89,7 @@ def parse_txn(text: str, in_base64: bool = False) -> Any:
 def _to_base64(part: Any) -> Any:
     """Convert the keys and values in a part of the document to base64, as protobuf's JSON parser expects it."""
     if isinstance(part, list):
-        return [_to_base64(each) for each in part]
+        return [_to_base64(item) for item in part]
     if not isinstance(part, dict):
         return part
     return {
@@ -102,37 +102,37 @@ def _to_base64(part: Any) -> Any:
 
 def _lines(reply: Any) -> list[Cell]:
     lines: list[Cell] = ["SUCCESS" if reply.succeeded else "FAILURE"]
-    for each in reply.responses:
-        match each.WhichOneof("response"):
+    for response in reply.responses:
+        match response.WhichOneof("response"):
             case "response_range":
-                lines += ["", *key_value_lines(each.response_range.kvs)]
+                lines += ["", *key_value_lines(response.response_range.kvs)]
             case "response_put":
-                lines += ["", "OK", *key_value_lines(_previous(each.response_put))]
+                lines += ["", "OK", *key_value_lines(_previous(response.response_put))]
             case "response_delete_range":
-                deleted = each.response_delete_range
+                deleted = response.response_delete_range
                 lines += ["", str(deleted.deleted), *key_value_lines(deleted.prev_kvs)]
             case "response_txn":
-                lines += ["", *_lines(each.response_txn)]
+                lines += ["", *_lines(response.response_txn)]
     return lines
 
 
 def _rows(reply: Any, number: str = "") -> list[Sequence[object]]:
     """A row for each response. Responses of a nested transaction are numbered after it: 3.1, 3.2."""
     rows: list[Sequence[Cell]] = [(number or "-", "txn", "success" if reply.succeeded else "failure")]
-    for position, each in enumerate(reply.responses, 1):
+    for position, response in enumerate(reply.responses, 1):
         here = f"{number}.{position}" if number else str(position)
-        match each.WhichOneof("response"):
+        match response.WhichOneof("response"):
             case "response_range":
-                kvs = each.response_range.kvs
+                kvs = response.response_range.kvs
                 rows += [(here, "range", (kv.key, " = ", kv.value)) for kv in kvs]
                 if not kvs:
                     rows.append((here, "range", ""))
             case "response_put":
                 rows.append((here, "put", "OK"))
             case "response_delete_range":
-                rows.append((here, "delete", each.response_delete_range.deleted))
+                rows.append((here, "delete", response.response_delete_range.deleted))
             case "response_txn":
-                rows += _rows(each.response_txn, here)
+                rows += _rows(response.response_txn, here)
     return rows
 
 

@@ -141,8 +141,8 @@ def _print_error(message: str) -> int:
 
 
 def _summary(history: Sequence[Operation]) -> str:
-    types = Counter(each.type for each in history)
-    processes = len({each.process for each in history})
+    types = Counter(operation.type for operation in history)
+    processes = len({operation.process for operation in history})
     by = f"{processes:,} process{'es' if processes > 1 else ''}"
     results = f"{types[Type.OK]:,} answered, {types[Type.FAIL]:,} refused, {types[Type.INFO]:,} with unknown outcome"
     return f"{len(history):,} operations by {by}: {results}"
@@ -189,8 +189,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     options = parser.parse_args(arguments)
     if options.model not in (*MODELS, *_TRANSACTION_CHECKS, *domain.CHECKS) and ":" not in options.model:
-        known = ", ".join([*MODELS, *_TRANSACTION_CHECKS, *domain.CHECKS])
-        parser.error(f"there is no model {options.model!r}; give one of {known}, or your own as module:name")
+        names = ", ".join([*MODELS, *_TRANSACTION_CHECKS, *domain.CHECKS])
+        parser.error(f"there is no model {options.model!r}; give one of {names}, or your own as module:name")
     allowed = _levels(options.model)
     options.level = options.level or allowed[0]
     if options.level not in allowed:
@@ -214,7 +214,7 @@ def _levels(model: str) -> list[str]:
 def _check(history: Sequence[Operation], options: argparse.Namespace, report: _Report) -> CheckResult:
     if not history:
         raise ValueError("the history has no operations: did the recorder write its events?")
-    options.independent |= any(isinstance(each.argument, Keyed) for each in history)
+    options.independent |= any(isinstance(operation.argument, Keyed) for operation in history)
     if options.level not in (LINEARIZABLE, BOUNDED, *domain.CHECKS):
         _require_processes(history, options)
     time_limit = _TimeLimit(options.seconds)
@@ -228,7 +228,7 @@ def _check(history: Sequence[Operation], options: argparse.Namespace, report: _R
 
 
 def _require_processes(history: Sequence[Operation], options: argparse.Namespace) -> None:
-    if any(isinstance(each.process, Unnamed) for each in history):
+    if any(isinstance(operation.process, Unnamed) for operation in history):
         raise ValueError(
             f"operations overlap, and {options.model} ({options.level}) needs to know the process of each operation: "
             " add the field `process` to each event"
@@ -239,22 +239,22 @@ def _check_data(
     history: Sequence[Operation], options: argparse.Namespace, time_limit: _TimeLimit, report: _Report
 ) -> CheckResult:
     name = options.model
-    expected, found = domain.OPERATIONS[name], sorted({each.f for each in history})
-    if not set(expected) & set(found):
+    expected, actual = domain.OPERATIONS[name], sorted({operation.f for operation in history})
+    if not set(expected) & set(actual):
         raise ValueError(
-            f"{name} needs operations {' and '.join(expected)}, but the history has only {', '.join(found)}"
+            f"{name} needs operations {' and '.join(expected)}, but the history has only {', '.join(actual)}"
         )
     failures: list[domain.Failure] = []
     for key, part in by_key(history).items() if options.independent else [(None, history)]:
-        for each in domain.CHECKS[name].find(part):
-            if each is not None:
+        for failure in domain.CHECKS[name].find(part):
+            if failure is not None:
                 if options.independent:
-                    each = msgspec.structs.replace(each, what=f"{show(key)}: {each.what}")
+                    failure = msgspec.structs.replace(failure, what=f"{show(key)}: {failure.what}")
                 if not failures:
                     report.add(f"violated: {name}")
                     time_limit.violated()
-                failures.append(each)
-                report.add(str(each))
+                failures.append(failure)
+                report.add(str(failure))
             if not time_limit():
                 report.add(
                     "time limit reached: there may be more violations" if failures else f"unknown: {name}: {_TIMEOUT}"
@@ -266,7 +266,7 @@ def _check_data(
 
 
 def _sections(failures: Sequence[domain.Failure]) -> list[Section]:
-    return [Section(each.what, str(each), each.culprits) for each in failures[:20]]
+    return [Section(failure.what, str(failure), failure.culprits) for failure in failures[:20]]
 
 
 def _check_sessions(
@@ -276,15 +276,17 @@ def _check_sessions(
     verdict = sessions.check_sessions(history, options.independent, time_limit, level)
     holds = verdict.holds(level)
     if holds is False:
-        report.add(*[str(each) for each in verdict.breaches if each.guarantee is level])
+        report.add(*[str(breach) for breach in verdict.breaches if breach.guarantee is level])
         time_limit.violated()
         verdict = sessions.check_sessions(history, options.independent, time_limit)
-        kept = [each for each in Guarantee if verdict.holds(each)]
+        kept = [guarantee for guarantee in Guarantee if verdict.holds(guarantee)]
         report.add(f"holds: {', '.join(kept) or 'nothing'}")
     else:
         report.add(f"holds: {level}" if holds else f"unknown: {level}")
-    found = [Section(f"{each.guarantee}: {each.pattern}", each.story, each.culprits) for each in verdict.breaches]
-    return holds, found
+    sections = [
+        Section(f"{breach.guarantee}: {breach.pattern}", breach.story, breach.culprits) for breach in verdict.breaches
+    ]
+    return holds, sections
 
 
 def _check_transactions(
@@ -315,7 +317,9 @@ def _check_transactions(
     else:
         report.add(f"unknown: {level}: {_TIMEOUT}")
     shown = verdict.anomalies[:20]
-    return holds, [Section(each.name, "\n".join(each.story), each.culprits, each.edges) for each in shown]
+    return holds, [
+        Section(anomaly.name, "\n".join(anomaly.story), anomaly.culprits, anomaly.edges) for anomaly in shown
+    ]
 
 
 def _other_levels(verdict: Verdict, level: Level, reported: Anomaly) -> list[str]:
@@ -323,13 +327,13 @@ def _other_levels(verdict: Verdict, level: Level, reported: Anomaly) -> list[str
 
     `reported`: the anomaly that was printed already.
     """
-    unknown = [each for each in verdict.unknown if each is not level and level not in implied(each)]
+    unknown = [other for other in verdict.unknown if other is not level and level not in implied(other)]
     strongest = ", ".join(verdict.strongest())
     lines = [f"holds: {strongest or 'nothing'}"] if strongest or not unknown else []
-    for each in verdict.weakest_broken():
-        if each is not level:
-            anomaly = verdict.broken[each]
-            lines.append(f"violated: {each}, by {anomaly.name if anomaly == reported else anomaly}")
+    for broken in verdict.weakest_broken():
+        if broken is not level:
+            anomaly = verdict.broken[broken]
+            lines.append(f"violated: {broken}, by {anomaly.name if anomaly == reported else anomaly}")
     return [*lines, f"unknown: {', '.join(unknown)}"] if unknown else lines
 
 
@@ -402,7 +406,7 @@ def _check_object(
     if verdict.holds is not False:
         report.add(str(verdict))
         return verdict.holds, []
-    report.add(*[f"  {each}" for each in verdict.culprits])
+    report.add(*[f"  {culprit}" for culprit in verdict.culprits])
     sections = [Section("no order explains these operations", verdict.why, verdict.culprits)]
     cycle = registers.explain(verdict.culprits, level, getattr(model, "initial", None), time_limit)
     if cycle is not None:
@@ -412,7 +416,7 @@ def _check_object(
     elif isinstance(verdict, linearizability.Verdict) and verdict.story:
         report.add("no operation can come next:", *[f"  {line}" for line in verdict.story])
     report.add(f"holds: {_find_weaker_levels(history, options, time_limit)}")
-    if not options.independent and all(isinstance(each.argument, tuple) for each in verdict.culprits):
+    if not options.independent and all(isinstance(culprit.argument, tuple) for culprit in verdict.culprits):
         report.add(
             "All values were checked as values of one object. If they have the form [key value], use --independent."
         )
@@ -432,13 +436,13 @@ def _check_staleness(
     if verdict.holds is not False:
         report.add(f"no read is more than {limit} old" if verdict.holds else f"unknown: {verdict.why}")
         return verdict.holds, []
-    report.add(*[f"  {each}" for each in verdict.culprits])
+    report.add(*[f"  {culprit}" for culprit in verdict.culprits])
     return False, [Section("no order explains these operations", verdict.why, verdict.culprits)]
 
 
 def _find_weaker_levels(history: Sequence[Operation], options: argparse.Namespace, time_limit: _TimeLimit) -> str:
     """The names of the strongest levels that hold although the checked level is violated, from a short search."""
-    if any(isinstance(each.process, Unnamed) for each in history):
+    if any(isinstance(operation.process, Unnamed) for operation in history):
         return "unknown, because the events have no field `process`"
     nothing = "no level of this model"
     if options.level == LINEARIZABLE:
@@ -457,7 +461,7 @@ def _find_weaker_levels(history: Sequence[Operation], options: argparse.Namespac
         except ValueError:
             return "unknown, because some values were written twice"
         kept = [guarantee for guarantee in Guarantee if verdict.holds(guarantee)]
-    strongest = [each for each in kept if each in list(Guarantee)[4:]] or kept
+    strongest = [level for level in kept if level in list(Guarantee)[4:]] or kept
     return ", ".join(strongest) or nothing
 
 

@@ -41,9 +41,13 @@ complete -c ostraka -f -a '(__ostraka_complete)'""",
 def completion(arguments: Sequence[str]) -> int:
     """Run `ostraka completion SHELL`, or answer its script. Returns the exit code."""
     if len(arguments) > 1 and arguments[0] == "--words":
-        found = [each for each in _candidates(arguments[1:-1], arguments[-1]) if each.startswith(arguments[-1])]
-        sys.stdout.writelines(f"{each}\n" for each in found)
-        return 0 if found else 1
+        matches = [
+            candidate
+            for candidate in _candidates(arguments[1:-1], arguments[-1])
+            if candidate.startswith(arguments[-1])
+        ]
+        sys.stdout.writelines(f"{match}\n" for match in matches)
+        return 0 if matches else 1
     parser = argparse.ArgumentParser(
         prog="ostraka completion",
         description='Print the script with which a shell completes commands and options. Add `eval "$(ostraka '

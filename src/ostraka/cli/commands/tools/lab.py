@@ -51,14 +51,14 @@ def lab(arguments: Sequence[str]) -> int:
     if options.lab == OWN_RAFT:
         return _own_raft(options)
     chosen = load(options.lab)
-    exercise = next((each for each in chosen.exercises if each.name == options.exercise), None)
+    exercise = next((exercise for exercise in chosen.exercises if exercise.name == options.exercise), None)
     if options.exercise is not None and exercise is None:
-        names = ", ".join(each.name for each in chosen.exercises)
+        names = ", ".join(exercise.name for exercise in chosen.exercises)
         print(f"ostraka lab: {options.lab} has no exercise {options.exercise!r}: use one of {names}", file=sys.stderr)
         return 2
     has_page = options.html is not None or options.open or options.view
-    played = [each for each in chosen.exercises if has_page or each is exercise]
-    if any(each.without_rule is not nullcontext for each in played) and is_compiled():
+    played = [candidate for candidate in chosen.exercises if has_page or candidate is exercise]
+    if any(candidate.without_rule is not nullcontext for candidate in played) and is_compiled():
         return from_source.run(["lab", *arguments])
     by_steps = sys.stdin.isatty() and sys.stdout.isatty() and not options.all
     try:
@@ -146,9 +146,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
 def _print_labs() -> None:
     print("The labs, in the recommended order. `ostraka lab election` starts the first one.\n")
     for name in NAMES:
-        found = load(name)
-        print(f"  {name:13} {found.title}")
-        print(f"  {'':13} --break {', '.join([each.name for each in found.exercises])}")
+        listed = load(name)
+        print(f"  {name:13} {listed.title}")
+        print(f"  {'':13} --break {', '.join([exercise.name for exercise in listed.exercises])}")
     print(f"  {OWN_RAFT:13} Write Raft yourself\n  {'':13} --new FILE, FILE --view, --grade FILE")
 
 

@@ -302,7 +302,9 @@ def _shrink(scenario: Scenario) -> int:
         print(f"seed {scenario.seed}: {_verdict(result)}; only a failed run can be shrunk", file=sys.stderr)
         return _exit_code([result])
     with Console(stderr=True).status("shrinking") as status:
-        shrinker = Shrinker(result, lambda it: status.update(f"{it.runs} runs; {it.best.scenario.command()}"))
+        shrinker = Shrinker(
+            result, lambda search: status.update(f"{search.runs} runs; {search.best.scenario.command()}")
+        )
         with suppress(KeyboardInterrupt):
             shrinker.shrink()
     print(as_file(shrinker.best), end="")

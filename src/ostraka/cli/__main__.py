@@ -81,8 +81,8 @@ def _advice(path: str, group: Group, wrong: str) -> str:
 def _import(function: str) -> Callable[..., int]:
     """Import a function only when it is needed, so that each command starts quickly."""
     module, name = function.rsplit(".", 1)
-    found: Callable[..., int] = getattr(import_module(f"ostraka.cli.{module}"), name)
-    return found
+    imported: Callable[..., int] = getattr(import_module(f"ostraka.cli.{module}"), name)
+    return imported
 
 
 def _import_for_good(function: str) -> Callable[..., int]:

@@ -365,7 +365,7 @@ class BboltFile:
         headers = page[_PAGE.size : _PAGE.size + rows * _ROW_BYTES]
         if len(headers) < rows * _ROW_BYTES:
             raise self._damaged(number, "the page is too short for its rows")
-        found = []
+        page_rows = []
         header: int = _PAGE.size
         fields: Iterator[tuple[int, int, int, int]] = _LEAF_ROW.iter_unpack(headers)
         for flags, offset, key_size, value_size in fields:
@@ -374,9 +374,9 @@ class BboltFile:
             end = middle + value_size
             if end > len(page):
                 raise self._damaged(number, "a row ends after its page")
-            found.append((page[start:middle], flags, page[middle:end]))
+            page_rows.append((page[start:middle], flags, page[middle:end]))
             header += _ROW_BYTES
-        return found
+        return page_rows
 
     def _damaged(self, page: int, reason: str) -> Corruption:
         return Corruption(f"{self.path}, offset {page * self._page_size}: damaged: {reason}; use another backup")

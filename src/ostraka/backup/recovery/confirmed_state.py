@@ -51,7 +51,7 @@ class CertifiedLog:
         self._domain: Final = domain(survivors[0].identity.cluster, DEFAULT_GROUP)
         self._entries: Final[dict[bytes, Entry]] = {}
         self._proofs: Final[defaultdict[Index, list[Prepared | Committed]]] = defaultdict(list)
-        for record in [record for each in survivors for run in each.runs for record in run]:
+        for record in [record for survivor in survivors for run in survivor.runs for record in run]:
             if isinstance(record, Kept):
                 self._entries[digest_of(record.entry)] = record.entry
             elif isinstance(record, Prepared | Committed):
@@ -62,7 +62,7 @@ class CertifiedLog:
 
         As in a new view, it is the one that was prepared in the highest view. Its commits may not have been saved.
         """
-        for proof in sorted(self._proofs[meta.index + 1], key=lambda each: -each.view):
+        for proof in sorted(self._proofs[meta.index + 1], key=lambda certificate: -certificate.view):
             number = proof.view // VIEWS_PER_CONFIGURATION
             if number >= configuration and self._is_valid(proof, Configuration(number, 0, meta.members)):
                 return (self._entries[proof.digest], number) if proof.digest in self._entries else None
@@ -78,16 +78,16 @@ class CertifiedLog:
 
 def continue_all(survivors: Sequence[Survivor]) -> list[Continued]:
     """The states of the directories with readable tables. Raises ConfigurationError, WrongIdentity."""
-    require_one_cluster(sorted(survivors, key=lambda each: each.identity.member))
-    log, found = CertifiedLog(survivors), []
-    for each in survivors:
+    require_one_cluster(sorted(survivors, key=lambda survivor: survivor.identity.member))
+    log, continued = CertifiedLog(survivors), []
+    for survivor in survivors:
         try:
-            if each.table is not None:
-                state = _continue(each, log)
-                found.append(Continued(each, state, *_digests(state)))
+            if survivor.table is not None:
+                state = _continue(survivor, log)
+                continued.append(Continued(survivor, state, *_digests(state)))
         except (StorageError, msgspec.DecodeError) as error:
-            each.store_damage = str(error)
-    return found
+            survivor.store_damage = str(error)
+    return continued
 
 
 def needed_confirmations(states: Sequence[Continued]) -> int:
@@ -95,12 +95,12 @@ def needed_confirmations(states: Sequence[Continued]) -> int:
 
     It is f + 1 of the largest configuration: a forged directory could claim to be a whole cluster.
     """
-    return 1 + max([faulty(len(each.state.applied.members.voters)) for each in states], default=0)
+    return 1 + max([faulty(len(state.state.applied.members.voters)) for state in states], default=0)
 
 
 def latest_confirmed(states: Sequence[Continued], needed: int) -> list[Continued]:
     """The directories with the most advanced state that at least `needed` of them have; [] if there is none."""
-    groups = [[other for other in states if other.digest == each.digest] for each in states]
+    groups = [[other for other in states if other.digest == state.digest] for state in states]
     return max(
         [group for group in groups if len(group) >= needed], key=lambda group: group[0].state.applied.index, default=[]
     )

@@ -165,9 +165,9 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
     if options.data_dir is not None or not all(survivor.engine == "pbft" for survivor in survivors):
         raise ConfigurationError("give --save for the members of a PBFT cluster, and --data-dir for other engines")
     states = continue_all(survivors)
-    for each in survivors:
-        for damage in filter(None, [*each.log_damage, each.store_damage]):
-            print(printable(f"{each.path}: damaged: {damage}"))
+    for source in survivors:
+        for damage in filter(None, [*source.log_damage, source.store_damage]):
+            print(printable(f"{source.path}: damaged: {damage}"))
     for survivor, state, digest, _ in states:
         print(f"{survivor.path}: entry {state.applied.index}, revision {state.database.revision}, hash {digest.hex()}")
     needed = 1 if options.unconfirmed and len(survivors) == 1 else needed_confirmations(states)
@@ -234,42 +234,46 @@ def _save_loose_keys(recovered: Recovered, groups: Sequence[GroupId], path: Path
 
 def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> None:
     names = {node.id: node.name for node in nodes.known(recovered.catalog)}
-    for each in recovered.keyspaces:
-        if any(recovered.best_source_of(group).losses_of(group).settings for group in each.groups):
-            path = _save_loose_keys(recovered, each.groups, directory / f"{each.name}.partial.db", saved)
-            _print_restore_commands(recovered, each, path)
+    for surviving in recovered.keyspaces:
+        if any(recovered.best_source_of(group).losses_of(group).settings for group in surviving.groups):
+            path = _save_loose_keys(recovered, surviving.groups, directory / f"{surviving.name}.partial.db", saved)
+            _print_restore_commands(recovered, surviving, path)
             continue
-        keyspace = SurvivingKeyspace(recovered, each)
+        keyspace = SurvivingKeyspace(recovered, surviving)
         saved.lacks_groups |= bool(keyspace.lost_groups)
         saved.is_partial |= keyspace.losses.is_partial
         for group in sorted(keyspace.lost_groups):
             placement = recovered.placements.groups.get(group)
             owners = ", ".join(names.get(node) or f"{node:x}" for node in placement.nodes) if placement else "others"
-            print(f"\nTHE KEYS OF GROUP {group} OF {each.name} ARE MISSING: its replicas were on {printable(owners)}.")
-        if {*each.groups} <= {*keyspace.lost_groups}:
-            print(f"\nThe keyspace {each.name} is not saved, since none of its groups is left.")
+            print(
+                f"\nTHE KEYS OF GROUP {group} OF {surviving.name} ARE MISSING: its replicas were on {printable(owners)}."
+            )
+        if {*surviving.groups} <= {*keyspace.lost_groups}:
+            print(f"\nThe keyspace {surviving.name} is not saved, since none of its groups is left.")
             continue
-        path = directory / f"{each.name}{'.partial' if keyspace.lost_groups or keyspace.losses.is_partial else ''}.db"
+        path = (
+            directory / f"{surviving.name}{'.partial' if keyspace.lost_groups or keyspace.losses.is_partial else ''}.db"
+        )
         content, structures = keyspace.backup()
         _write(path, content)
-        print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}")
+        print(f"\n{path}: the sharded keyspace {surviving.name} at revision {keyspace.revision}")
         for line in [*_doubts(keyspace.losses, "  "), *_structures(structures, "  ")]:
             print(line)
-        if each.ledger in keyspace.lost_groups:
+        if surviving.ledger in keyspace.lost_groups:
             print("  ITS LEDGER IS LOST: transactions may be incomplete or missing, and all leases count as expired.")
         elif keyspace.has_gaps:
             print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
         elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")
         if keyspace.is_torn:
-            newest = directory / f"{each.name}@torn.db"
+            newest = directory / f"{surviving.name}@torn.db"
             content, structures = keyspace.backup(is_newest=True)
             _write(newest, content)
             print("  ITS GROUPS ARE FROM DIFFERENT MOMENTS, so later transactions are left out.")
             print(f"  {newest} has all that is left of them, and may have parts of transactions.")
             for line in _structures(structures, "    "):
                 print(line)
-        _print_restore_commands(recovered, each, path)
+        _print_restore_commands(recovered, surviving, path)
 
 
 def _print_restore_commands(recovered: Recovered, keyspace: Keyspace, path: Path) -> None:

@@ -108,15 +108,15 @@ def _remove(client: Client, surplus: Sequence[Any], options: argparse.Namespace)
             with suppress(OstrakaError):
                 client.call(_DRAIN, etcd.NodeDrainRequest(node=node, cancel=True))
         raise
-    for each in surplus:
-        if each.client_urls:
-            options.node = each.name
-            wait_until_drained(client, each.id, options)
-    for each in surplus:
-        if each.member:
-            _remove_member(client, each.id)
+    for leaving in surplus:
+        if leaving.client_urls:
+            options.node = leaving.name
+            wait_until_drained(client, leaving.id, options)
+    for leaving in surplus:
+        if leaving.member:
+            _remove_member(client, leaving.id)
         else:
-            options.node = f"{each.id:x}"
+            options.node = f"{leaving.id:x}"
             remove_data_node(client, options)
 
 

@@ -170,8 +170,8 @@ def _print_run(name: str, chosen: Lab, run: LabRun, by_steps: bool) -> None:
         seen = len(run.events)
     if exercise is None and chosen.exercises:
         print("\nEach exercise removes one rule of the protocol, and shows the consequence:")
-        for each in chosen.exercises:
-            print(f"  ostraka lab {name} --break {each.name}")
+        for other in chosen.exercises:
+            print(f"  ostraka lab {name} --break {other.name}")
     elif guess:
         print(f"\nYour guess was: {guess}")
 

@@ -26,7 +26,7 @@ class Reporter:
         log.warning("%s", text)
 
     def progress(self, title: str, total: int, unit: Literal["bytes", "keys"]) -> Callable[[int], None]:
-        """Begin a step; `total` is 0 if it is not known. Any thread calls the result with each further amount."""
+        """Begin a step; `total` is 0 if it is not known. Any thread calls the result with each additional amount."""
         return lambda amount: None
 
 
@@ -53,7 +53,7 @@ def repeated(interval: float, report: Callable[[int], None]) -> Iterator[None]:
 
 @contextmanager
 def receiving(reporter: Reporter) -> Iterator[Callable[[int, int], None]]:
-    """Report the download of a snapshot. Gives a function for the size of each piece, and the remaining size."""
+    """Report the download of a snapshot. Gives a function for the size of each chunk, and the remaining size."""
     advance: Callable[[int], None] | None = None
 
     def on_data(size: int, remaining: int) -> None:

@@ -1,6 +1,6 @@
 """The file with a backup of one bucket: lines of JSON.
 
-The first line has the bucket's settings, each further one a key with its value (`BucketPair`), and the last one the
+The first line has the bucket's settings, each following one a key with its value (`BucketPair`), and the last one the
 number of keys. So an incomplete file is noticed.
 """
 

@@ -18,7 +18,7 @@ ROWS: Final = 16  # Rows between two readings of the clocks.
 WORK: Final = 0.002  # Seconds of CPU time between two pauses.
 SHARE: Final = 1 / 8  # The part of a core that a backup takes while other processes need the CPU.
 BUSY: Final = 1.5
-"""If a piece of work takes more than this multiple of its CPU time, other processes need the CPU."""
+"""If a slice of work takes more than this multiple of its CPU time, other processes need the CPU."""
 
 
 def lower_priority() -> None:

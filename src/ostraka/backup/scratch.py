@@ -1,7 +1,7 @@
 """Temporary directories for copies of backups. Those of killed processes don't add up.
 
 As with `WholeFile`, each has a locked file, and the next process deletes those whose lock is free. Otherwise a few
-interrupted restores would leave no room for the next attempt.
+interrupted restores would leave no space for the next attempt.
 """
 
 from __future__ import annotations

@@ -102,7 +102,7 @@ def _with_zone(moment: datetime) -> datetime:
 
 
 def chosen_revision(options: argparse.Namespace) -> int:
-    """The revision that the options choose; 0: the present one. Reports that of a time. Raises OstrakaError."""
+    """The revision that the options choose; 0: the current one. Reports that of a time. Raises OstrakaError."""
     if options.time is None:
         return int(options.rev)
     with open_client(options) as client:

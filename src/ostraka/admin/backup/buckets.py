@@ -154,7 +154,7 @@ def put_values(client: Client, bucket: str, pairs: Iterator[Any], is_root: bool 
 
 
 def _operations(value: Any, max_bytes: int) -> Iterator[Any]:
-    """The operations that create a value. Each has at most `room` bytes, or only one element, sibling or field."""
+    """The operations that create a value. Each has at most `max_bytes` bytes, or only one element, sibling or field."""
     match value.type.rpartition("-")[2]:
         case "counter":
             yield etcd.BucketOperation(add=value.counter)

@@ -42,7 +42,7 @@ class Backup:
         self.cluster: Final[str] = manifest.origin.cluster if manifest.origin else ""
         """The hexadecimal id of the saved cluster; "" if a release before 0.5.0 has saved it."""
         self.series: Final[str] = manifest.series_id
-        """The id of its series; "" unless it is a regular backup."""
+        """The id of its series; "" unless it is a scheduled backup."""
         self.began: Final[datetime] = manifest.began
         """The backup has all writes that were acknowledged before this time. But see `buckets_began`."""
         self.ended: Final[datetime] = manifest.ended
@@ -57,7 +57,7 @@ class Backup:
         self.missing: Final[dict[str, str]] = manifest.missing or {}
         """The keyspaces and buckets that could not be saved, each with the reason."""
         self.is_empty: Final[bool] = bool(manifest.is_empty)
-        """True for a regular backup of a cluster that has never had data."""
+        """True for a scheduled backup of a cluster that has never had data."""
         self._location: Final = location
         self._manifest: Final = manifest
         self._file: Final = Path(path).name
@@ -217,7 +217,7 @@ class Catalog:
     def choose(
         self, *, cluster: str = "", series: str = "", before: datetime | None = None, reporter: Reporter = LOG
     ) -> Backup:
-        """The newest whole backup, or else the newest incomplete one. Raises Refused if there are several branches.
+        """The newest complete backup, or else the newest incomplete one. Raises Refused if there are several branches.
 
         `cluster`: only those of the cluster with this hexadecimal id. `series`: only those of this series, and their
         ancestors. `before`: only those that ended by this time.
@@ -302,14 +302,14 @@ class Catalog:
     def _choose(
         self, own: list[Backup], before: datetime | None, is_early: Callable[[Backup], bool] | None, reporter: Reporter
     ) -> Backup:
-        """Choose among the backups that are early enough. `is_early`: a further condition, which may be expensive."""
+        """Choose among the backups that are early enough. `is_early`: another condition, which may be expensive."""
         latest = datetime.now(UTC) + MAX_CLOCK_ERROR
         prefers_manual = before is None and is_early is None
 
         def rank(backup: Backup) -> tuple[bool, bool, int, bool, datetime]:
             is_manual = backup._name == MANIFEST
             number = backup._manifest.number
-            if is_manual:  # It has no number, so its time gives its place.
+            if is_manual:  # It has no number, so its time gives its position.
                 number = max(other._manifest.number for other in own if other.began <= backup.began)
             return prefers_manual and is_manual, not backup.missing, number, backup.began <= latest, backup.began
 

@@ -1,7 +1,7 @@
 """A restore waits for the data nodes of a lost cluster, and for replicas that leave a full node.
 
 Data nodes can join only after the restore's command has let the members found their cluster. Without a wait, the
-members alone would get all sharded keyspaces and buckets, with fewer groups and replicas, and might have no room.
+members alone would get all sharded keyspaces and buckets, with fewer groups and replicas, and might have no space.
 
 Evidence: tests/advice/test_lost_disks.py, tests/backup/test_waits_for_nodes.py. Design: docs/decisions/0078.
 """
@@ -23,7 +23,7 @@ from ostraka.backup.complete.manifest import SavedDataNodes
 from ostraka.client import Client
 from ostraka.errors import NoSpace, OstrakaError
 
-DATA_NODES_TIMEOUT: Final = 60.0  # Seconds without a further data node, after which a restore does without the rest.
+DATA_NODES_TIMEOUT: Final = 60.0  # Seconds without a new data node, after which a restore does without the rest.
 SPACE_TIMEOUT: Final = 30.0  # Seconds without a move or a loaded key, after which a full node ends a restore.
 SPACE_RETRY_INTERVAL: Final = 5.0  # Seconds between two attempts.
 

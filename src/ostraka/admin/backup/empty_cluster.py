@@ -1,6 +1,6 @@
 """An operator's answers to an empty cluster that waits beside its backups.
 
-Each first lets the members found a closed cluster. Its log then decides between competing answers.
+Each first lets the members bootstrap a closed cluster. Its log then decides between competing answers.
 Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 """
 
@@ -29,7 +29,7 @@ from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TlsError
 from ostraka.mirror.clusters import Target
 from ostraka.text import printable
 
-BOOTSTRAP_TIMEOUT: Final = 20.0  # Seconds for each step of a founding, unless the client's timeout is longer.
+BOOTSTRAP_TIMEOUT: Final = 20.0  # Seconds for each step of a bootstrap, unless the client's timeout is longer.
 POLL_INTERVAL: Final = 0.25  # Seconds.
 POLL_TIMEOUT: Final = 1.0  # Seconds.
 
@@ -104,7 +104,7 @@ def begun_source(client: Client, timeout: float | None = None) -> int:
 
 
 def restore_findings(client: Client) -> list[Finding]:
-    """The findings of a founded cluster that waits for its restore. Raises OstrakaError."""
+    """The findings of a bootstrapped cluster that waits for its restore. Raises OstrakaError."""
     return [finding for node in list_nodes(client) for finding in node.findings if finding.kind == "restore"]
 
 

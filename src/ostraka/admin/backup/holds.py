@@ -23,7 +23,7 @@ class HistoryHolds:
         self._renewals: Final[dict[str, asyncio.Task[None]]] = {}
 
     async def begin(self, *keyspaces: str) -> dict[str, int]:
-        """Returns the present revision of each keyspace; 0 if it has not answered."""
+        """Returns the current revision of each keyspace; 0 if it has not answered."""
         return dict(zip(keyspaces, await asyncio.gather(*map(self._begin, keyspaces)), strict=True))
 
     async def end(self, *keyspaces: str) -> None:

@@ -1,4 +1,4 @@
-"""The restore that a member runs for `--newest` and `--auto-restore`, in the process of its regular backups.
+"""The restore that a member runs for `--newest` and `--auto-restore`, in the process of its scheduled backups.
 
 The member notes its choice before it begins. The cluster's own memory is not enough: that may be of an operator's
 restore of an older backup, which the member must not take over.

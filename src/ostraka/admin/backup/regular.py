@@ -1,4 +1,4 @@
-"""The process that a member starts for each regular backup. It runs the ordinary save, and deletes old backups.
+"""The process that a member starts for each scheduled backup. It runs the ordinary save, and deletes old backups.
 
 A slow or full backup disk therefore delays no request. Its output has the texts for events. The same process runs
 the ordinary restore for `--auto-restore`. The module keeps its name, since a running member starts it by name, also
@@ -89,7 +89,7 @@ class _Report(Reporter):
 
 
 def save_scheduled(job: BackupJob, cache: SaverCache | None = None, report: _Report | None = None) -> str:
-    """Save a regular backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
+    """Save a scheduled backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
     real_path = os.path.realpath(location.path) if isinstance(location, Directory) else ""
     record = read_record(path, job.location, real_path)

@@ -1,4 +1,4 @@
-"""Retires a series of regular backups: the operator's word that restores need not consider it."""
+"""Retires a series of scheduled backups: the operator's word that restores need not consider it."""
 
 from __future__ import annotations
 

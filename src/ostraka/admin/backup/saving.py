@@ -127,7 +127,7 @@ def _usable_endpoint(cluster: Client) -> str:
 
 
 class ClusterSave:
-    """The save of all parts, for `save_backup` and for regular backups. The caller stores the manifest."""
+    """The save of all parts, for `save_backup` and for scheduled backups. The caller stores the manifest."""
 
     _metadata: tuple[tuple[str, str], ...] = _LINEARIZABLE  # The metadata of each snapshot request.
 

@@ -1,4 +1,4 @@
-"""The two kinds of a regular save: into whole files of etcd's format, or into chains."""
+"""The two kinds of a scheduled save: into whole files of etcd's format, or into chains."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ from ostraka.client.backup import NOT_CONFIRMED, download_backup
 from ostraka.errors import NotExecuted, OstrakaError
 
 SPOOL_INTERVAL: Final = 30.0  # Seconds between two readings of the changes that arrive during a save.
-READ_AHEAD_BYTES: Final = 64 << 20  # The most of a file that waits in memory while room is made for it.
+READ_AHEAD_BYTES: Final = 64 << 20  # The most of a file that waits in memory while space is made for it.
 
 _Result = TypeVar("_Result")
 
 
 class _MeasuredError(Exception):
-    """A file has room now, but its content must be read again."""
+    """A file has space now, but its content must be read again."""
 
 
 class ScheduledSave(ClusterSave):
-    """A save without the history, which no restore loads. It leaves the member the room that it needs."""
+    """A save without the history, which no restore loads. It leaves the member the space that it needs."""
 
     _metadata = (*ClusterSave._metadata, (WITHOUT_HISTORY, "1"))
 
@@ -161,7 +161,7 @@ class IncrementalSave(ScheduledSave):
         self._parts.append(part)
 
     def _store(self, part: Part, write: Callable[[Meter], _Result]) -> _Result:
-        """Write a part's link. A large one that lacks room is measured first, and then written."""
+        """Write a part's link. A large one that lacks space is measured first, and then written."""
         try:
             return write(self._meter(part, is_measured=False))
         except _MeasuredError:
@@ -181,7 +181,7 @@ class IncrementalSave(ScheduledSave):
         return meter
 
     def _with_space(self, directory: Path, chunks: Iterator[bytes], is_measured: bool) -> Iterator[bytes]:
-        """Yield each piece once it has room. Raises OSError or _MeasuredError."""
+        """Yield each chunk once it has space. Raises OSError or _MeasuredError."""
         for chunk in chunks:
             if self._has_space(directory, len(chunk)):
                 yield chunk
@@ -192,9 +192,9 @@ class IncrementalSave(ScheduledSave):
                 yield from self._free_space_for_all(directory, chain([chunk], chunks))
 
     def _free_space_for_all(self, directory: Path, chunks: Iterator[bytes]) -> list[bytes]:
-        """Make room for the rest of a file, and return it. Raises OSError or _MeasuredError.
+        """Make space for the rest of a file, and return it. Raises OSError or _MeasuredError.
 
-        The size of a compressed stream is known only at its end. If each piece made its own room, an import that is
+        The size of a compressed stream is known only at its end. If each chunk made its own space, an import that is
         too large for the disk would delete one backup after the other, and its save would still fail.
         """
         most = free_space(directory) + self._backup_space_in(directory).spare_size()

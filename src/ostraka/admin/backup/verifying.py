@@ -60,7 +60,7 @@ def left_out(keyspace: str) -> str:
 
 
 def _count_keys(file: BboltFile, advance: Callable[[int], None]) -> int:
-    """Check that a restore can load all present keys, and count them."""
+    """Check that a restore can load all current keys, and count them."""
     counts = census(file, advance)
     if not counts.has_history and counts.largest_revision_bytes < MAX_ACTION_BYTES // 2:  # It fits in any encoding.
         return counts.changes

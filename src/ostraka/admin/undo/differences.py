@@ -52,7 +52,7 @@ def differences(
 
 
 def whole_mistake(steps: list[Step], largest: Step) -> range:
-    """The places of the largest step, and of its neighbours that change unusually much, too.
+    """The positions of the largest step, and of its neighbours that change unusually much, too.
 
     Between frequent backups, one mistake takes several steps, and an undo must go back before the first.
     """

@@ -1,4 +1,4 @@
-"""Plans an undo: the difference between an earlier state of some keys and their present one.
+"""Plans an undo: the difference between an earlier state of some keys and their current one.
 
 Evidence: tests/cli/test_undo.py, and tests/cli/test_undo_model.py, which compares it with a model.
 """
@@ -100,7 +100,7 @@ def plan_undo(
     `to`: the time or the revision of the earlier state. Raises Compacted if the history lacks it.
     `backup`: take the state from the newest backup in this location that is not after `to`, or from a snapshot file.
     Without `to`, it raises Refused if older backups show a larger loss of these keys than the undo would repair.
-    `from_cluster`: the hexadecimal id of the cluster whose regular backups count; default: that of the client.
+    `from_cluster`: the hexadecimal id of the cluster whose scheduled backups count; default: that of the client.
     `series`: the id of their series, if the location has several branches.
     `only_deleted`: only bring back missing keys.
     """
@@ -139,7 +139,7 @@ def _read_history(client: Client, difference: _Difference, to: Any, reporter: Re
 
 
 class _Difference:
-    """Plans to create all earlier keys, and then subtracts the present ones. A key with a lease gets no change."""
+    """Plans to create all earlier keys, and then subtracts the current ones. A key with a lease gets no change."""
 
     def __init__(self, plan: Plan, client: AsyncClient, prefix: bytes) -> None:
         self._plan: Final = plan

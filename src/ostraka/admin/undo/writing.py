@@ -1,7 +1,7 @@
 """Writes a plan in transactions, each of which leaves the indexes of collections right.
 
 A copy of old index entries would be wrong as soon as one row or index is newer. Rows are therefore written as a program
-writes them, by the present schema. A planned entry is only a hint that this entry may need a repair.
+writes them, by the current schema. A planned entry is only a hint that this entry may need a repair.
 """
 
 from __future__ import annotations

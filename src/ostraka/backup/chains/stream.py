@@ -30,7 +30,7 @@ class Header(msgspec.Struct, frozen=True):
     has_objects: bool = False
 
     def has_changes_since(self, revision: int) -> bool:
-        """True if the history has all changes after this revision. 0 asks for the present keys instead."""
+        """True if the history has all changes after this revision. 0 asks for the current keys instead."""
         return revision == 0 or self.compacted <= revision <= self.revision
 
 
@@ -62,7 +62,7 @@ def pages_of(bucket: bytes, rows: Iterable[Row]) -> Iterator[Page]:
 
 
 def write_stream(header: Header, buckets: Callable[[], Buckets]) -> Iterator[bytes]:
-    """The stream in pieces. Like each snapshot, it ends with its SHA-256."""
+    """The stream in chunks. Like each snapshot, it ends with its SHA-256."""
     digest = sha256()
     # The bucket `meta` has the log's index, which rises in an idle cluster, too.
     pages = (page for name, rows in buckets() if name != b"meta" for page in pages_of(name, rows))

@@ -27,7 +27,7 @@ from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.database.commands import Series
 
 MAX_LINKS = 1440  # A restore needs a request for each.
-MAX_CHAIN_AGE: Final = timedelta(days=1)  # It limits the life of deleted values, and of damage that no listing shows.
+MAX_CHAIN_AGE: Final = timedelta(days=1)  # Limits the lifetime of deleted values, and of damage that no listing shows.
 REQUEST_BYTES: Final = 64 << 10  # A request costs about as much as the transfer of these bytes.
 FEW_LINKS: Final = 30  # Their requests are not worth a full link, however small it is.
 BUCKET_BYTES_PER_SECOND: Final = 2000  # The average rate at which a bucket is read again: about 1,000 keys a minute.
@@ -38,7 +38,7 @@ SCRUB_FILE_BYTES: Final = 64 << 10  # Each link counts as at least this large.
 RowDigests = dict[bytes, dict[bytes, bytes]]
 """A digest of each unversioned row, by its bucket and key."""
 Meter = Callable[[Iterator[bytes]], Iterator[bytes]]
-"""Passes the pieces of a file on to the location. It may count them, or abort the upload."""
+"""Passes the chunks of a file on to the location. It may count them, or abort the upload."""
 ReadChanges = Callable[[int], AbstractContextManager[tuple[Header, Iterable[Page]]]]
 """Reads a keyspace's changes since a revision, with all its unversioned rows. The pages raise if they end early."""
 
@@ -121,7 +121,7 @@ class ChainWriter:
         return ",".join([_digest_of(self._rows[part.file]) if part.file in self._rows else "" for part in parts])
 
     def _scrub(self) -> None:
-        """Read the next links of the present chains again, since bit rot changes no listing."""
+        """Read the next links of the current chains again, since bit rot changes no listing."""
         memory = self._memory
         current = {chain_of(base.part.file) for base in self._bases.values()}
         names = [name for chain in current for name in self.checks.chains.files.get(chain, ())]

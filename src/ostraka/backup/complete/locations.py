@@ -1,4 +1,4 @@
-"""The places that hold the files of a backup: a directory, or a prefix in an S3-compatible store."""
+"""The locations that hold the files of a backup: a directory, or a prefix in an S3-compatible store."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ostraka.files import WholeFile, sync_directory
 from ostraka.model.paths import NEEDS_BOTO3, S3_ENCRYPTION, parse_s3_url, s3_encryption
 
 OnBytes = Callable[[int], None]
-"""Gets the size of each piece of a transfer. It is called in several threads."""
+"""Gets the size of each chunk of a transfer. It is called in several threads."""
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -29,9 +29,9 @@ Result = TypeVar("Result")
 MAX_PARALLEL_REQUESTS: Final = 8
 ITEMS_PER_THREAD: Final = 16  # Fewer requests are not worth a thread.
 CHUNK_BYTES: Final = 1 << 20
-DOWNLOAD_CHUNK_BYTES: Final = 64 << 10  # A broken connection loses the piece that it was receiving.
-MAX_DOWNLOAD_ATTEMPTS: Final = 6  # In a row, without a new piece.
-RESUME_PAUSE = 0.2  # Seconds before the second of these attempts. It doubles for each further one.
+DOWNLOAD_CHUNK_BYTES: Final = 64 << 10  # A broken connection loses the chunk that it was receiving.
+MAX_DOWNLOAD_ATTEMPTS: Final = 6  # In a row, without a new chunk.
+RESUME_PAUSE = 0.2  # Seconds before the second of these attempts. It doubles for each additional one.
 UPLOAD_PART_BYTES: Final = 32 << 20  # S3 takes 10,000 parts, so a link has at most 312 GiB.
 
 _ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has the code only in its text.
@@ -189,7 +189,7 @@ class Directory:
 
 
 class _ChunkReader(io.RawIOBase):
-    """Pieces as a file."""
+    """Chunks as a file."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks: Final = filter(None, chunks)

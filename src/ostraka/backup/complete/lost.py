@@ -16,7 +16,7 @@ _RANDOM_TOKEN: Final = re.compile("[0-9a-f]{16}")  # As `ostraka init` draws it.
 
 
 class LostBackups(NamedTuple):
-    """The regular backups with data that a cluster has saved."""
+    """The scheduled backups with data that a cluster has saved."""
 
     manifests: dict[str, Manifest]  # By the names of their files, the oldest first.
     unreadable: dict[str, StorageError]  # These manifests may be the cluster's, too.

@@ -19,7 +19,7 @@ from ostraka.errors import Corruption, NewerFormat, StorageError
 from ostraka.text import decode_text
 
 FORMAT: Final = 1
-SECOND_FORMAT: Final = 2  # Only for regular and incomplete backups, so that earlier releases read all others.
+SECOND_FORMAT: Final = 2  # Only for scheduled and incomplete backups, so that earlier releases read all others.
 NEWEST_FORMAT: Final = 3  # Only for the backups of a series.
 MANIFEST: Final = "manifest.json"
 FENCES_SETTING: Final = "fences"  # Among a keyspace's `SavedSettings`. Earlier releases warn that they lose it.
@@ -55,7 +55,7 @@ class Part(msgspec.Struct, omit_defaults=True):
     replicas: Count = 0
     splits: list[bytes] = []
     leases: dict[int, int] = {}  # The TTL of each, in seconds.
-    id: int = 0  # Only in a regular backup. A keyspace or bucket that is created again has another one.
+    id: int = 0  # Only in a scheduled backup. A keyspace or bucket that is created again has another one.
     chain: ChainState | None = None  # With it, `file` is the last link, and `size` and `sha256` cover all links.
 
     @property
@@ -85,7 +85,7 @@ class SavedSettings(msgspec.Struct):
 
 
 class SavedMembers(msgspec.Struct):
-    """The facts by which empty members recognize a regular backup. As `Origin`, they have their own digest."""
+    """The facts by which empty members recognize a scheduled backup. As `Origin`, they have their own digest."""
 
     token: str  # The `--initial-cluster-token`.
     peer_urls: list[str]  # One of each voter.
@@ -100,7 +100,7 @@ class SavedDataNodes(msgspec.Struct):
 
 
 class ScheduleState(msgspec.Struct, omit_defaults=True):
-    """The facts that a regular backup leaves for the next one. As `Origin`, they have their own digest."""
+    """The facts that a scheduled backup leaves for the next one. As `Origin`, they have their own digest."""
 
     time: int  # See `series_time`.
     skipped: int = 0  # The seconds of outages and jumps that it has not counted.
@@ -127,8 +127,8 @@ class Manifest(_Format):
     parts: Annotated[list[Part], msgspec.Meta(min_length=1)]
     sha256: str = ""
     missing: dict[str, str] | UnsetType = UNSET  # The reason for each part that could not be saved, by its title.
-    earlier: list[str] | UnsetType = UNSET  # The ancestors of a regular backup without a series.
-    is_empty: bool | UnsetType = UNSET  # True for a regular backup of a cluster that has never had data.
+    earlier: list[str] | UnsetType = UNSET  # The ancestors of a scheduled backup without a series.
+    is_empty: bool | UnsetType = UNSET  # True for a scheduled backup of a cluster that has never had data.
     origin: Origin | UnsetType = UNSET
     settings: SavedSettings | UnsetType = UNSET
     members: SavedMembers | UnsetType = UNSET
@@ -144,7 +144,7 @@ class Manifest(_Format):
 
     @property
     def series_id(self) -> str:
-        """The name of its series for users. A cluster's regular backups from before the upgrade count as one."""
+        """The name of its series for users. A cluster's scheduled backups from before the upgrade count as one."""
         if self.series:
             return self.series.id
         if self.earlier is UNSET:
@@ -153,7 +153,7 @@ class Manifest(_Format):
 
     @property
     def number(self) -> int:
-        """Its place in its branch, whatever the clocks say. 0: only the time can tell."""
+        """Its position in its branch, whatever the clocks say. 0: only the time can tell."""
         return self.series.number if self.series and not self.series.is_private else 0
 
     @property

@@ -1,4 +1,4 @@
-"""The names of regular backups. A backup with the name `MEMBER-20270131T235900Z` has these files:
+"""The names of scheduled backups. A backup with the name `MEMBER-20270131T235900Z` has these files:
 
 MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a part
 MEMBER-TIME-REVISION.db            the default keyspace

@@ -1,4 +1,4 @@
-"""The documents that a member's schedule and the process of a regular backup exchange."""
+"""The documents that a member's schedule and the process of a scheduled backup exchange."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class MemberSpace(msgspec.Struct, frozen=True):
 
     directories: tuple[str, ...] = ()  # Of its data and its log.
     margin: int = 0  # With less free space, it could refuse writes.
-    needed: int = 0  # With less, it could soon compact early, or lack the room for a snapshot.
+    needed: int = 0  # With less, it could soon compact early, or lack the space for a snapshot.
 
 
 class BackupJob(msgspec.Struct, frozen=True):
@@ -71,7 +71,7 @@ class SaverOutput(msgspec.Struct, omit_defaults=True):
 
 
 class SeenBackups(msgspec.Struct, frozen=True):
-    """The whole backups that a series had at a member's last save, or should have had. See `Coverage`."""
+    """The complete backups that a series had at a member's last save, or should have had. See `Coverage`."""
 
     series: str
     keep: int  # The settings at that time, as in `Rule`.
@@ -80,12 +80,12 @@ class SeenBackups(msgspec.Struct, frozen=True):
 
 
 class BackupRecord(msgspec.Struct):
-    """A member's memory of regular backups, in its data directory."""
+    """A member's memory of scheduled backups, in its data directory."""
 
     location: str
     own: list[str] = []  # The names of this cluster's backups from before its series.
     newest: str = ""  # The last of those that this member has saved.
-    saved_at: float = 0.0  # The time of its last whole backup.
+    saved_at: float = 0.0  # The time of its last complete backup.
     shares_disk: bool = False  # True if it has saved the last one to the disk of its data.
     unrestored: str = ""  # The newest backup of a lost cluster, in whose place this one has begun empty.
     series: Series = Series()  # After its last save. With PBFT, this is the only copy.

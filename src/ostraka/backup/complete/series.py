@@ -1,4 +1,4 @@
-"""The rules by which a series of regular backups keeps one writer. They do no I/O.
+"""The rules by which a series of scheduled backups keeps one writer. They do no I/O.
 
 A save is recorded before it creates a file. So a backup that the record does not include is another cluster's.
 
@@ -42,7 +42,7 @@ class Writer(NamedTuple):
 def next_save(stored: Series, writer: Writer, survey: Survey, inodes: Mapping[int, int]) -> Series:
     """The record with which a writer begins a save. `stored` must be at least as recent as `found`.
 
-    `inodes`: those of the present members, since any of them may be the first to save in a copy. 0: it is not known.
+    `inodes`: those of the current members, since any of them may be the first to save in a copy. 0: it is not known.
     """
     series = stored
     if parent := _branching_point(stored, writer, survey):
@@ -122,7 +122,7 @@ def foreign_backups(series: Series, cluster: str, survey: Survey) -> ForeignBack
             has_own_branch = True
         for name, tip in tips.items():
             # Before there were series, members saved independently, so our record may lack another member's last
-            # backup. Counting that tip would make an upgraded cluster its own rival.
+            # backup. Counting that tip would make an upgraded cluster see its own backups as foreign.
             is_old_peer = is_own_branch and not tip.series
             if not is_old_peer and not _is_own(name, tip, series, cluster):
                 foreign_series.add(tip.series_id)

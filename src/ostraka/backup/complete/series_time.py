@@ -1,4 +1,4 @@
-"""Series time: the clock by which backups age, in seconds. Each regular backup records it.
+"""Series time: the clock by which backups age, in seconds. Each scheduled backup records it.
 
 It begins as the time of day, and follows it. But from one backup to the next, it never goes back, and advances by only
 a few hours more than usual. Otherwise the first save after a long outage, or one with a wrong clock, would find all
@@ -24,7 +24,7 @@ IDLE_INTERVAL: Final = HOUR
 def times_of(backups: Sequence[Manifest]) -> list[int]:
     """The time of each of these backups, which are in the order of their series.
 
-    Those of earlier releases record none. They may have been thinned, so a gap of a day between them is no jump.
+    Those of earlier releases record none. They may have been pruned, so a gap of a day between them is no jump.
     """
     times: list[int] = []
     for index, backup in enumerate(backups):

@@ -1,4 +1,4 @@
-"""Reads the regular backups in a location, whoever has saved them."""
+"""Reads the scheduled backups in a location, whoever has saved them."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ Evidence: tests/backup/test_bbolt.py; etcdutl checks our files in tests/backup/t
 
 A file consists of numbered pages. The first two are meta pages. The valid one with the higher transaction id is used.
 It has the number of the root page of a tree that maps the names of buckets to their own trees. A tree has its rows in
-leaf pages, and branch pages above them. A page whose rows need more room continues on the following pages.
+leaf pages, and branch pages above them. A page whose rows need more space continues on the following pages.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MAX_HELD_BYTES = 32 << 20
 """Maximum size of the pages that are built before the first one is written."""
 
 CHUNK_BYTES: Final = 256 << 10
-"""Minimum size of the pieces in which a file is written, except for the first and the last one."""
+"""Minimum size of the chunks in which a file is written, except for the first and the last one."""
 
 Row = tuple[bytes, bytes]
 Buckets = Iterable[tuple[bytes, Iterable[Row]]]
@@ -77,7 +77,7 @@ class SizedRows:
 
 
 def write(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
-    """The content of a file, in pieces.
+    """The content of a file, in chunks.
 
     The first pages contain the number of all pages. So the other pages are built first. If these exceed
     `MAX_HELD_BYTES`, or have `SizedRows`, they are only counted, and `buckets` is called again. It must return the same
@@ -114,7 +114,7 @@ def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
 
 
 def size_of(start: bytes) -> int:
-    """The size in bytes of the file that begins with this piece."""
+    """The size in bytes of the file that begins with this chunk."""
     return int(_META_FIELDS.unpack_from(start, _PAGE.size)[7]) * PAGE_BYTES
 
 
@@ -255,7 +255,7 @@ def _fnv1a(data: bytes) -> bytes:
 
 
 class BboltFile:
-    """A file that is open for reading. All methods raise Corruption, with the place, if the file is damaged."""
+    """A file that is open for reading. All methods raise Corruption, with the position, if the file is damaged."""
 
     def __init__(self, path: Path) -> None:
         """Open the file. Data after its last page is ignored. Raises Corruption, OSError."""
@@ -264,7 +264,7 @@ class BboltFile:
         with path.open("rb") as file:
             length = file.seek(0, 2)
             self.data: Final = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if length else b""
-        # The place of the second meta page depends on the size of a page.
+        # The position of the second meta page depends on the size of a page.
         metas = [self._meta(offset) for offset in (0, *(512 << shift for shift in range(8)))]
         valid = [meta for meta in metas if meta]
         if not valid:

@@ -88,7 +88,7 @@ def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
 
 
 def with_only(buckets: Buckets, current: Iterable[Row], revision: int) -> Buckets:
-    """Like `without_history`, if the rows of the present keys are known."""
+    """Like `without_history`, if the rows of the current keys are known."""
     by_name, compacted = dict(buckets), revision.to_bytes(8, "big") + b"_" + bytes(8)
     meta = dict(by_name[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
     by_name[b"key"], by_name[b"meta"] = current, sorted(meta.items())

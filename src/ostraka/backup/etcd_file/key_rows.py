@@ -100,7 +100,7 @@ def whole_revisions(
     batch: list[KeyValue] = []
     byte_limit = max_bytes()
     revision = size = 0
-    earlier = earlier_size = 0  # The part of the batch that is before the present revision.
+    earlier = earlier_size = 0  # The part of the batch that is before the current revision.
     for pair in pairs:
         if pair.mod_revision != revision:
             revision = pair.mod_revision

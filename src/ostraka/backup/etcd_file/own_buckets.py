@@ -1,4 +1,4 @@
-"""The state for which etcd's format has no place. It is in further buckets of the file, which etcd ignores."""
+"""The state for which etcd's format has no place. It is in additional buckets of the file, which etcd ignores."""
 
 from __future__ import annotations
 

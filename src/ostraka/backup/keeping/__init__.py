@@ -1,1 +1,1 @@
-"""Retention: the choice of the regular backups that stay, and the deletion of the others."""
+"""Retention: the choice of the scheduled backups that stay, and the deletion of the others."""

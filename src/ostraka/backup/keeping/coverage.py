@@ -20,7 +20,7 @@ from ostraka.backup.keeping.rules import Point, Rule, kept
 
 
 class Coverage:
-    """The whole backups of a series at one time."""
+    """The complete backups of a series at one time."""
 
     def __init__(self, series: str, backups: Mapping[str, Manifest], rule: Rule, seen: SeenBackups | None) -> None:
         """`backups`: those that the series has now, the oldest first. `seen`: the result of an earlier `seen`."""
@@ -44,7 +44,7 @@ class Coverage:
         return sorted([*lost, *self._present], key=lambda point: point.time)
 
     def seen(self) -> SeenBackups:
-        """The backups to remember: the present ones, and the lost ones that the rule would still keep."""
+        """The backups to remember: the existing ones, and the lost ones that the rule would still keep."""
         times = {point.name: point.time for point in self._with(self._lost)}
         return SeenBackups(self._series, self._rule.keep, self._rule.period, times)
 

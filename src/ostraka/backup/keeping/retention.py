@@ -1,4 +1,4 @@
-"""The deletion of regular backups. A cluster deletes only in its own series, and nothing that a copy of it may need.
+"""The deletion of scheduled backups. A cluster deletes only in its own series, and nothing that a copy of it may need.
 
 This module finds the backups that a save may delete. `rules` chooses among them, and `files` deletes.
 
@@ -38,7 +38,7 @@ from ostraka.database.commands import Series
 
 
 class Retention:
-    """The deletions of one save, or of a thinning between two saves. Each method raises OSError."""
+    """The deletions of one save, or of a pruning between two saves. Each method raises OSError."""
 
     def __init__(self, location: Location, series: Series, backup: str, found: Survey, rule: Rule) -> None:
         """`series`: the record of the save with the name `backup`. Before the upgrade, it has only `earlier`."""
@@ -73,7 +73,7 @@ class Retention:
             self.look()
         own = self.own().items()
         if not self._series.id:
-            # Only dates give an order. A later one shows that a clock is wrong, and it may be the present clock.
+            # Only dates give an order. A later one shows that a clock is wrong, and it may be the current clock.
             return {name: backup for name, backup in own if time_of(name) <= time_of(self._backup)}
         twins = self._twins()
         return {name: backup for name, backup in own if not any(is_in_past(name, backup, twin) for twin in twins)}
@@ -237,7 +237,7 @@ class Retention:
 
 
 def backups_of(series: Series, survey: Survey, running: str = "") -> dict[str, Manifest]:
-    """The readable backups of a series, the oldest first. `running`: the name of the present save."""
+    """The readable backups of a series, the oldest first. `running`: the name of the current save."""
 
     def is_own(name: str, manifest: Manifest) -> bool:
         if not (manifest.name or manifest.parts[0].file).startswith(backup_of(name)):  # Somebody has copied a manifest.
@@ -287,7 +287,7 @@ def _record_in(marker: bytes) -> Series | None:
 
 
 def _by_kind(backups: dict[str, Manifest]) -> tuple[list[str], list[str]]:
-    """The whole backups, and the incomplete ones."""
+    """The complete backups, and the incomplete ones."""
     return [backup for backup in backups if backup.endswith(COMPLETE)], [
         backup for backup in backups if backup.endswith(INCOMPLETE)
     ]

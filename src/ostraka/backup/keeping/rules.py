@@ -34,7 +34,7 @@ class Rule(NamedTuple):
 
 
 def kept(points: Sequence[Point], rule: Rule) -> set[Point]:
-    """The points that stay if there is room. The whole ones are chosen by themselves, so no other replaces them."""
+    """The points that stay if there is space. The complete ones are chosen separately, so no other replaces them."""
     complete = [point for point in points if point.is_complete]
     if rule.period:
         return _within(complete, rule.period) | _within(points, rule.period)
@@ -110,6 +110,6 @@ def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:
         ranks[point] = -1 if is_old_hour else slot, number & -number  # The largest power of two that divides it.
     if points[-1].time - complete[0].time < 2 * (
         rule.period + DAY
-    ):  # With room for no successor, it would stay for ever.
+    ):  # With space for no successor, it would stay for ever.
         ranks[complete[0]] = DAY + 1, 0
     return sorted(points, key=lambda point: (point.is_complete, ranks.get(point, (0, 0))))

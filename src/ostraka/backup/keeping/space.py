@@ -1,7 +1,7 @@
-"""The room for regular backups in a directory. Older ones yield to the member whose free space they take.
+"""The space for scheduled backups in a directory. Older ones yield to the member whose free space they take.
 
 Device numbers don't tell which directories share their free space: btrfs subvolumes, ZFS datasets and a container's
-layers each have their own. So it is measured. Leaving the member's room in every directory would need no measurement,
+layers each have their own. So it is measured. Leaving the member's space in every directory would need no measurement,
 but a small volume for backups would then keep only one.
 
 Evidence: tests/clusters/test_shared_space.py.
@@ -25,7 +25,7 @@ from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.keeping.held_files import check_pause, freed_by
 from ostraka.backup.keeping.retention import Retention
 
-MIN_FREE_BYTES = 1 << 20  # The room for manifests and markers, on a disk without a member's data.
+MIN_FREE_BYTES = 1 << 20  # The space for manifests and markers, on a disk without a member's data.
 SMALL_SAVE_SHARE: Final = 0.01  # The part of the free space that a save may take although the member is short of it.
 TRIAL_SHARE: Final = 0.1  # This part of a deletion comes first, and shows whether the rest would free space.
 TOLERANCE_BYTES: Final = 128 << 10  # Two readings of one free space may differ by this much.
@@ -74,7 +74,7 @@ def _readings(directory: Path) -> Iterator[int]:
 
 
 class BackupSpace:
-    """The room in one directory, during one save or one thinning. Each method raises OSError."""
+    """The space in one directory, during one save or one pruning. Each method raises OSError."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class BackupSpace:
         return self._retention.spare_size(self._is_restorable) if self._retention and not self.is_paused else 0
 
     def make(self, size: int) -> int:
-        """Make room for a file of this size. Returns the bytes that it still lacks."""
+        """Make space for a file of this size. Returns the bytes that it still lacks."""
         if self.fits(size):
             return 0
         if self._retention:
@@ -128,7 +128,7 @@ class BackupSpace:
         return max(self.margin - left, 0)
 
     def yield_to_member(self) -> None:
-        """Delete backups if the member lacks room that they take."""
+        """Delete backups if the member lacks space that they take."""
         self._needed = self._member.needed
         free = free_space(self._directory)
         if free < self._needed and self.spare_size() > max(self._member.margin - free, 0) and self._is_shared:

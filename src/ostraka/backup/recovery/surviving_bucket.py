@@ -76,7 +76,7 @@ class SurvivingBuckets:
         )
 
     def backup(self, bucket: Bucket) -> Iterator[bytes]:
-        """A backup of a bucket, in pieces, for `ostraka bucket restore`. Raises Corruption."""
+        """A backup of a bucket, in chunks, for `ostraka bucket restore`. Raises Corruption."""
         return bucket_file.lines(bucket_message(bucket), self._pairs(bucket))
 
     def _pairs(self, bucket: Bucket) -> Iterator[Any]:
@@ -105,7 +105,7 @@ def _rows_in(runs: list[list[Record]]) -> list[Rows]:
 
 
 def _new_hints(hints: Iterable[tuple[bytes, bytes]], clocks: Sequence[Knowledge]) -> Iterator[tuple[bytes, bytes]]:
-    """The hints, at the places of their rows. Those that an owner has had are left out: it may have deleted the key."""
+    """The hints, keyed like their rows. Those that an owner has had are left out: it may have deleted the key."""
     for stored_key, hint in hints:
         if not any(clock.whole and includes(clock.seen, decoded(hint).cell.context) for clock in clocks):
             yield ROW + stored_key[1:], hint

@@ -110,7 +110,7 @@ class SurvivingKeyspace:
             self.has_gaps |= not self._is_complete
 
     def backup(self, is_newest: bool = False) -> tuple[Iterator[bytes], Structures]:
-        """A backup of the keyspace, in pieces, for `ostraka keyspace restore`, and its structures in doubt.
+        """A backup of the keyspace, in chunks, for `ostraka keyspace restore`, and its structures in doubt.
 
         `is_newest`: with all versions of a torn keyspace, also those of incomplete transactions.
         """

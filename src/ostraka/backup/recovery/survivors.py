@@ -483,7 +483,7 @@ class Recovered:
         See `restore.fill`.
         """
         part = PartialCommits(commit)
-        # The history comes before the present rows, so that large ones become stubs.
+        # The history comes before the current rows, so that large ones become stubs.
         # Other keys that begin with a zero byte belong to the node.
         others = chain(self.table.scan(b"h", None), self.table.scan(b"\x01", b"h"))
         for key, value in chain(self.table.scan(*OBJECT_ROWS), others):
@@ -520,5 +520,6 @@ def require_one_cluster(survivors: Sequence[Survivor]) -> None:
             )
         if survivor.identity.member == before.identity.member:
             raise ConfigurationError(
-                f"{before.path} and {survivor.path} belong to the same member, {survivor.birth.name}: give only the newer one"
+                f"{before.path} and {survivor.path} belong to the same member, {survivor.birth.name}: "
+                "give only the newer one"
             )

@@ -1,7 +1,7 @@
 """The parts of a backup as local files. A restore reads each twice: to verify it, and to load it.
 
-A copy stays for the second reading only if TMPDIR has plenty of room, since the new cluster may share that disk. So
-room for the largest part is always enough.
+A copy stays for the second reading only if TMPDIR has plenty of space, since the new cluster may share that disk. So
+space for the largest part is always enough.
 
 Evidence: tests/backup/test_fetching.py.
 """
@@ -57,7 +57,7 @@ class LocalFiles:
             except (OSError, StorageError) as error:
                 if not self._kept or isinstance(error, Corruption | UnreadableLink):
                     raise
-                self.close()  # The copies may have taken the room of this part, whose merged size is not known.
+                self.close()  # The copies may have taken the space of this part, whose merged size is not known.
                 path = stack.enter_context(self._fetching(part, progress))
             is_copy = part.chain or not isinstance(self._location, Directory)
             if self._keeps and is_copy and self._has_space_for(path):

@@ -1,6 +1,6 @@
 """The bucket `key` of a backup without history. It costs the keys that exist, however many changes they have had.
 
-A table has its present rows in the order of keys, and the file needs them in the order of revisions. So they are read
+A table has its current rows in the order of keys, and the file needs them in the order of revisions. So they are read
 once, with stubs for large values, and only their change ids are sorted. Rows that were not kept in memory then come
 from the history. Sorting the rows themselves would need as much temporary space as the data.
 """
@@ -22,13 +22,13 @@ from ostraka.model.machine import TableView
 from ostraka.storage.table.row_cache import ROW_OVERHEAD_BYTES
 
 MAX_KEPT_BYTES = 32 << 20
-"""Maximum size of the rows that stay in memory, and of the sorted places. Further places go to a temporary file."""
+"""Maximum size of the rows that stay in memory, and of the sorted positions. Other positions go to a temporary file."""
 
 RUN_LOCATIONS = 250_000
-"""Number of places that are sorted together."""
+"""Number of positions that are sorted together."""
 
 _LOCATION: Final = Struct(">12sII")
-"""The place of a row: its change id, the number of its table, and the size of its value in the file."""
+"""The position of a row: its change id, the number of its table, and the size of its value in the file."""
 _READ_BYTES: Final = 1000 * _LOCATION.size
 
 
@@ -92,7 +92,7 @@ class CurrentKeys(SizedRows):
 def rows_at(table: TableView, starts: list[bytes], is_wanted: list[bool], revision: int) -> Iterator[Row]:
     """The rows or stubs of the keys that the wanted ranges had at a recent revision, in no order.
 
-    These are the present rows that are old enough, and the rows that later changes have replaced. So keys that were
+    These are the current rows that are old enough, and the rows that later changes have replaced. So keys that were
     deleted before cost nothing.
     """
     last, short = mvcc.last_change_id(revision), mvcc.without_values(table)

@@ -57,7 +57,7 @@ BLOCK_CACHE_BYTES: Final = 512 << 10
 
 MAX_INDEX_BYTES = 64 << 20
 """Maximum size of the log of a key index that a backup loads, for about 1.5 million keys. With a larger one, the
-process would double the member's memory. It then finds the present keys in the history."""
+process would double the member's memory. It then finds the current keys in the history."""
 
 
 Write = Callable[[Callable[[], Buckets]], Iterator[bytes]]
@@ -98,7 +98,7 @@ def state_at(applied: SnapshotMeta, table: Table) -> MemberState:
 
 
 def backup(state: MemberState, moment: bytes = b"", has_history: bool = True) -> Iterator[bytes]:
-    """The content of the backup, in pieces. Raises StorageError."""
+    """The content of the backup, in chunks. Raises StorageError."""
     _require_loaded(state)
     more = [(MOMENT_BUCKET, [(b"moment", moment)])] if moment else []
 
@@ -109,7 +109,7 @@ def backup(state: MemberState, moment: bytes = b"", has_history: bool = True) ->
 
 
 def changes_since(state: MemberState, since: int, moment: bytes = b"") -> Iterator[bytes]:
-    """The `chains.stream` of the changes after a revision; 0: of the present keys. Raises StorageError."""
+    """The `chains.stream` of the changes after a revision; 0: of the current keys. Raises StorageError."""
     _require_loaded(state)
     buckets = dict(buckets_of(state))
     header = Header(state.database.revision, state.database.compact_revision, moment, OBJECTS in buckets)
@@ -136,7 +136,7 @@ def _without_history(state: MemberState, buckets: Callable[[], Buckets], write: 
 def of_current_keys(
     buckets: Callable[[], Buckets], current: Iterable[tuple[TableView, Iterable[Row]]], revision: int, write: Write
 ) -> Iterator[bytes]:
-    """A backup without history. `present`: tables, each with the rows of its keys at this revision."""
+    """A backup without history. `current`: tables, each with the rows of its keys at this revision."""
     with closing(CurrentKeys()) as keys:
         for table, rows in current:
             keys.add(table, rows)

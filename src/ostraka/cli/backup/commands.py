@@ -24,7 +24,7 @@ from ostraka.database.mirror.steps import NOT_NEW
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
-_SAVED: Final = f"{_LOCATION}; for regular backups the --backup-dir, which means its newest one, or a manifest in it"
+_SAVED: Final = f"{_LOCATION}; for scheduled backups the --backup-dir, which means its newest one, or a manifest in it"
 
 
 def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
@@ -82,7 +82,7 @@ def list_backups(arguments: Sequence[str]) -> int:
 
 def retire(arguments: Sequence[str]) -> int:
     """Run `ostraka backup retire LOCATION`. Returns the exit code."""
-    description = "Let restores ignore a series of regular backups, unless it is named, or saves another backup."
+    description = "Let restores ignore a series of scheduled backups, unless it is named, or saves another backup."
     parser = _offline_parser("retire", description, _LOCATION)
     parser.add_argument("--series", required=True, metavar="ID", help="the series: see `ostraka backup list`")
     parser.add_argument("--delete", action="store_true", help="also delete its backups; needs --yes")

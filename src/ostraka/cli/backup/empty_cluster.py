@@ -43,7 +43,7 @@ def restore_newest(options: argparse.Namespace) -> int:
         for finding in findings:
             if finding.kind == "waiting" and not finding.outage and not options.without:
                 continue  # A member is still silent. It may have the data, so `--without` must not be advised here.
-            # The members choose the newest whole backup. If newer ones are incomplete, their advice ends with a
+            # The members choose the newest complete backup. If newer ones are incomplete, their advice ends with a
             # warning. Show it before the restore: if one keyspace has been missing from the backups for a week, all
             # others go back a week, too. Each poll repeats the findings, so ask only once.
             _, start, rest = finding.advice.partition(NEWER_INCOMPLETE)

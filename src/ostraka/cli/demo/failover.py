@@ -256,7 +256,7 @@ class FailoverDemo:
             self.console.print(self.table())
 
     def table(self) -> RenderableType:
-        """The present state of all nodes; in the live table, also of the load."""
+        """The current state of all nodes; in the live table, also of the load."""
         table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
         table.add_column("node")
         table.add_column("role")

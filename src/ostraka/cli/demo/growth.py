@@ -1,4 +1,4 @@
-"""The further steps of a large demo: data nodes join under load, one is killed, and its replicas are restored."""
+"""The additional steps of a large demo: data nodes join under load, one is killed, and its replicas are restored."""
 
 from __future__ import annotations
 

@@ -256,7 +256,7 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
 
 
 def _warn_about_values(path: Path) -> None:
-    """A value that is wrong here is no error: the member's machine may have further files and flags."""
+    """A value that is wrong here is no error: the member's machine may have additional files and flags."""
     advice = f"check {path}, and {ADMIN}/{MEMBERS_FILE} for later members"
     try:
         config, _ = configure([f"--config-file={path}"], {})

@@ -79,7 +79,7 @@ def release_of(directory: Path) -> Release:
 
 
 def update_values(directory: Path, release: Release) -> None:
-    """Carry renewals, revocations and root's present key into the values. Raises ConfigurationError, OSError."""
+    """Carry renewals, revocations and root's current key into the values. Raises ConfigurationError, OSError."""
     if not (directory / PODS / NODE_FILE).exists():  # The new values would take the pods' own files from them.
         raise ConfigurationError(
             f"the pods got no new files, since {directory / PODS} lacks theirs: write each of `init.files` in the "

@@ -119,7 +119,7 @@ def _main_address(node: SettingsFile, setting: str, host: str = "") -> Address:
 
 
 def _changes(node: SettingsFile, advertise: str, listen: str, old: Address, new: Address) -> dict[str, Replacements]:
-    """The changes of the two settings of one port. Further URLs at the old host keep their ports."""
+    """The changes of the two settings of one port. Additional URLs at the old host keep their ports."""
 
     def moved(setting: str) -> Replacements:
         return {
@@ -132,7 +132,7 @@ def _changes(node: SettingsFile, advertise: str, listen: str, old: Address, new:
     bound = _addresses(node.items(listen))
     if bound and old not in bound.values():  # The node listens at all addresses, or at the IP address of its name.
         url = min(bound, key=lambda candidate: (bound[candidate].port != old.port, is_loopback(bound[candidate].host)))
-        # Further names may lead to any address of the machine.
+        # Additional names may lead to any address of the machine.
         is_open_on_purpose = url != listen_url(old.client_url) or len(node.items(advertise)) > 1
         host = bound[url].host if bound[url].host in ALL_ADDRESSES and is_open_on_purpose else new.host
         listening[url] = listen_url(Address(host, new.port).client_url)

@@ -26,7 +26,7 @@ from ostraka.database.mirror.actions import CLOSED
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 
 _AUTH: Final = "/etcdserverpb.Auth/"
-PROBE_TIMEOUT: Final = 2.0  # Seconds for the answer of a cluster that is being replaced.
+PROBE_TIMEOUT: Final = 2.0  # Seconds for the response of a cluster that is being replaced.
 _NOT_UPGRADED: Final = "the cluster refuses revoked keys only when all its nodes are upgraded"
 
 

@@ -118,22 +118,22 @@ _STORAGE = (
     ),
     Flag("auto-compaction-mode", T, "periodic", "Unit of --auto-compaction-retention: periodic (time) or revision."),
     Flag("snapshot-count", N, "1000", "Number of log entries after which the log is compacted."),
-    Flag("backup-dir", T, "", "Directory or s3://BUCKET/PREFIX for regular backups of the cluster. Default: none."),
+    Flag("backup-dir", T, "", "Directory or s3://BUCKET/PREFIX for scheduled backups of the cluster. Default: none."),
     Flag(
         "backup-incremental",
         B,
         "false",
-        "Let regular backups save only the changes, compressed. --backup-interval then defaults to 1m, and\n"
+        "Let scheduled backups save only the changes, compressed. --backup-interval then defaults to 1m, and\n"
         "      --backup-keep to the backups of a day: at least 24, and at most 1440.\n"
         "      If you give only --backup-keep, the interval stays 1h.",
     ),
-    Flag("backup-interval", D, "1h", "Time between regular backups."),
-    Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
+    Flag("backup-interval", D, "1h", "Time between scheduled backups."),
+    Flag("backup-keep", N, "24", "Number of scheduled backups to keep. Older ones are deleted."),
     Flag(
         "backup-retention",
         D,
         "0",
-        "Keep regular backups for this period, such as 7d: all for an hour, then one of each hour for four days,\n"
+        "Keep scheduled backups for this period, such as 7d: all for an hour, then one of each hour for four days,\n"
         "      then one of each day. 0: count them instead. If you give --backup-keep, that applies.",
     ),
     Flag(

@@ -1,10 +1,10 @@
 """Rebuilds the keys of one group from the readable rows of a damaged store.
 
-A key is stored twice, in different files: as its last change in the history, and as its present row. So:
+A key is stored twice, in different files: as its last change in the history, and as its current row. So:
 
 - If the history is whole, it gives all keys.
-- Otherwise the present rows tell which keys exist, and which change is the last. Only those keys are lost whose value
-  was in the history alone (`database.rows`), or whose present row is in a hole, too.
+- Otherwise the current rows tell which keys exist, and which change is the last. Only those keys are lost whose value
+  was in the history alone (`database.rows`), or whose current row is in a hole, too.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class RebuiltKeys:
         self._rows: Final = rows
         self._prefix: Final = prefix
         self._table: Final = table
-        self._existing: Final = scratch  # The keys that have a readable present row.
+        self._existing: Final = scratch  # The keys that have a readable current row.
         self._losses: Final = losses
         self._current_holes = self._holes(COMMON_FAMILY, b"c", b"d")
         # The history is whole from this row on.
@@ -81,7 +81,7 @@ class RebuiltKeys:
                     self._remove(key, row)
 
     def remove_broken_history(self) -> None:
-        """Before the last hole, keep only the present versions. A backup would take another one for a key's last."""
+        """Before the last hole, keep only the current versions. A backup would take another one for a key's last."""
         if not self._whole_from:
             return
         self._losses.history = True
@@ -107,7 +107,7 @@ class RebuiltKeys:
         return holes
 
     def _add_current_rows(self) -> None:
-        """Take each present row that is newer than the readable history of its key."""
+        """Take each current row that is newer than the readable history of its key."""
         index = self._index()
         for name, row in self._committing(self._stored(b"c", b"d")):
             key = name[1:]
@@ -126,7 +126,7 @@ class RebuiltKeys:
                 self._losses.doubt_key(key)
 
     def _index(self) -> KeyIndex | None:
-        """The index, which knows the present rows that are outdated. If that knowledge is lost, any may be."""
+        """The index, which knows the current rows that are outdated. If that knowledge is lost, any may be."""
         settings = self._rows.read(self._prefix + INDEX_SETTINGS)
         log = INDEX_LOG, successor(INDEX_LOG)
         is_lost = self._holes(INDEX_LOG_FAMILY, *log) or (settings is None and any(self._stored(*log)))
@@ -138,7 +138,7 @@ class RebuiltKeys:
         return None
 
     def _remove_deleted_keys(self) -> None:
-        """Remove the keys without a present row: their deletions were in a hole of the history."""
+        """Remove the keys without a current row: their deletions were in a hole of the history."""
         for key, row in self._current_rows():
             is_in_hole = any(start <= b"c" + key < stop for start, stop in self._current_holes)
             if not is_in_hole and self._existing.get(key) is None:

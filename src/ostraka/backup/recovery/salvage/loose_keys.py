@@ -19,7 +19,7 @@ from ostraka.sharding.commands import ALL_KEYS
 
 
 def newest_versions(tables: Sequence[TableView]) -> tuple[Iterator[bytes], Structures]:
-    """The backup in pieces, and its structures. It has each key's newest version in any table. Raises StorageError."""
+    """The backup in chunks, and its structures. It has each key's newest version in any table. Raises StorageError."""
     revision = 1
     ttls = {}
     for table in tables:

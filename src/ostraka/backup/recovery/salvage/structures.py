@@ -32,7 +32,7 @@ class Structures:
     """The names of one keyspace's collections, queues and sagas that a range in doubt touches."""
 
     def __init__(self, losses: Losses, pairs: Iterable[Pair]) -> None:
-        """`pairs`: all present keys with their values. They are read only if a key is in doubt."""
+        """`pairs`: all current keys with their values. They are read only if a key is in doubt."""
         self._doubted: Final = losses.ranges()
         self.collections: Final[set[bytes]] = set()  # Only those with indexes.
         self.queues: Final[set[bytes]] = set()

@@ -67,7 +67,7 @@ def restore(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("bucket")
     parser.add_argument(
-        "file", type=path_argument, help="made by `ostraka bucket save`, or a regular backup (NAME@BUCKET-….jsonl)"
+        "file", type=path_argument, help="made by `ostraka bucket save`, or a scheduled backup (NAME@BUCKET-….jsonl)"
     )
     options = parser.parse_args(arguments)
     try:

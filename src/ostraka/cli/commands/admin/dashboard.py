@@ -131,7 +131,7 @@ class Upstream:
             self.token = self._client.call("/etcdserverpb.Auth/Authenticate", etcd.AuthenticateRequest(), timeout).token
 
     def monitor(self, path: str) -> object:
-        """The answer for `_FINDINGS`, or for a path in `_MONITORING`. Raises OSError, OstrakaError."""
+        """The response for `_FINDINGS`, or for a path in `_MONITORING`. Raises OSError, OstrakaError."""
         client = self._clients[self._choose()]
         if path == _FINDINGS:
             return find(ask_nodes(client, (), Access(lambda: self._tls, self._brief_timeout / 2)))

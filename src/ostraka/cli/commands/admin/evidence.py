@@ -52,7 +52,8 @@ def evidence(arguments: Sequence[str]) -> int:
         print(printable(f"member {proof.culprit:x} at {', '.join(urls.get(proof.culprit, ('an unknown address',)))}"))
         print(f"  public key {proof.key.hex()}")
         print(
-            f"  signed two different {equivocation.kind.name} messages for sequence number {equivocation.index} in view {equivocation.view}:"
+            f"  signed two different {equivocation.kind.name} messages "
+            f"for sequence number {equivocation.index} in view {equivocation.view}:"
         )
         result = (
             "both signatures are valid: remove this member" if valid else "a signature is invalid: this is no proof"

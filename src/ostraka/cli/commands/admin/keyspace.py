@@ -45,7 +45,7 @@ def create(arguments: Sequence[str]) -> int:
         default=0,
         metavar="N",
         help="number of consensus groups that hold the keys at first; default: 2, but without --split only one "
-        "is used until the keys need the room of further nodes",
+        "is used until the keys need the capacity of additional nodes",
     )
     parser.add_argument(
         "--replicas", type=_REPLICAS, metavar="N", help=f"{_REPLICAS_HELP}; default: {DEFAULT_REPLICAS}"
@@ -91,7 +91,7 @@ def update(arguments: Sequence[str]) -> int:
     change.add_argument(
         "--spread",
         choices=("for-room", "always"),
-        help="when ranges move to other groups by themselves: only if a group needs room, or also to balance the load",
+        help="when ranges move to other groups automatically: only if a group needs space, or also to balance the load",
     )
     options = parser.parse_args(arguments)
     request: object
@@ -208,7 +208,7 @@ def _range_parser(name: str, description: str, key: str) -> argparse.ArgumentPar
 
 
 def _change(options: argparse.Namespace, method: str, text: str, **fields: int) -> int:
-    """Call a method that changes ranges. `text`: the line to print, with a place for the key."""
+    """Call a method that changes ranges. `text`: the line to print, with a placeholder for the key."""
     path = f"/ostraka.v1.Keyspaces/{method}"
     request = METHODS[path].request(name=options.name, key=os.fsencode(options.key), **fields)
     return send_request(options, path, request, lambda reply: [text.format(key=options.key)], _REVISION_TABLE)

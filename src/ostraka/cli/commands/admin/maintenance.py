@@ -64,7 +64,7 @@ def list_alarms(arguments: Sequence[str]) -> int:
 
 def disarm(arguments: Sequence[str]) -> int:
     """Run `ostraka alarm disarm`. Returns the exit code."""
-    options = command_parser("alarm disarm", "Clear all alarms, and list them. Mend their causes first.").parse_args(
+    options = command_parser("alarm disarm", "Clear all alarms, and list them. Fix their causes first.").parse_args(
         arguments
     )
     try:

@@ -144,7 +144,7 @@ def update(arguments: Sequence[str], kind: str = "member") -> int:
     return _change_one(
         arguments,
         "update",
-        "Change the URLs by which other nodes reach a member or a data node. Its further processes follow it.",
+        "Change the URLs by which other nodes reach a member or a data node. Its additional processes follow it.",
         lambda node, options: etcd.MemberUpdateRequest(ID=node, peerURLs=options.peer_urls),
         kind + " {:x} is updated",
         _add_urls,

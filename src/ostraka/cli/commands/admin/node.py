@@ -42,7 +42,7 @@ def nodes(arguments: Sequence[str]) -> int:
 
 def drain(arguments: Sequence[str]) -> int:
     """Run `ostraka node drain NODE`. Returns the exit code."""
-    parser = _parser("drain", "Move all replicas away from a node and its further processes. They get no new ones.")
+    parser = _parser("drain", "Move all replicas away from a node and its additional processes. They get no new ones.")
     parser.add_argument("--cancel", action="store_true", help="let the node take replicas again")
     parser.add_argument("--no-wait", action="store_true", help="return as soon as the draining has begun")
     options = parser.parse_args(arguments)

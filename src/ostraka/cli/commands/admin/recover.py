@@ -204,7 +204,7 @@ def _save_without_members(recovered: Recovered, options: argparse.Namespace) -> 
 
 
 class _Saved(msgspec.Struct):
-    """The flaws of the saved keyspaces and buckets."""
+    """The defects of the saved keyspaces and buckets."""
 
     lacks_groups: bool = False  # The survivors have no replica of some group.
     is_partial: bool = False  # The damage of a table has left keys missing or in doubt.
@@ -246,7 +246,8 @@ def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> Non
             placement = recovered.placements.groups.get(group)
             owners = ", ".join(names.get(node) or f"{node:x}" for node in placement.nodes) if placement else "others"
             print(
-                f"\nTHE KEYS OF GROUP {group} OF {surviving.name} ARE MISSING: its replicas were on {printable(owners)}."
+                f"\nTHE KEYS OF GROUP {group} OF {surviving.name} ARE MISSING: "
+                f"its replicas were on {printable(owners)}."
             )
         if {*surviving.groups} <= {*keyspace.lost_groups}:
             print(f"\nThe keyspace {surviving.name} is not saved, since none of its groups is left.")
@@ -308,8 +309,8 @@ def _save_buckets(recovered: Recovered, directory: Path, saved: _Saved) -> None:
             print("\n".join(_doubts(Losses([*ALL_KEYS]), "  ")))
         if surviving.may_lack_writes(bucket):
             print(
-                f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {surviving.missing} members is missing or damaged, and "
-                f"writes were on {bucket.fewest_copies} disks when they were acknowledged (durable W)."
+                f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {surviving.missing} members is missing or damaged, "
+                f"and writes were on {bucket.fewest_copies} disks when they were acknowledged (durable W)."
             )
         print(f"  In the new cluster: ostraka bucket restore {bucket.name} {shell_word(path)}")
 

@@ -45,7 +45,7 @@ def trim(arguments: Sequence[str]) -> int:
             try:
                 client = stack.enter_context(open_client(options))  # Before the installation, its files are missing.
                 nodes = _nodes(client, options.timeout)
-            except OstrakaError:  # The upgrade that mends a broken cluster must pass.
+            except OstrakaError:  # The upgrade that fixes a broken cluster must pass.
                 if not options.if_resolves or any(map(_resolves, options.if_resolves)):
                     raise
             else:
@@ -84,7 +84,7 @@ def _nodes(client: Client, timeout: float) -> list[Any]:
 
 
 def _surplus(nodes: Sequence[Any], sizes: Mapping[str, int]) -> list[Any]:
-    """The nodes to remove: first further processes, then the nodes that are down. Raises Refused."""
+    """The nodes to remove: first additional processes, then the nodes that are down. Raises Refused."""
     servers = set()
     for node in nodes:
         name, _, number = node.name.rpartition("-")

@@ -117,12 +117,12 @@ def delete(arguments: Sequence[str]) -> int:
 def compaction(arguments: Sequence[str]) -> int:
     """Run `ostraka compaction REVISION`. Returns the exit code."""
     parser = command_parser(
-        "compaction", "Delete the history of all keys before REVISION. Present values stay. This can't be undone."
+        "compaction", "Delete the history of all keys before REVISION. Current values stay. This can't be undone."
     )
     add_keyspace_option(parser)
     extent = parser.add_mutually_exclusive_group(required=True)
     extent.add_argument("revision", type=integer(0), nargs="?")
-    extent.add_argument("--all", action="store_true", help="delete the history before the present revision")
+    extent.add_argument("--all", action="store_true", help="delete the history before the current revision")
     parser.add_argument("--physical", action="store_true", help="wait until the history is removed from the disk")
     options = parser.parse_args(arguments)
     if options.all:

@@ -162,7 +162,7 @@ class CommandGroup:
             os.kill(os.getpid(), signal.SIGSTOP)
 
     def _change_foreground(self, current: int, target: int) -> bool:
-        """Give the terminal to the process group `wanted`. Returns False if the foreground group is not `present`."""
+        """Give the terminal to the process group `target`. Returns False if the foreground group is not `current`."""
         try:
             with open("/dev/tty", "rb", buffering=0) as terminal:
                 if os.tcgetpgrp(terminal.fileno()) != current:

@@ -70,7 +70,7 @@ def elect(arguments: Sequence[str]) -> int:
     )
     _add_name_and_ttl(parser, "name of the election")
     parser.add_argument("value", nargs="?", help="value that identifies the candidate, such as its host name")
-    parser.add_argument("--listen", action="store_true", help="print the present leader, and each new one")
+    parser.add_argument("--listen", action="store_true", help="print the current leader, and each new one")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     if options.listen == (options.value is not None):

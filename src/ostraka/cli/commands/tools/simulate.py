@@ -37,7 +37,7 @@ from ostraka.simulation.tools.trace_formats import FORMATS
 from ostraka.simulation.tools.view_server import ViewServer
 
 PASSED, FAILED, INCOMPLETE = 0, 1, 2  # Exit codes.
-MAX_SHOWN_FAILURES: Final = 20  # For further failures of a sweep, only the seeds are printed.
+MAX_SHOWN_FAILURES: Final = 20  # For additional failures of a sweep, only the seeds are printed.
 
 _EPILOG: Final = f"""\
 engines:     {", ".join(ENGINES)}

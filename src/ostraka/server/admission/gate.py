@@ -271,9 +271,9 @@ class Gate:
     def _newest_like(
         self, first: AdmissionRequest, queue: FairQueue[AdmissionRequest], now: Instant
     ) -> AdmissionRequest:
-        for each in queue.newest_first():
-            if each.flow.account is first.flow.account and self.is_ready(each) and self.has_capacity(each, now):
-                return each
+        for waiter in queue.newest_first():
+            if waiter.flow.account is first.flow.account and self.is_ready(waiter) and self.has_capacity(waiter, now):
+                return waiter
         return first
 
     def _is_late(self, call: ServerCall, now: Instant) -> bool:

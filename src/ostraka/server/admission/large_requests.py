@@ -95,9 +95,9 @@ class LargeRequests(Gate):
             return True
         # The requests with seats may wait for their caller's cap, which must not stop other callers.
         account = admission_request.flow.account
-        if self.used < 1.5 * limit and all(each.flow.account is not account for each in self.slots.values()):
+        if self.used < 1.5 * limit and all(holder.flow.account is not account for holder in self.slots.values()):
             return True
-        return not (self._member.has_leader or any(each.has_leader() for each in self._member.served.all()))
+        return not (self._member.has_leader or any(keyspace.has_leader() for keyspace in self._member.served.all()))
 
     def wait(self, admission_request: AdmissionRequest) -> None:
         super().wait(admission_request)
@@ -112,7 +112,7 @@ class LargeRequests(Gate):
         self._waiting_bytes[account] -= admission_request.size
         if not self._waiting_bytes[account]:
             del self._waiting_bytes[account]
-        for reader in [each for each, flow in self._readers.items() if not self._is_crowded(flow)]:
+        for reader in [waiter for waiter, flow in self._readers.items() if not self._is_crowded(flow)]:
             del self._readers[reader]
             reader.continue_reading()
 

@@ -52,7 +52,7 @@ class _Slots(Gate):
 
     def longest(self) -> Duration:
         """The most time that a seated read has used, or the last one that has left."""
-        return max([self._last_cost, *[each.rpc.cost for each in self.slots.values() if isinstance(each, _Read)]])
+        return max([self._last_cost, *[holder.rpc.cost for holder in self.slots.values() if isinstance(holder, _Read)]])
 
     def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:
         taken = self.used + self.borrowed
@@ -93,7 +93,7 @@ class _Memory(Gate):
 
     def is_ready(self, admission_request: AdmissionRequest) -> bool:
         return not self._is_full(admission_request.call) and all(
-            each.flow is not admission_request.flow for each in self.slots.values()
+            holder.flow is not admission_request.flow for holder in self.slots.values()
         )
 
 

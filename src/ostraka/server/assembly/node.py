@@ -203,7 +203,7 @@ class ServerNode:
 
         def ready(error: OstrakaError | None) -> None:
             infos = known_members(self.member) if error is None else None
-            listed = infos and tuple(wire.RosterMember(each.id, each.name, each.peer_urls) for each in infos)
+            listed = infos and tuple(wire.RosterMember(info.id, info.name, info.peer_urls) for info in infos)
             if not listed:
                 tell(None)
                 return

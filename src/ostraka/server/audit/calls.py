@@ -46,7 +46,9 @@ ErrorClass = type[OstrakaError]
 
 _DENIALS: Final = (PermissionDenied.__name__, Unauthenticated.__name__)
 _OF_UNKNOWN_OUTCOME: Final = frozenset(
-    each.message for each in vars(error_messages).values() if isinstance(each, Failure) and each.outcome_unknown
+    failure.message
+    for failure in vars(error_messages).values()
+    if isinstance(failure, Failure) and failure.outcome_unknown
 )
 
 
@@ -61,10 +63,12 @@ def error_for(refusal: Refusal, name: str = "") -> ErrorClass:
     status, text = refusal
     if text in _OF_UNKNOWN_OUTCOME:
         return OutcomeUnknown
-    found = getattr(errors, name, None) or BY_TEXT.get(text)
-    found = found or next((error for part, error in BY_PART.items() if part in text), None) or BY_STATUS.get(status)
-    if found is not None:
-        return found
+    error_type = getattr(errors, name, None) or BY_TEXT.get(text)
+    error_type = (
+        error_type or next((error for part, error in BY_PART.items() if part in text), None) or BY_STATUS.get(status)
+    )
+    if error_type is not None:
+        return error_type
     if refusal in (STALLED, DEPARTING, TOO_MANY_REQUESTS):
         return Overloaded if refusal == TOO_MANY_REQUESTS else NotExecuted
     # As in etcd, locks, elections and logins give the status UNKNOWN to plain refusals.
@@ -202,7 +206,7 @@ def _describe_signed(call: Line, rpc: Rpc, request: Request, reply: bytes | None
     call.request = session_request(request.client, request.number) if request.client else ""
     batch = commands_in(decode_signed(request.payload))
     done = None if reply is None else decode_reply(etcd.SignedReply.FromString(reply).reply)
-    results = [decode_reply(each) for each in done.replies] if isinstance(done, BatchDone) else [done] * len(batch)
+    results = [decode_reply(reply) for reply in done.replies] if isinstance(done, BatchDone) else [done] * len(batch)
 
     lines = []
     for command, result in zip(batch, results, strict=False):

@@ -102,7 +102,7 @@ class AuditFile:
             self._changed.notify()
         self._thread.join(MAX_WAIT)
         with self._changed:
-            missing = self._gap + sum([each if isinstance(each, int) else len(each) for each in self._queue])
+            missing = self._gap + sum([item if isinstance(item, int) else len(item) for item in self._queue])
         if missing:
             log.warning("the audit log may lack its last %d lines, since its disk is full or hangs", missing)
 
@@ -175,11 +175,11 @@ class _Output:
         self.close()
         self._descriptor = _open(self.path)
         os.set_blocking(self._descriptor, True)
-        found = os.fstat(self._descriptor)
-        self._is_own_file = stat.S_ISREG(found.st_mode)
-        if self._is_own_file and found.st_mode & 0o077:
+        status = os.fstat(self._descriptor)
+        self._is_own_file = stat.S_ISREG(status.st_mode)
+        if self._is_own_file and status.st_mode & 0o077:
             os.fchmod(self._descriptor, 0o600)
-        self._is_in_line = self._is_own_file and found.st_size > 0 and self._last_byte(found.st_size) not in b"\n"
+        self._is_in_line = self._is_own_file and status.st_size > 0 and self._last_byte(status.st_size) not in b"\n"
 
     def _last_byte(self, size: int) -> bytes:
         with suppress(OSError), open(self.path, "rb") as file:
@@ -221,14 +221,14 @@ class _Output:
 def _open(path: Path) -> int:
     """A new descriptor that appends to the path. Raises OSError."""
     with suppress(FileNotFoundError):
-        found = os.stat(path)
+        status = os.stat(path)
         # A name such as /dev/stdout must not be opened again. That fails for a socket, as under systemd. And in a
         # regular file, the two descriptors would write over each other's lines.
         for output in (_STDOUT_DESCRIPTOR, _STDERR_DESCRIPTOR):
             with suppress(OSError):  # It may be closed.
-                if os.path.samestat(found, os.fstat(output)):
+                if os.path.samestat(status, os.fstat(output)):
                     return os.dup(output)
-        if stat.S_ISSOCK(found.st_mode):  # `open` gives this error too, but with the text "No such device or address".
+        if stat.S_ISSOCK(status.st_mode):  # `open` gives this error too, but with the text "No such device or address".
             raise OSError(errno.ENXIO, "it is a socket")
     # O_APPEND: the further processes share the file, and logrotate may truncate it.
     # O_NONBLOCK: a FIFO without a reader is an error, and does not hang.

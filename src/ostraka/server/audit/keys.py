@@ -56,8 +56,10 @@ def result_of(response: Any) -> Any:
     if isinstance(response, etcd.DeleteRangeResponse):
         return DeleteDone(0, response.deleted)
     if isinstance(response, etcd.TxnResponse):
-        parts = [getattr(each, each.WhichOneof("response") or "response_put") for each in response.responses]
-        return TxnDone(0, response.succeeded, tuple([result_of(each) for each in parts]))
+        parts = [
+            getattr(operation, operation.WhichOneof("response") or "response_put") for operation in response.responses
+        ]
+        return TxnDone(0, response.succeeded, tuple([result_of(part) for part in parts]))
     return PutDone(0)
 
 
@@ -85,15 +87,15 @@ def writes_of(command: Any, result: Any = None, is_counted: bool = True) -> Iter
 def list_writes(line: Line, command: Any, result: Any) -> None:
     writes = list(writes_of(command, result))
     listed = writes[:MAX_LISTED_KEYS] if line.outcome == NOT_EXECUTED else writes
-    line.keys = [write_fields(each) for each in listed]
+    line.keys = [write_fields(write) for write in listed]
     line.omitted_keys = len(writes) - len(line.keys)
 
 
 def list_reads(line: Line, path: str, request: Any) -> None:
     """Add the keys that a denied request would have read."""
-    reads = [each for each in named_ranges(path, request) if not each.is_written]
+    reads = [named for named in named_ranges(path, request) if not named.is_written]
     listed = reads[: max(MAX_LISTED_KEYS - len(line.keys), 0)]
-    line.keys += [_fields("read", each.key, each.end) for each in listed]
+    line.keys += [_fields("read", read.key, read.end) for read in listed]
     line.omitted_keys += len(reads) - len(listed)
 
 

@@ -154,4 +154,4 @@ def _as_json(value: object) -> bytes:
     text = encoded.decode()
     if text.isprintable():
         return encoded
-    return "".join([each if each.isprintable() else json.dumps(each)[1:-1] for each in text]).encode()
+    return "".join([char if char.isprintable() else json.dumps(char)[1:-1] for char in text]).encode()

@@ -153,11 +153,11 @@ class AuditLog:
 
     def _add_described(self, line: Line, complete: Callable[[], list[Line]]) -> None:
         try:
-            lines = [encoded for each in complete() for encoded in encode_lines(each)]
+            lines = [encoded for line in complete() for encoded in encode_lines(line)]
         except Exception as fault:  # noqa: BLE001
             lines = [self._without_description(line, fault)]
-        for each in lines:
-            self._add(each)
+        for encoded in lines:
+            self._add(encoded)
 
     def _without_description(self, line: Line, fault: Exception) -> bytes:
         """The line of a call whose description has failed. It counts as dropped, too, since its keys are missing."""
@@ -214,7 +214,7 @@ class AuditLog:
         lines, self._lines = self._lines, []
         try:
             if lines:
-                self._file.append([each if isinstance(each, bytes) else self._encode_put(*each) for each in lines])
+                self._file.append([line if isinstance(line, bytes) else self._encode_put(*line) for line in lines])
         except Exception as fault:  # noqa: BLE001
             self._drop(len(lines), fault)
 
@@ -240,8 +240,8 @@ class AuditLog:
 
     def _end_abandoned(self) -> None:
         """End the calls that are over, unless a handler still waits for their outcome."""
-        waiting = {each.rpc.call for each in self._member.pending_calls}
-        for call in [each for each in self._open if each.over and each not in waiting]:
+        waiting = {call.rpc.call for call in self._member.pending_calls}
+        for call in [call for call in self._open if call.over and call not in waiting]:
             self._end(call, None, None)
 
     def _problem(self) -> Problem | None:

@@ -71,7 +71,7 @@ class AccessControl:
         self.tokens: SimpleTokens | JwtTokens = SimpleTokens(host, group)  # The kind that `--auth-token` selects.
         self.is_required = False  # True with `--require-users`.
         self.revoked: revocations.Minimums = {}  # All revocations that this node has met.
-        self.save_revoked: Callable[[revocations.Minimums], None] = lambda known: None
+        self.save_revoked: Callable[[revocations.Minimums], None] = lambda minimums: None
         self.backup_token = ""  # The secret of this member's own process, while that saves a regular backup.
         self.signed: SignedCalls | None = None  # With PBFT, it replaces passwords, tokens and certificates.
         self.passwords: Final = Passwords(host.clock)
@@ -108,7 +108,7 @@ class AccessControl:
 
     def merge_revocations(self, records: Iterable[str] = ()) -> bool:
         """Take over these revocations, and those in the roles. Returns True if one of them is new."""
-        in_roles = revocations.in_roles(each.name for each in self.state.roles())
+        in_roles = revocations.in_roles(role.name for role in self.state.roles())
         before, self.revoked = self.revoked, revocations.merged(self.revoked, [*records, *in_roles])
         if self.revoked != before:
             self.save_revoked(self.revoked)
@@ -208,7 +208,7 @@ class AccessControl:
         state = self.state
         if state.root_error(caller) is None:
             return None
-        errors = (state.command_error(caller, LeaseTimeToLive(each, keys=True)) for each in leases)
+        errors = (state.command_error(caller, LeaseTimeToLive(lease, keys=True)) for lease in leases)
         return _refusal(state.identity_error(caller) or next(filter(None, errors), None))
 
     def identity_refusal(self, call: ServerCall) -> Refusal | None:

@@ -69,15 +69,15 @@ class JwtTokens:
 
     def caller(self, text: str, state: AuthState) -> Caller | None:
         """The user of this token; None if the token is invalid or has expired."""
-        known = self._verified.get(text)
-        if known is None:
-            known = self._verify(text)
-            if known is None:
+        verified = self._verified.get(text)
+        if verified is None:
+            verified = self._verify(text)
+            if verified is None:
                 return None
             if len(self._verified) >= MAX_CACHED_TOKENS:
                 del self._verified[next(iter(self._verified))]
-            self._verified[text] = known
-        caller, end = known
+            self._verified[text] = verified
+        caller, end = verified
         if end <= self._now():
             del self._verified[text]
             return None

@@ -119,8 +119,8 @@ class Passwords:
 
     def is_too_costly(self, stored: bytes) -> bool:
         """True if a check against this hash would keep all other logins waiting for too long."""
-        found = _COST.match(stored)
-        return found is not None and int(found[1]) > max(self.cost, MAX_SUPPLIED_COST)
+        match = _COST.match(stored)
+        return match is not None and int(match[1]) > max(self.cost, MAX_SUPPLIED_COST)
 
     def check(
         self, user: str, stored: bytes | None, password: str, address: str, done: Callable[[bool | None], None]
@@ -164,8 +164,8 @@ class Passwords:
 
         def answer(correct: bool) -> None:
             caller.waiting -= 1
-            for each in self._unanswered.pop(same):
-                each(correct)
+            for callback in self._unanswered.pop(same):
+                callback(correct)
 
         self.run(partial(_is_correct, password, stored or self._hash_for_unknown_users()), checked)
 

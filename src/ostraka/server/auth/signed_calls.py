@@ -63,8 +63,12 @@ class SignedCalls:
         return EXPIRED if abs(token.time * SECOND - self._wall_clock()) > MAX_CLOCK_DIFFERENCE else None
 
     def _is_for_this_cluster(self, token: CallToken) -> bool:
-        configurations = [self._group.meta, *[each.meta for each in self._group.certificates.first_states()]]
-        return any(key[:AUDIENCE_BYTES] in token.audience for each in configurations for _, key in each.members.keys)
+        configurations = [self._group.meta, *[state.meta for state in self._group.certificates.first_states()]]
+        return any(
+            key[:AUDIENCE_BYTES] in token.audience
+            for configuration in configurations
+            for _, key in configuration.members.keys
+        )
 
     def caller(self, head: RequestHead, state: AuthState) -> Caller:
         """The user with the token's key. For administration, a member's key counts as `root`: see `root_refusal`."""

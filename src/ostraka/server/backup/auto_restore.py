@@ -90,13 +90,13 @@ class AutoRestore:
     def run(self, restorer: Restorer) -> Waits[None]:
         """Wait until the backup is restored, if there is one. An operator may also restore another one."""
         member, host = self._member, self._member.host
-        while not self._is_filled() and any((found := self._reports()).values()):
+        while not self._is_filled() and any((reports := self._reports()).values()):
             if not member.awaits_restore:  # The choice is made.
                 host.report(_WARNING_KEY, None)
             is_ordered = member.group.query(ReadChoice()).choice is Choice.NEWEST
             restores = is_ordered or self._is_automatic
             host.report(_KEY, self._failure or (_ASKING if member.awaits_restore and not restores else _RESTORING))
-            is_chosen = restores and member.id == max(sorted(found), key=lambda node: found[node] or 0)
+            is_chosen = restores and member.id == max(sorted(reports), key=lambda node: reports[node] or 0)
             if is_chosen and self._next_attempt is not None and host.clock.now() >= self._next_attempt:
                 self._next_attempt = None
                 restorer.restore(is_ordered, partial(self._ended, is_ordered))

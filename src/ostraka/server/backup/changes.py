@@ -57,20 +57,20 @@ class ChangeDetector:
         if member.buckets.known().buckets:  # They have no log, so only a save finds their changes.
             return None
         states: dict[int, _KeyspaceState] = {}
-        for each in list(member.keyspaces.open()):
-            read = Wait(partial(each.run, _state_of(each.keyspace.ledger)))
+        for opened in list(member.keyspaces.open()):
+            read = Wait(partial(opened.run, _state_of(opened.keyspace.ledger)))
             try:
-                states[each.keyspace.number] = yield within(member.host.clock, member.request_timeout, read)
+                states[opened.keyspace.number] = yield within(member.host.clock, member.request_timeout, read)
             except OstrakaError:
                 break
         yield Pause(0)  # Not while an entry is applied.
-        return states if states.keys() == {each.number for each in member.keyspaces.known()} else None
+        return states if states.keys() == {keyspace.number for keyspace in member.keyspaces.known()} else None
 
 
 def _changes_nothing(entry: Entry) -> bool:
     commands = (decode_command(request.payload) for batch in entry.batches for request in unpack(batch.requests))
     try:
-        return entry.members is None and all(isinstance(each, SetSeries | MarkTime) for each in commands)
+        return entry.members is None and all(isinstance(command, SetSeries | MarkTime) for command in commands)
     except (ValueError, RecursionError):
         return False
 
@@ -78,4 +78,4 @@ def _changes_nothing(entry: Entry) -> bool:
 def _state_of(ledger: GroupId) -> Work[_KeyspaceState]:
     snapshot = yield from fresh_snapshot(ledger)
     leases = yield from ask(ledger, ReadLeases(None))
-    return snapshot.timestamp, {number: each.ttl for number, each in leases.items()}
+    return snapshot.timestamp, {number: lease.ttl for number, lease in leases.items()}

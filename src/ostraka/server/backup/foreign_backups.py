@@ -27,9 +27,10 @@ class ForeignBackupFindings:
 
     def update(self, foreign: ForeignBackups, own: Series, location: str) -> None:
         now = self._host.clock.now()
-        known = dict.fromkeys(foreign.manifests, now) if self._live_until is None else self._live_until
+        live_until = dict.fromkeys(foreign.manifests, now) if self._live_until is None else self._live_until
         self._live_until = {
-            name: known.get(name, now + live_seconds(each) * SECOND) for name, each in foreign.manifests.items()
+            name: live_until.get(name, now + live_seconds(manifest) * SECOND)
+            for name, manifest in foreign.manifests.items()
         }
         live = sorted({foreign.manifests[name].series_id for name, end in self._live_until.items() if now < end})
         named = ", ".join((live or foreign.branches)[:MAX_NAMED_SERIES])

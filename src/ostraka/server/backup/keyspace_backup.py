@@ -73,7 +73,7 @@ class BackupPages:
         snapshot = yield from fresh_snapshot(self._ledger)
         held = yield from all_of([ask(group, ListHeldRanges()) for group in snapshot.needed])
         self._has_all = True
-        return encode(max([saved_compaction(each.compacted, each.retained, self._timestamp) for each in held]))
+        return encode(max([saved_compaction(history.compacted, history.retained, self._timestamp) for history in held]))
 
     def _versions(self) -> Work[VersionPage | None]:
         """Read from the present owner, since a range moves with its history. None: it has not adopted the range yet."""

@@ -41,13 +41,13 @@ class DirectoryPruner:
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         self._in_thread(partial(reports_same_space, self._location.path, self._backups.space()), done)
 
-    def prune(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
+    def prune(self, for_history: int, series: Series, survey: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
         space = self._backups.space(for_history)
 
         def delete() -> Pruned:
             checks = ChainChecks(self._location, self._location.stamps(), self._checked | self._backups.checked_files())
             self._checked = checks.files
-            retention = Retention(self._location, series, "", found, self._rule)
+            retention = Retention(self._location, series, "", survey, self._rule)
             before = retention.coverage(seen).seen()
             BackupSpace(self._location.path, space, retention, checks.is_restorable).yield_to_member()
             return Pruned(retention.evicted, retention.coverage(before).shortfall(), before)

@@ -46,7 +46,7 @@ class BackupPruner(Protocol):
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         """Find out whether the location reports the same free space as the member's disk."""
 
-    def prune(self, for_history: int, series: Series, found: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
+    def prune(self, for_history: int, series: Series, survey: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
         """Delete backups until the member has its `needed_space`."""
 
 
@@ -105,10 +105,10 @@ class BackupPruning:
         if not (yield within(clock, COMPARISON_TIMEOUT, Wait(self._pruner.compare_space))):
             return 0
         yield from self._disk.free_obsolete_rows()
-        series, found = yield from self._series.preview()
+        series, survey = yield from self._series.preview()
         if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
             return 0
-        prune = partial(self._pruner.prune, self._for_history, series, found, self._series.record.seen)
+        prune = partial(self._pruner.prune, self._for_history, series, survey, self._series.record.seen)
         pruned: Pruned = yield within(clock, PRUNING_TIMEOUT, Wait(prune))
         if pruned.deleted:
             record = self._series.record

@@ -92,7 +92,7 @@ def _adapt_to_pbft(table: Table) -> None:
     """Move the replicated objects into the certified state. Raises ConfigurationError if it can't have them."""
     for key, row in list(table.scan(*OBJECT_ROWS)):
         requests = msgspec.msgpack.decode(row) if key.startswith(JOURNAL) else []
-        if any(each.startswith(EXACT) and not each.startswith((ENVELOPE, SAVE)) for each in requests):
+        if any(request.startswith(EXACT) and not request.startswith((ENVELOPE, SAVE)) for request in requests):
             raise ConfigurationError(
                 "PBFT can't execute the calls of replicated objects in this backup of another engine: restore the "
                 "backup with --consensus raft; nothing was written"
@@ -134,13 +134,13 @@ def _new_root_password(config: ServerConfig) -> bytes:
     return password and bcrypt.hashpw(password, bcrypt.gensalt(config.bcrypt_cost, b"2a"))
 
 
-def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMember) -> None:
+def convert_etcd_member(config: ServerConfig, file: BboltFile, restored: RestoredMember) -> None:
     """Write the state that etcdutl has restored, beside its files. Raises ConfigurationError, StorageError, OSError.
 
     As in etcd, revisions and members are those of the restore, and the flags don't change them. The id of the cluster
     depends on the rows, since etcdutl arranges them differently in the file of each member.
     """
-    origin = blake2b(f"{found.cluster}".encode(), digest_size=8)
+    origin = blake2b(f"{restored.cluster}".encode(), digest_size=8)
     for name, rows in file.buckets():
         for row in rows if name in _STATE_BUCKETS else ():
             origin.update(msgspec.msgpack.encode(row))
@@ -148,18 +148,18 @@ def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMe
     def write(table: Table, commit: Callable[[], None]) -> None:
         fill(table, commit, file, 0, False)
 
-    member = _new_member(config, origin.digest(), found)
+    member = _new_member(config, origin.digest(), restored)
     write_directory(config.data_dir, *member, write, wal_dir=config.wal_dir, allow_other_files=True)
 
 
-def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | None = None) -> tuple[Identity, Birth]:
+def _new_member(config: ServerConfig, cluster: bytes, restored: RestoredMember | None = None) -> tuple[Identity, Birth]:
     """The restored member.
 
     `cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags.
     """
     bootstrap_cluster, own_id, birth = as_initial_member(config, read_keys(config)[1])
-    if found is not None:
-        own_id, peers = found.member, found.peer_urls
+    if restored is not None:
+        own_id, peers = restored.member, restored.peer_urls
         birth = msgspec.structs.replace(birth, voters=tuple(sorted(peers)), peer_urls=peers)
     cluster_id = int.from_bytes(cluster, "big") if birth.administrators is None else bootstrap_cluster
     return Identity(cluster_id, own_id, SystemRandom().getrandbits(63) + 1), birth

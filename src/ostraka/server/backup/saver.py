@@ -95,7 +95,9 @@ class ScheduledBackups:
         for_merges = max(free_bytes(config.data_dir) - member.host.store_free(), 0)
         margin = member.free_for_puts + for_merges
         needed = needed_space(member, for_history, after_rewrite=True)
-        return MemberSpace(tuple([str(each.absolute()) for each in config.directories]), margin, margin + needed)
+        return MemberSpace(
+            tuple([str(directory.absolute()) for directory in config.directories]), margin, margin + needed
+        )
 
     def checked_files(self) -> dict[str, CheckedFile]:
         """The links that this member's saves have checked."""
@@ -113,7 +115,7 @@ class ScheduledBackups:
     def _job(self, time: float, heard: list[str]) -> BackupJob:
         """A job without its endpoint and token."""
         config, member = self._config, self._listener.member
-        voters = [url for each in known_members(member) or () if not each.learner for url in each.peer_urls[:1]]
+        voters = [url for info in known_members(member) or () if not info.learner for url in info.peer_urls[:1]]
         flags = ClusterFlags(f"{member.cluster_id:x}", config.token, voters)
         is_decided = member.group.query(ReadMirror()).epoch or member.group.query(ReadChoice()).choice
         founded_at = 0 if is_decided else self._bootstrapped_at

@@ -103,12 +103,12 @@ class BackupSchedule:
     def _check(self) -> None:
         member, host, now = self._member, self._member.host, self._wall_clock() / SECOND
         reports = trusted_details(member.records.of, member.group)
-        running = {node: each.backups for node, each in reports.items() if each.backups}
+        running = {node: report.backups for node, report in reports.items() if report.backups}
         own = running[member.id] = self._states[member.id]
         self._states.update(running)
         # A time in the future comes from a wrong clock, and must not delay backups.
-        saved_at = max([each.saved_at for each in self._states.values() if each.saved_at <= now], default=0)
-        failed_at = max([each.failed_at for each in running.values() if each.failed_at <= now], default=0)
+        saved_at = max([state.saved_at for state in self._states.values() if state.saved_at <= now], default=0)
+        failed_at = max([state.failed_at for state in running.values() if state.failed_at <= now], default=0)
         if not saved_at < host.metrics.last_backup <= now:  # A restarted member forgets its skipped backups.
             host.metrics.last_backup = saved_at
         if saved_at > own.failed_at:
@@ -124,7 +124,7 @@ class BackupSchedule:
             self.series.findings.clear()
             return
         mirror = member.query(ReadMirror())
-        if mirror is None or mirror.restores or any(each.is_saving for each in running.values()):
+        if mirror is None or mirror.restores or any(state.is_saving for state in running.values()):
             return
         is_due = self.series.needs_backup() or now >= saved_at + self._interval / SECOND
         if is_due and now >= failed_at + self._retry_interval() / SECOND:

@@ -82,7 +82,7 @@ class SeriesWriter:
         return self.record.series if group.byzantine else group.query(ReadSeries())
 
     def heard(self) -> list[str]:
-        return [each.newest for each in self._states.values()]
+        return [state.newest for state in self._states.values()]
 
     def needs_backup(self) -> bool:
         """True if a restore would find no backup of this series, and another save can change that."""
@@ -91,16 +91,16 @@ class SeriesWriter:
 
     def has_last_backup(self) -> Waits[bool]:
         """True if the location still has this member's last whole backup, with its files. Raises OstrakaError."""
-        found = yield from self._survey()
-        last = found.manifests.get(self.record.series.newest + COMPLETE)
-        return last is not None and found.has_files(last)
+        survey = yield from self._survey()
+        last = survey.manifests.get(self.record.series.newest + COMPLETE)
+        return last is not None and survey.has_files(last)
 
     def shortfall(self) -> Waits[str]:
         """`Coverage.shortfall` by this member's memory, while another member saves. Raises OstrakaError."""
-        found = yield from self._survey()
+        survey = yield from self._survey()
         yield from self.catch_up()  # A stale record lacks the newest backups of the other members.
-        series = self._past(found)
-        backups = backups_of(series, found)
+        series = self._past(survey)
+        backups = backups_of(series, survey)
         newest = [*backups.values()][-1] if backups else None
         if newest is None or not newest.series or newest.series.member == self._member.id:
             return ""  # The other member has a directory of its own.
@@ -111,21 +111,21 @@ class SeriesWriter:
 
     def begin(self, require_good_data: Callable[[], Waits[None]]) -> Waits[Series]:
         """Record the next save. `require_good_data` must call `catch_up`. Raises OstrakaError."""
-        found = yield from self._survey()  # First, so that the record includes all of this cluster's backups in it.
+        survey = yield from self._survey()  # First, so that the record includes all of this cluster's backups in it.
         for _ in range(MAX_PROPOSALS):
             yield from require_good_data()
-            stored = self._past(found)
-            series = self._next_save(stored, found)
+            stored = self._past(survey)
+            series = self._next_save(stored, survey)
             if (yield from self._store(stored.number, series)):
-                self._report_foreign_backups(series, found)
+                self._report_foreign_backups(series, survey)
                 return series
         raise NotExecuted("the cluster has not recorded the start of the backup: see `ostraka status`")
 
     def preview(self) -> Waits[tuple[Series, Survey]]:
         """The record that a save would get now, and the location. In a copy of a cluster, it owns no backup."""
-        found = yield from self._survey()
+        survey = yield from self._survey()
         yield from self.catch_up()
-        return self._next_save(self._past(found), found), found
+        return self._next_save(self._past(survey), survey), survey
 
     def finish(self, series: Series) -> Waits[None]:
         """Record that a save has made a whole backup. If this fails, the backup still belongs to the series."""
@@ -150,10 +150,10 @@ class SeriesWriter:
             yield Pause(READ_RETRY_INTERVAL)
         raise NotExecuted("this member can't reach a majority, so its data may be stale")
 
-    def _next_save(self, stored: Series, found: Survey) -> Series:
+    def _next_save(self, stored: Series, survey: Survey) -> Series:
         group, states = self._member.group, self._states
         inodes = {node: states[node].inode if node in states else 0 for node in group.meta.members.everyone()}
-        return next_save(stored, self.writer._replace(is_private=group.byzantine), found, inodes)
+        return next_save(stored, self.writer._replace(is_private=group.byzantine), survey, inodes)
 
     def _store(self, expected: int, series: Series) -> Waits[bool]:
         """Replace the replicated record. False: another save came first, or the outcome is unknown."""
@@ -170,35 +170,35 @@ class SeriesWriter:
 
     def _watch(self) -> Waits[None]:
         """Look for the backups of other clusters. If the location fails, the next save reports that."""
-        found = yield from self._survey()
-        if self._foreign_backups(self._past(found), found).manifests:
+        survey = yield from self._survey()
+        if self._foreign_backups(self._past(survey), survey).manifests:
             yield from self.catch_up()  # A stale record lacks the newest backups of the other members.
-        if (series := self._past(found)).id:
-            self._report_foreign_backups(series, found)
+        if (series := self._past(survey)).id:
+            self._report_foreign_backups(series, survey)
 
     def _survey(self) -> Waits[Survey]:
         clock, location = self._member.host.clock, self.record.location
         self._next_look = clock.now() + self._slowdown * (S3_WATCH_INTERVAL if is_url(location) else WATCH_INTERVAL)
         try:
-            found: Survey = yield within(clock, SURVEY_TIMEOUT, Wait(self._saver.survey))
+            survey: Survey = yield within(clock, SURVEY_TIMEOUT, Wait(self._saver.survey))
         except TimedOut:
             raise NotExecuted(f"{location} has not answered within {SURVEY_TIMEOUT // SECOND} s") from None
-        self._slowdown = 1 + len(found.names) // FILES_PER_INTERVAL
-        return found
+        self._slowdown = 1 + len(survey.names) // FILES_PER_INTERVAL
+        return survey
 
-    def _past(self, found: Survey) -> Series:
+    def _past(self, survey: Survey) -> Series:
         """The stored record, with the backups from before the upgrade that this member knows."""
         stored = self.stored() or Series()
         try:
-            return with_earlier(stored, found.without_series([*self.record.own, *stored.earlier], self.heard()))
+            return with_earlier(stored, survey.without_series([*self.record.own, *stored.earlier], self.heard()))
         except OSError as error:
             raise NotExecuted(str(error)) from error
 
-    def _foreign_backups(self, series: Series, found: Survey) -> ForeignBackups:
-        return foreign_backups(series, f"{self._member.cluster_id:x}", found)
+    def _foreign_backups(self, series: Series, survey: Survey) -> ForeignBackups:
+        return foreign_backups(series, f"{self._member.cluster_id:x}", survey)
 
-    def _report_foreign_backups(self, series: Series, found: Survey) -> None:
-        foreign = self._foreign_backups(series, found)
+    def _report_foreign_backups(self, series: Series, survey: Survey) -> None:
+        foreign = self._foreign_backups(series, survey)
         self.findings.update(foreign, series, self.record.location)
         if foreign.hide_own:
             self._hidden_by = foreign.branches

@@ -36,9 +36,7 @@ class BrowserRules:
         """`origins`: as in `--cors`. `whitelist`: as in `--host-whitelist`. `urls`: the member's own client URLs."""
         self.origins: Final = origins
         self._checks_all: Final = bool(whitelist)
-        self._hosts: Final = {"localhost", *(_name_in(each.rpartition("://")[2]) for each in (*whitelist, *urls))} - {
-            ""
-        }
+        self._hosts: Final = {"localhost", *(_name_in(url.rpartition("://")[2]) for url in (*whitelist, *urls))} - {""}
 
     def guard(self, app: ASGIApp, for_browsers: bool = False) -> ASGIApp:
         """Let only accepted requests reach `app`. `for_browsers`: all its requests count as those of browsers."""

@@ -85,12 +85,12 @@ class ConnectionTable:
         # With a difference of one, two addresses would take the same place from each other for ever.
         candidates = _sample(largest) if len(largest) > len(own) + 1 else []
         spare = Use.IDLE if self._swaps < MAX_SWAPS_PER_TICK else Use.SILENT
-        for each in (*_sample(own), *_sample(self._addresses)):
-            if each.use() <= spare and len(self._by_address[self._addresses[each]]) >= len(own):
-                candidates.append(each)
+        for candidate in (*_sample(own), *_sample(self._addresses)):
+            if candidate.use() <= spare and len(self._by_address[self._addresses[candidate]]) >= len(own):
+                candidates.append(candidate)
         if not candidates:
             return False
-        victim = min(candidates, key=lambda each: each.use())
+        victim = min(candidates, key=lambda candidate: candidate.use())
         self._swaps += 1
         self.remove(victim)
         victim.abort()
@@ -100,6 +100,6 @@ class ConnectionTable:
 def _sample(connections: OrderedDict[Evictable, str]) -> list[Evictable]:
     """The first connections, which move to the end."""
     sample = list(islice(connections, SAMPLE_SIZE))
-    for each in sample:
-        connections.move_to_end(each)
+    for connection in sample:
+        connections.move_to_end(connection)
     return sample

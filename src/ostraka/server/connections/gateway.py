@@ -330,9 +330,9 @@ class Exchange:
                     if not self.method.client_streaming:
                         whole.append(data)
                         continue
-                    found = list(_split(documents, data))
-                    if found:
-                        return found
+                    parsed = list(_split(documents, data))
+                    if parsed:
+                        return parsed
         except TimeoutError:
             raise RequestRefused(
                 Status.DEADLINE_EXCEEDED, f"the request did not come within {BODY_TIMEOUT:g} s"
@@ -515,8 +515,8 @@ class Exchange:
 async def send_error(send: Send, outcome: Outcome, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
     """Send an error as a whole response."""
     text = outcome.message
-    said = {"error": text, "code": int(outcome.status), "message": text, **_details(outcome)}
-    await _send_response(send, HTTP_OF.get(Status(outcome.status), 500), _compact(said).encode(), fields=fields)
+    body = {"error": text, "code": int(outcome.status), "message": text, **_details(outcome)}
+    await _send_response(send, HTTP_OF.get(Status(outcome.status), 500), _compact(body).encode(), fields=fields)
 
 
 def _split(documents: ObjectReader, data: bytes) -> Iterator[bytes]:

@@ -244,17 +244,21 @@ class Http1Server:
         return len(self._state.connections)
 
     def transports(self) -> list[asyncio.Transport]:
-        return [each.transport for each in self._protocols()]
+        return [protocol.transport for protocol in self._protocols()]
 
     def _protocols(self) -> list[Http1Protocol]:
-        each = self._state.connections
-        return [protocol for protocol in each if isinstance(protocol, Http1Protocol)]  # `protocol` makes no others.
+        connections = self._state.connections
+        return [
+            protocol for protocol in connections if isinstance(protocol, Http1Protocol)
+        ]  # `protocol` makes no others.
 
     @property
     def unread_bytes(self) -> dict[asyncio.Transport, int]:
         """Bytes of replies that clients have not read, by connection."""
         unread = self._gateway.unread_bytes
-        return {each.transport: unread[each.client] for each in self._protocols() if each.client in unread}
+        return {
+            protocol.transport: unread[protocol.client] for protocol in self._protocols() if protocol.client in unread
+        }
 
     def expire_calls(self) -> None:
         """End the calls whose deadline has passed."""

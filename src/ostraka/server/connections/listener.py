@@ -200,7 +200,9 @@ class Listener:
             self.http1.shutdown()
         member = self.member
         await self._wait_while(
-            lambda: not member.failed and any(each.rpc.keyspace.has_leader() for each in list(member.pending_calls)),
+            lambda: (
+                not member.failed and any(pending.rpc.keyspace.has_leader() for pending in list(member.pending_calls))
+            ),
             member.request_timeout / SECOND,
         )
         await self._wait_while(
@@ -260,7 +262,7 @@ class Listener:
         held = {protocol.transport: protocol.unread_bytes for protocol in self.grpc}
         if self.http1 is not None:
             held |= self.http1.unread_bytes
-        return {each: size for each, size in held.items() if size}
+        return {transport: size for transport, size in held.items() if size}
 
     def _disconnect_stalled_clients(self) -> None:
         """Disconnect clients that read nothing, if unread replies take too much memory."""
@@ -312,7 +314,9 @@ class Listener:
 
     def transports(self) -> list[asyncio.Transport]:
         """The connections that have calls, or may have."""
-        return [each.transport for each in self.grpc] + ([] if self.http1 is None else self.http1.transports())
+        return [connection.transport for connection in self.grpc] + (
+            [] if self.http1 is None else self.http1.transports()
+        )
 
     @property
     def _http1_connections(self) -> int:

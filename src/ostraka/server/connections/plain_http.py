@@ -17,8 +17,8 @@ _STATUS_LINES: Final = {200: "200 OK", 400: "400 Bad Request", 404: "404 Not Fou
 
 def read_get(request: bytes) -> tuple[str, str]:
     """The path and the query of a simple GET request; two empty strings for all other requests."""
-    found = _GET.fullmatch(request)
-    return (found[1].decode("latin-1"), found[2].decode("latin-1")) if found is not None else ("", "")
+    match = _GET.fullmatch(request)
+    return (match[1].decode("latin-1"), match[2].decode("latin-1")) if match is not None else ("", "")
 
 
 def text_response(status: int, text: str) -> bytes:

@@ -32,8 +32,8 @@ def bind(host: str, port: int, shared: bool = False, listens: bool = True) -> so
         return _bind_path(host.removeprefix(UNIX))
     if host in ALL_ADDRESSES:
         host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    family, _, _, _, address = min(found, key=_family_rank)
+    infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    family, _, _, _, address = min(infos, key=_family_rank)
     sock = socket.socket(family)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if shared:
@@ -58,15 +58,15 @@ def bind_until_closed(
 def listening_addresses() -> list[Any]:
     """The addresses of all open results of `bind` in this process."""
     addresses = []
-    for each in list(_bound):
+    for bound in list(_bound):
         with suppress(OSError):  # It is closed.
-            addresses.append(each.getsockname())
+            addresses.append(bound.getsockname())
     # Another thread may be about to bind its socket, which has no path or port yet.
-    return [each for each in addresses if (each[1] if isinstance(each, tuple) else each)]
+    return [address for address in addresses if (address[1] if isinstance(address, tuple) else address)]
 
 
-def _family_rank(found: tuple[Any, ...]) -> bool:
-    return bool(found[0] != socket.AF_INET)
+def _family_rank(info: tuple[Any, ...]) -> bool:
+    return bool(info[0] != socket.AF_INET)
 
 
 def _bind_path(path: str) -> socket.socket:

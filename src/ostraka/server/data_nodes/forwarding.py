@@ -79,7 +79,7 @@ class Forwarder:
             upstream.close("this node stops")
 
     def _end_streams(self) -> None:
-        for relay in [each for upstream in self._upstreams.values() for each in upstream.relays]:
+        for relay in [running for upstream in self._upstreams.values() for running in upstream.relays]:
             if METHODS[relay.rpc.call.path].server_streaming:
                 relay.rpc.refuse(SERVER_STOPPED)
                 relay.outgoing.cancel()

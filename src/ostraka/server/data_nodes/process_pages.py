@@ -22,9 +22,9 @@ async def metrics_of(member: Member, network: TcpNetwork, config: ServerConfig, 
 
 async def fetch_page(member: Member, network: TcpNetwork, process: str, path: str) -> bytes:
     """A page of the process with this number. Raises OSError unless its status is 200."""
-    nodes = {each.id: each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED}
+    nodes = {node.id: node for node in member.query(ListNodes()) or () if node.state is not NodeState.REMOVED}
     machine = nodes[member.id].machine if member.id in nodes else 0
-    numbered = {str(each.process): each.id for each in nodes.values() if each.machine == machine}
+    numbered = {str(node.process): node.id for node in nodes.values() if node.machine == machine}
     if process not in numbered:
         raise OSError(f"there is no such process: give one of {', '.join(sorted(numbered))}")
     member.host.links.need(numbered[process])

@@ -114,17 +114,19 @@ class Processes:
         for number in range(2, MAX_PROCESSES + 1):
             folder, is_wanted = config.data_dir / f"process-{number}", number <= config.processes
             if (folder / REMOVED_FILE).exists():
-                each = process_config(config, number)
-                log.warning("%s was removed from the cluster: %s", each.name, deletion_advice(each))
+                child = process_config(config, number)
+                log.warning("%s was removed from the cluster: %s", child.name, deletion_advice(child))
             elif is_wanted or folder.exists():  # Its groups could lose their majority if it were left out.
-                self._configs.append(each := process_config(config, number))
-                require_free_ports(("--process-peer-port", each.listen_peer_urls))
+                self._configs.append(child := process_config(config, number))
+                require_free_ports(("--process-peer-port", child.listen_peer_urls))
                 if not is_wanted:
-                    log.warning("%s exceeds --processes, and runs until `ostraka node remove` ends it", each.name)
+                    log.warning("%s exceeds --processes, and runs until `ostraka node remove` ends it", child.name)
 
     def start(self) -> None:
-        self._tasks = [asyncio.create_task(self._supervise(each)) for each in self._configs]
-        self._tasks += [asyncio.create_task(self._record_address(each)) for each in self._configs if not is_new(each)]
+        self._tasks = [asyncio.create_task(self._supervise(config)) for config in self._configs]
+        self._tasks += [
+            asyncio.create_task(self._record_address(config)) for config in self._configs if not is_new(config)
+        ]
         for task in self._tasks:
             task.add_done_callback(lambda ended: ended.cancelled() or ended.result())  # A fault stops the server.
 
@@ -141,13 +143,13 @@ class Processes:
     async def readiness(self, keyspace: str = "") -> str:
         """The check of /readyz: all further processes are ready."""
         try:
-            for each in self._configs:
-                if not (each.data_dir / REMOVED_FILE).exists() and not is_new(each):  # A new one has no replicas.
+            for config in self._configs:
+                if not (config.data_dir / REMOVED_FILE).exists() and not is_new(config):  # A new one has no replicas.
                     await fetch_page(
-                        self._member, self._network, str(each.process), f"/readyz?keyspace={quote(keyspace)}"
+                        self._member, self._network, str(config.process), f"/readyz?keyspace={quote(keyspace)}"
                     )
         except OSError as error:
-            return f"{each.name} is not ready: {error}"
+            return f"{config.name} is not ready: {error}"
         return ""
 
     async def _supervise(self, config: ServerConfig) -> None:
@@ -181,8 +183,8 @@ class Processes:
             await clocks.sleep(MIN_RESTART_DELAY)
         node = new_node(config, member.id)
         await self._execute(AddNode(node))
-        members = [each for each in group.query(ListNodes()) if each.is_member and each.peer_urls]
-        roster = tuple([RosterMember(each.id, each.name, each.peer_urls) for each in members])
+        members = [node for node in group.query(ListNodes()) if node.is_member and node.peer_urls]
+        roster = tuple([RosterMember(node.id, node.name, node.peer_urls) for node in members])
         return JoinInfo(member.cluster_id, roster, node=node)
 
     async def _record_address(self, config: ServerConfig) -> None:
@@ -194,7 +196,7 @@ class Processes:
         while True:
             try:
                 identity = read_identity(DirectoryFiles(config.data_dir))
-                nodes = {each.id: each for each in member.group.query(ListNodes())}
+                nodes = {node.id: node for node in member.group.query(ListNodes())}
                 own, node = nodes.get(member.id), nodes.get(identity.member if identity else 0)
                 if node and same_endpoints(node.peer_urls, config.initial_advertise_peer_urls):
                     return

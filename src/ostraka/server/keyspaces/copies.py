@@ -69,8 +69,8 @@ class AwaitedCopies:
 
     def _nodes(self) -> dict[NodeId, Node]:
         """The nodes whose copies count. The further processes of a removed member have ended with it."""
-        current = {each.id: each for each in current_nodes(self._catalog.query(ListNodes()))}
-        return {node: each for node, each in current.items() if each.machine in current}
+        current = {node.id: node for node in current_nodes(self._catalog.query(ListNodes()))}
+        return {node: info for node, info in current.items() if info.machine in current}
 
     def _is_learner(self) -> bool:
         return self._keyspaces.is_member and self._id not in self._catalog.meta.members.voters
@@ -91,15 +91,15 @@ class AwaitedCopies:
         replica = self._host.groups.get(group)
         return replica is not None and self._id in replica.status().members.voters
 
-    def _could_complete(self, placement: Placement, wanted: int, nodes: dict[NodeId, Node]) -> bool:
+    def _could_complete(self, placement: Placement, replicas: int, nodes: dict[NodeId, Node]) -> bool:
         """True if this group lacks a replica that this newcomer could hold."""
         own = nodes.get(self._id)
         if not self.is_newcomer or own is None or own.state is not NodeState.ACTIVE or self._is_learner():
             return False
-        machines = [nodes[each].machine for each in placement.source if each in nodes]
+        machines = [nodes[node].machine for node in placement.source if node in nodes]
         if 2 * len(machines) <= len(placement.source):
             return False  # It may be lost for good, and must not keep the other keyspaces from their clients.
-        return len(machines) < wanted and own.machine not in machines
+        return len(machines) < replicas and own.machine not in machines
 
     def _awaited_buckets(self, nodes: dict[NodeId, Node]) -> str:
         known = self._buckets.known()
@@ -107,14 +107,14 @@ class AwaitedCopies:
         server = nodes[nodes[self._id].machine]  # A further process owns no bucket, but answers its server's probes.
         if ring is None or not known.buckets or server.id in ring.left:
             return ""
-        owners = {each.member for each in ring.before or ring.members}  # A new one counts only after the handover.
+        owners = {owner.member for owner in ring.before or ring.members}  # A new one counts only after the handover.
         if self._id in owners:
             driver = self._buckets.driver
             for bucket in known.buckets:
                 if driver is None or not driver.replica.has_whole_copy(bucket.number):
                     return f"this node still fetches the bucket {bucket.name} from its other owners, which must all run"
         elif self.is_newcomer and server.id not in owners and candidates([server], self._catalog.meta.members.voters):
-            has_lost_owner = any(each in ring.lost or each not in nodes for each in owners)
+            has_lost_owner = any(owner in ring.lost or owner not in nodes for owner in owners)
             for bucket in known.buckets:
                 if has_lost_owner or len(owners) < max(bucket.replicas, bucket.wanted_replicas):
                     return f"the bucket {bucket.name} still lacks a replica: see `ostraka bucket ring`"

@@ -97,8 +97,8 @@ class DefaultKeyspace(ServedKeyspace):
         refusal = self.member.access.read_refusal(rpc.call, query.key, query.range_end)
         if refusal is not None:
             return Failure(*refusal)
-        found: RangeDone | Failure = self._levels.refusal(rpc.call.head, query) or self.member.read(query)
-        return found
+        result: RangeDone | Failure = self._levels.refusal(rpc.call.head, query) or self.member.read(query)
+        return result
 
     def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
         if isinstance(command, RegisterSession):
@@ -156,9 +156,9 @@ class DefaultKeyspace(ServedKeyspace):
 
     def leases(self, rpc: Rpc) -> Steps[LeaseList | Failure]:
         yield ReadIndex()
-        found: LeaseList = self.member.read(ListLeases())
-        refusal = self.member.access.leases_refusal(rpc.call, found.ids) if self.member.access.enabled else None
-        return found if refusal is None else Failure(*refusal)
+        listed: LeaseList = self.member.read(ListLeases())
+        refusal = self.member.access.leases_refusal(rpc.call, listed.ids) if self.member.access.enabled else None
+        return listed if refusal is None else Failure(*refusal)
 
     def history(self) -> LocalHistory | None:
         member, group = self.member, self.member.group

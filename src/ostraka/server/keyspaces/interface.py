@@ -278,7 +278,7 @@ class ServedKeyspaces:
 
     def all(self) -> list[ServedKeyspace]:
         """The default keyspace, and then the others."""
-        return [self.default, *[self._of(each) for each in self._keyspaces.open()]]
+        return [self.default, *[self._of(opened) for opened in self._keyspaces.open()]]
 
     def observe_replicas(self, observe: Callable[[ServedKeyspace, Group], None]) -> None:
         """Call `observe` with each replica on this node, and with each later one before it applies an entry."""

@@ -25,7 +25,7 @@ def after_loading(
 
 def _single_keys(query: Range | Txn) -> Iterator[tuple[bytes, int]]:
     if isinstance(query, Txn):
-        yield from [(each.key, 0) for each in query.compares if not each.range_end]
+        yield from [(compare.key, 0) for compare in query.compares if not compare.range_end]
         for operation in query.success + query.failure:
             if isinstance(operation, Range | Txn):
                 yield from _single_keys(operation)

@@ -130,10 +130,12 @@ class DefaultKV(KeyspaceKV):
         if not isinstance(done, TxnDone):
             return _refusal_for(done)
         if done.succeeded:
-            found = self._member.query(replace(query, revision=done.revision))
-            if not isinstance(found, RangeDone):  # The member has failed, or the same entry has compacted the revision.
+            result = self._member.query(replace(query, revision=done.revision))
+            if not isinstance(
+                result, RangeDone
+            ):  # The member has failed, or the same entry has compacted the revision.
                 raise CallRefused(TIMED_OUT, RESULT_LOST)
-            done = replace(done, responses=(*done.responses, replace(found, revision=done.revision)))
+            done = replace(done, responses=(*done.responses, replace(result, revision=done.revision)))
         return response_of(self._member.packer, done)
 
     def _write_with_previous(self, rpc: Rpc, command: DeleteRange | Txn, expected: type) -> Steps[Result]:
@@ -199,26 +201,26 @@ class DefaultKV(KeyspaceKV):
             rpc.refuse(refusal)
             return
         began = rpc.tally.now()
-        found = member.query(query)
+        result = member.query(query)
         now = rpc.tally.now()
-        member.count_ranges(now - began, type(found) is RangeDone)
-        if not isinstance(found, RangeDone):
-            answer(rpc, found or SERVER_STOPPED)
-        elif found.kvs and len(found.kvs[0].value) > LARGE_REPLY_BYTES and has_unread_reply(call.connection):
+        member.count_ranges(now - began, type(result) is RangeDone)
+        if not isinstance(result, RangeDone):
+            answer(rpc, result or SERVER_STOPPED)
+        elif result.kvs and len(result.kvs[0].value) > LARGE_REPLY_BYTES and has_unread_reply(call.connection):
             answer_range(rpc, query)
         else:
-            rpc.reply(response_of(member.packer, found), now)
+            rpc.reply(response_of(member.packer, result), now)
             note_long_reply(call)
 
     def _answer_points(self, rpcs: list[Rpc], reads: list[Read]) -> None:
         """Answer point reads with the current rows of their keys."""
         member, began = self._member, self._tally.now()
-        found = member.query(ReadCurrent([read.key for read in reads]))
+        current = member.query(ReadCurrent([read.key for read in reads]))
         now = self._tally.now()
         # The rows may be fewer than the keys, if they are large.
-        rows: list[bytes | None] = [] if found is None else found[1]
+        rows: list[bytes | None] = [] if current is None else current[1]
         member.count_ranges(now - began, True, len(rows))
-        header = b"" if found is None else member.packer.header(found[0])
+        header = b"" if current is None else member.packer.header(current[0])
         may_refuse = self._levels.may_refuse
         for index, rpc in enumerate(rpcs):
             call, key = rpc.call, reads[index].key
@@ -325,7 +327,11 @@ def _joins_waiters(command: Txn) -> bool:
     put, query = command.success
     if not (isinstance(put, Put) and isinstance(query, Range) and query.limit == 1) or query.revision:
         return False
-    return asks_for_waiters(query) and query in command.failure and all(type(each) is Range for each in command.failure)
+    return (
+        asks_for_waiters(query)
+        and query in command.failure
+        and all(type(operation) is Range for operation in command.failure)
+    )
 
 
 def _answer_when_counted(rpc: Rpc, reply: Deleting) -> Steps[Result]:

@@ -74,7 +74,7 @@ def packed(packer: Packer, done: DeleteDone | TxnDone) -> Steps[bytes]:
 
 def without_large_results(rpc: Rpc, command: DeleteRange | Txn) -> Steps[Any]:
     """The command to propose. If its results may exceed their limit, it is refused here or in the log."""
-    member, deletions = rpc.member, [each for each in separate_deletions(command) if each.prev_kv]
+    member, deletions = rpc.member, [deletion for deletion in separate_deletions(command) if deletion.prev_kv]
     is_permitted = not member.access.enabled or member.access.command_refusal(rpc.call, command) is None
     if not is_permitted or feature_refusal(member, Feature.MEASURED_DELETIONS):
         return command
@@ -92,12 +92,12 @@ def without_large_results(rpc: Rpc, command: DeleteRange | Txn) -> Steps[Any]:
 def _measure(rpc: Rpc, deletions: list[DeleteRange]) -> Steps[tuple[int, bool]]:
     """The size of the previous keys, up to their limit; and True if they need more than one turn."""
     member, size, count, is_large = rpc.member, 0, 0, False
-    for each in deletions:
-        start = each.key
+    for deletion in deletions:
+        start = deletion.key
         while start and size <= results.MAX_RESULT_BYTES:
             now = member.read(ReadStatus()).revision
             table = without_hidden(member.group.table, member.read(ListDeletions()), with_gaps=True)
-            page = PageReader(table, now, None, ROWS_PER_TURN).read(Range(start, each.range_end), now, False, False)
+            page = PageReader(table, now, None, ROWS_PER_TURN).read(Range(start, deletion.range_end), now, False, False)
             start, size, count = page.bound, size + size_of(page.pairs), count + page.count
             if start or count > ROWS_PER_TURN:
                 is_large = True
@@ -109,7 +109,7 @@ def _without_previous(operation: Any, deletions: list[DeleteRange]) -> Any:
     if not isinstance(operation, Txn):
         return replace(operation, prev_kv=False) if operation in deletions else operation
     success, failure = [
-        tuple([_without_previous(each, deletions) for each in branch])
+        tuple([_without_previous(nested, deletions) for nested in branch])
         for branch in (operation.success, operation.failure)
     ]
     return Txn(operation.compares, success, failure)
@@ -126,7 +126,7 @@ def with_previous(rpc: Rpc, command: DeleteRange | Txn, reply: Deleting | Delete
         return RESULTS_OMITTED
     pinned, share = member.group.pin(), Share(member.host.read_memory)
     try:
-        earlier = [each for each in member.read(ListDeletions()) if each.revision < revision]
+        earlier = [deletion for deletion in member.read(ListDeletions()) if deletion.revision < revision]
         done = (yield from when_counted(rpc, reply)) if isinstance(reply, Deleting) else reply
         table = without_hidden(PinnedHistory(member.group.table, pinned), earlier, with_gaps=True)
         return (yield from _completed(command, done, table, share))
@@ -144,7 +144,7 @@ def _executed(command: Txn, done: TxnDone) -> Iterator[tuple[Any, Any]]:
 
 def _lacks_previous(operation: Any, done: Reply) -> bool:
     if isinstance(operation, Txn) and isinstance(done, TxnDone):
-        return any(_lacks_previous(*each) for each in _executed(operation, done))
+        return any(_lacks_previous(*pair) for pair in _executed(operation, done))
     return (
         isinstance(operation, DeleteRange)
         and operation.prev_kv
@@ -158,8 +158,8 @@ def _completed(operation: Any, done: Any, table: TableView, share: Share) -> Ste
         return done
     if isinstance(done, TxnDone):
         responses = []
-        for each, response in _executed(operation, done):
-            responses.append((yield from _completed(each, response, table, share)))
+        for nested, response in _executed(operation, done):
+            responses.append((yield from _completed(nested, response, table, share)))
         return replace(done, responses=tuple(responses))
     pairs: list[KeyValue] = []
     last, left = mvcc.last_change_id(done.revision - 1), ROWS_PER_TURN

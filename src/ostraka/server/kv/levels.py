@@ -129,8 +129,8 @@ class Levels:
     # Replies.
 
     def _revision(self) -> int:
-        found = self.member.query(_CURRENT_REVISION)
-        return 0 if found is None else int(found[0])
+        current = self.member.query(_CURRENT_REVISION)
+        return 0 if current is None else int(current[0])
 
     def token_trailers(self) -> bytes:
         """The session's new token, for the reply to a write."""

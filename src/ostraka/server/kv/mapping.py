@@ -35,12 +35,12 @@ def pack_mapped_keys(rpc: Rpc, response: bytes, revision: int) -> bytes:
     is_cold = prefetcher is not None and prefetcher.is_cold(rpc.call.connection.now)
     if prefetcher is not None and is_cold and prefetcher.probe(partial(member.query, query)):
         return b""  # The client's own request lets a thread wait for the disk.
-    found = member.query(query)
-    if found is None or found[0] != revision:
+    current = member.query(query)
+    if current is None or current[0] != revision:
         return b""
     pairs: list[KeyValue] = []
     bytes_left = MAX_MAPPED_BYTES
-    for row in filter(None, found[1]):
+    for row in filter(None, current[1]):
         pair = decode_pair(row)
         bytes_left -= len(pair.key) + len(pair.value)
         if bytes_left < 0:

@@ -384,12 +384,12 @@ class _TxnRead(_RangeRead):
         self.cost = TXN_COST
         txn = self._txn
         is_paged = any(map(_has_pages, txn.success + txn.failure))
-        found = (yield from self._with_pages()) if is_paged else self._member.query(txn)
-        if found is None:
+        result = (yield from self._with_pages()) if is_paged else self._member.query(txn)
+        if result is None:
             return SERVER_STOPPED
-        if isinstance(found, Failure):
-            return refusal_of(found)
-        return (yield from response_in_steps(self._member.packer, found, None))
+        if isinstance(result, Failure):
+            return refusal_of(result)
+        return (yield from response_in_steps(self._member.packer, result, None))
 
     def _with_pages(self) -> Generator[None, None, Any]:
         """Execute the transaction without its ranges, and then read these at its revision."""
@@ -423,5 +423,8 @@ def _has_pages(operation: Operation | None) -> bool:
 def _shortened(operations: tuple[Operation | None, ...]) -> tuple[Operation | None, ...]:
     """These operations, with a count of one key in place of each range. It has the same errors."""
     return tuple(
-        [replace(each, range_end=b"", count_only=True) if each and _has_pages(each) else each for each in operations]
+        [
+            replace(operation, range_end=b"", count_only=True) if operation and _has_pages(operation) else operation
+            for operation in operations
+        ]
     )

@@ -152,10 +152,14 @@ def _may_be_costly(parsed: tuple[Txn, bool, bool]) -> bool | None:
     if only_reads:
         return None
     operations = txn.success + txn.failure
-    for each in operations:
-        if not (each is None or isinstance(each, Put)) and (isinstance(each, Txn) or each.range_end):
+    for operation in operations:
+        if not (operation is None or isinstance(operation, Put)) and (
+            isinstance(operation, Txn) or operation.range_end
+        ):
             return True
-    return len(txn.compares) + len(operations) > MAX_CHEAP_OPERATIONS or any(each.range_end for each in txn.compares)
+    return len(txn.compares) + len(operations) > MAX_CHEAP_OPERATIONS or any(
+        compare.range_end for compare in txn.compares
+    )
 
 
 def _range_served_by(rpc: Rpc, read: Read) -> ServedBy:

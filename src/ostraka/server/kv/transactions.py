@@ -127,8 +127,8 @@ def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
     if 0 < request.revision < rpc.sharded.first_revision:
         return EARLIER_KEYSPACE
     if rpc.member.may_lack_space():
-        puts = [each for each in request.writes if isinstance(each, Write) and each.value is not None]
-        size = sum([len(each.key) + len(bytes_of(each.value)) for each in puts])
+        puts = [write for write in request.writes if isinstance(write, Write) and write.value is not None]
+        size = sum([len(put.key) + len(bytes_of(put.value)) for put in puts])
         if puts and rpc.keyspace.lacks_space(rpc, size):
             return NO_SPACE
     if request.writes:
@@ -172,7 +172,7 @@ def _check_attempt(request: CommitFields | etcd.CommitRequest | etcd.ReserveRequ
 
 
 def _check_keys(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> None:
-    if not (all(each.start for each in reads) and all(each.key for each in writes)):
+    if not (all(read.start for read in reads) and all(write.key for write in writes)):
         raise CallRefused(EMPTY_KEY)
 
 
@@ -180,7 +180,7 @@ def _needs(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> 
     """A command that needs the permissions to read and write these ranges."""
     operations: tuple[Range | DeleteRange, ...] = (
         *[Range(start, b"" if end == start + b"\0" else end or b"\0") for start, end in reads],
-        *[each if isinstance(each, DeleteRange) else DeleteRange(each.key) for each in writes],
+        *[write if isinstance(write, DeleteRange) else DeleteRange(write.key) for write in writes],
     )
     return Txn((), operations)
 
@@ -207,10 +207,10 @@ def _recall_commit(rpc: Rpc, message: bytes) -> Steps[Result]:
     except DecodeError:
         return None
     rpc.writes = True
-    found: Reply | None = yield Coordinate(
+    reply: Reply | None = yield Coordinate(
         refuse_request(rpc.sharded.coordinator.ledger, rpc.member.access.state.version, request, 0)
     )
-    return rpc.keyspace.packer.header(found.timestamp) if isinstance(found, ExecutedBefore) else None
+    return rpc.keyspace.packer.header(reply.timestamp) if isinstance(reply, ExecutedBefore) else None
 
 
 def _commit_work(rpc: Rpc, request: CommitFields, version: int) -> Work[Committed | Failure]:
@@ -228,17 +228,19 @@ def _commit_work(rpc: Rpc, request: CommitFields, version: int) -> Work[Committe
     elif request.reservation:
         work = end_and_commit(coordinator, request.reservation, request.request, request.revision, work)
     work = recording_deletions(rpc, caller_of(rpc), permitted(coordinator.ledger, version, work))
-    leases = {each.value.lease for each in request.writes if isinstance(each, Write) and isinstance(each.value, Leased)}
+    leases = {
+        write.value.lease for write in request.writes if isinstance(write, Write) and isinstance(write.value, Leased)
+    }
     return using_leases(rpc, caller_of(rpc), tuple(sorted(leases)), work) if leases else work
 
 
 def _earlier_commit(coordinator: Coordinator, request: CommitFields, version: int) -> Work[Committed | None]:
-    found = yield from refuse_request(
+    reply = yield from refuse_request(
         coordinator.ledger, version, request.request, request.first_revision or request.revision
     )
-    if isinstance(found, ExecutedBefore):
-        return Committed(found.timestamp)
-    if found is not None:
+    if isinstance(reply, ExecutedBefore):
+        return Committed(reply.timestamp)
+    if reply is not None:
         raise OutcomeUnknown("the transaction may have been executed")
     return None
 
@@ -263,8 +265,8 @@ class _Run:
         if (refusal := self._rpc.keyspace.refusal()) is not None:
             self.end(refusal)
             return
-        found = parse_run_request(message)
-        if found is None:
+        operation = parse_run_request(message)
+        if operation is None:
             parsed = parse_message(etcd.RunRequest.FromString, message, self.end)
             if parsed is None:
                 return
@@ -272,8 +274,8 @@ class _Run:
             if name is None:
                 self.end(NO_REQUEST)
                 return
-            found = _RUN_FIELDS[name], getattr(parsed, name).SerializeToString()
-        field, request = found
+            operation = _RUN_FIELDS[name], getattr(parsed, name).SerializeToString()
+        field, request = operation
         self.call.pause()  # Until this request has its response.
         self.call.connection.now = self._service.member.host.clock.now()  # The request may have waited for long.
         self._request = _RunRequest(self, field, self._routes[field])

@@ -65,10 +65,12 @@ class BacklogSampler:
     def sample(self) -> None:
         """Call this once a second."""
         member, host = self._member, self._member.host
-        others = [each for node, each in trusted_details(member.records.of, member.group).items() if node != member.id]
-        host.backlogs.update(self.read(), [each for details in others for each in details.pressures])
+        others = [
+            report for node, report in trusted_details(member.records.of, member.group).items() if node != member.id
+        ]
+        host.backlogs.update(self.read(), [pressure for details in others for pressure in details.pressures])
         before, self._problems = self._problems, {}
-        for job in [job for job, each in host.backlogs.of.items() if each.is_overdue]:
+        for job in [job for job, backlog in host.backlogs.of.items() if backlog.is_overdue]:
             where = f" in group {job.group} of the keyspace {job.keyspace}" if job.keyspace else ""
             what = f"{WORK[job.kind]}{where} is overdue: it has stopped, or does not keep up with the writes"
             self._problems[f"backlog {job.kind} {job.group}"] = Problem(what, _ADVICE)
@@ -77,19 +79,19 @@ class BacklogSampler:
 
     def read(self) -> list[Pending]:
         """One sample of each backlog. There are none while an alarm or a suspension stops the work on purpose."""
-        member, found = self._member, list[Pending]()
+        member, pending = self._member, list[Pending]()
         self._earlier_items, self._items = self._items, {}
-        self._entries = {group: each for group, each in self._entries.items() if group in member.host.groups}
+        self._entries = {group: entries for group, entries in self._entries.items() if group in member.host.groups}
         if member.fence.alarms or member.host.suspension or member.group.has_partial_entry:
             return []
         if member.group.does_leader_work:
-            found += self._of_default_keyspace(member.group)
-        for keyspace in [each for each in member.keyspaces.open() if not each.checks.tears]:
-            for group in [each for each in keyspace.groups.values() if each.role == "leader"]:
-                found += self._of_data_group(keyspace, group)
+            pending += self._of_default_keyspace(member.group)
+        for keyspace in [keyspace for keyspace in member.keyspaces.open() if not keyspace.checks.tears]:
+            for group in [group for group in keyspace.groups.values() if group.role == "leader"]:
+                pending += self._of_data_group(keyspace, group)
                 if group.id == keyspace.keyspace.ledger and not keyspace.is_closed:
-                    found += self._of_ledger(keyspace, group)
-        return found
+                    pending += self._of_ledger(keyspace, group)
+        return pending
 
     def _of_default_keyspace(self, group: Group) -> Iterator[Pending]:
         deletions, (revisions, position) = group.query(ListDeletions()), group.query(ReadSweep())
@@ -104,11 +106,11 @@ class BacklogSampler:
         unswept, position = group.query(ReadSweep())
         job, removable = Job("compaction", name, group.id), held.compacted - held.retained
         yield Pending(job, unswept + max(self._due_sweep(job, keyspace, held) - removable, 0), (position, removable))
-        dropped = sum(each.holding == Holding.DROPPED for each in held.ranges)
+        dropped = sum(key_range.holding == Holding.DROPPED for key_range in held.ranges)
         yield Pending(Job("removal", name, group.id), dropped, group.applied)  # Each entry removes some versions.
         job = Job("resolution", name, group.id)
         holders = self._persistent(job, group.query(ListPrepared()))
-        yield Pending(job, len(holders), (holders[:1], [group.query(ReadRemoval(each)) for each in holders]))
+        yield Pending(job, len(holders), (holders[:1], [group.query(ReadRemoval(holder)) for holder in holders]))
 
     def _due_sweep(self, job: Job, keyspace: OpenKeyspace, held: HeldRanges) -> Timestamp:
         """The revision up to which a sweep should have begun. Compacted history first stays for watches and backups."""
@@ -133,7 +135,7 @@ class BacklogSampler:
     def _persistent(self, job: Job, items: Collection[Item]) -> list[Item]:
         """The items that the last sample had, too. Under load, there are always some new ones."""
         self._items[job] = set(items)
-        return [each for each in items if each in self._earlier_items.get(job, ())]
+        return [item for item in items if item in self._earlier_items.get(job, ())]
 
     def _cluster_time(self, group: Group) -> ClusterTime:
         """It also passes without entries, although the state does not know that."""

@@ -58,7 +58,7 @@ def shown_address(address: str) -> str:
 
 def shown_keys(ranges: Sequence[NamedRange], location: str) -> str:
     """The first keys, with ranges before single keys. `location`: their sharded keyspace or bucket, if any."""
-    distinct = sorted(dict.fromkeys((each.key, each.end) for each in ranges), key=lambda each: not each[1])
+    distinct = sorted(dict.fromkeys((named.key, named.end) for named in ranges), key=lambda bounds: not bounds[1])
     parts = [f"[{_quoted(key)}, {_quoted(end)})" if end else _quoted(key) for key, end in distinct[:MAX_SHOWN_RANGES]]
     if len(distinct) > MAX_SHOWN_RANGES:
         parts.append("and more")
@@ -74,7 +74,7 @@ def named_ranges(path: str, request: Any) -> list[NamedRange]:
             request = METHODS[path].request.FromString(request)
         except DecodeError:
             return []
-    return [each for each in islice(_ranges_of(request), MAX_SEARCHED_RANGES) if each.key or each.end]
+    return [named for named in islice(_ranges_of(request), MAX_SEARCHED_RANGES) if named.key or named.end]
 
 
 def _ranges_of(request: Any) -> Iterator[NamedRange]:

@@ -59,43 +59,50 @@ class CallerSampler:
             del self._found_at[key]
             self._host.report(key, None)
         return [
-            replace(each, name=_name(each), address=shown_address(each.address))
-            for each in heaviest(callers, MAX_CALLERS)
+            replace(usage, name=_name(usage), address=shown_address(usage.address))
+            for usage in heaviest(callers, MAX_CALLERS)
         ]
 
     def _measure(self, seconds: float) -> list[Usage]:
         connections = dict(self._process_stats.connections())
         before, self._totals = self._totals, {}
-        found = []
-        for caller, it in self._host.accounts.open.items():
-            it.connections = connections.pop(caller, 0)
-            totals = self._totals[it] = it.time, it.calls, it.received, it.sent, it.refused, it.abandoned
-            earlier = before.get(it, _NO_USE)
-            if totals != earlier or it.connections or it.waiting:
+        usages = []
+        for caller, account in self._host.accounts.open.items():
+            account.connections = connections.pop(caller, 0)
+            totals = self._totals[account] = (
+                account.time,
+                account.calls,
+                account.received,
+                account.sent,
+                account.refused,
+                account.abandoned,
+            )
+            earlier = before.get(account, _NO_USE)
+            if totals != earlier or account.connections or account.waiting:
                 time, calls, received, sent, refused, abandoned = [
                     (new - old) / seconds for new, old in zip(totals, earlier, strict=True)
                 ]
                 rates = time / SECOND, calls, received, sent, refused, abandoned
-                found.append(Usage(*caller, it.address, *rates, it.waiting, it.connections))
-        return found + [Usage(kind, name, name, *_NO_USE, 0, count) for (kind, name), count in connections.items()]
+                usages.append(Usage(*caller, account.address, *rates, account.waiting, account.connections))
+        return usages + [Usage(kind, name, name, *_NO_USE, 0, count) for (kind, name), count in connections.items()]
 
     def _failing(self, callers: Sequence[Usage]) -> Iterator[tuple[str, Problem]]:
         """Heavy use alone is no problem: a lone caller may take a whole node."""
-        failing = sorted(filter(_is_failing, callers), key=lambda each: -each.time)
-        capped = {each[:2] for each in self._caps}
-        if caller := next((each for each in failing if (each.kind, each.name) in capped), None):
+        failing = sorted(filter(_is_failing, callers), key=lambda usage: -usage.time)
+        capped = {cap[:2] for cap in self._caps}
+        if caller := next((usage for usage in failing if (usage.kind, usage.name) in capped), None):
             what = f"the {caller.kind} {_name(caller)} has a cap, and many of its calls fail"
             yield "caller cap", Problem(what, "slow that program down, or raise the cap with `ostraka cap`")
-        caller = next((each for each in failing if (each.kind, each.name) not in capped), None)
+        caller = next((usage for usage in failing if (usage.kind, usage.name) not in capped), None)
         if caller is not None and caller.time >= MIN_HEAVY_SHARE:
             what = f"the {caller.kind} {_name(caller)} asks for more than a node can do, so many of its calls fail"
             advice = "find its requests with `ostraka top --slow`; let it ask for less, or limit it with `ostraka cap`"
             yield "caller time", Problem(what, advice)
 
     def _leaking(self, callers: Sequence[Usage]) -> Iterator[tuple[str, Problem]]:
-        addresses, limit = [each for each in callers if each.kind == ADDRESS], self._process_stats.max_connections
-        if limit and sum([each.connections for each in addresses]) >= FULL_SHARE * limit:
-            largest = max(addresses, key=lambda each: each.connections)
+        addresses, limit = [usage for usage in callers if usage.kind == ADDRESS], self._process_stats.max_connections
+        if limit and sum([usage.connections for usage in addresses]) >= FULL_SHARE * limit:
+            largest = max(addresses, key=lambda usage: usage.connections)
             what = f"its {limit} connections are nearly used up, and the address {_name(largest)} has the most"
             advice = "let programs reuse and close their clients; or give the node more open files and memory"
             yield "caller connections", Problem(what, advice)

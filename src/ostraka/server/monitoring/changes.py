@@ -67,12 +67,12 @@ class Changes:
 
     def _check_deletions(self) -> None:
         waiting, self._deletions = self._deletions, []
-        for each in waiting:
-            count = self._member.group.query(each)
+        for query in waiting:
+            count = self._member.group.query(query)
             if count is None:
-                self._deletions.append(each)
+                self._deletions.append(query)
             elif count >= MIN_KEYS_FOR_EVENT:
-                self._timeline.record("deletion", event_text("", count, each.user, each.revision))
+                self._timeline.record("deletion", event_text("", count, query.user, query.revision))
 
     def _check_facts(self, nodes: Sequence[Node], status: DatabaseStatus) -> None:
         before, group = self._facts, self._member.group
@@ -151,5 +151,7 @@ class Changes:
             yield Fact("cap", f"{cap} is active", f"{cap} has ended")
         keyspaces = member.keyspaces.known()
         buckets = member.buckets.known().buckets
-        for what in [f"keyspace {each.name}" for each in keyspaces] + [f"bucket {each.name}" for each in buckets]:
+        for what in [f"keyspace {keyspace.name}" for keyspace in keyspaces] + [
+            f"bucket {bucket.name}" for bucket in buckets
+        ]:
             yield Fact("keyspace", f"the {what} was created", f"the {what} was deleted")

@@ -35,8 +35,10 @@ Problems = Iterator[tuple[str, Problem]]  # With their keys for `Host.report`.
 
 def closed_mirrors(member: Member) -> dict[str, MirrorState]:
     """The keyspaces that only a copier may write, by name."""
-    found = {"": member.query(ReadMirror())} | {each.keyspace.name: each.mirror for each in member.keyspaces.open()}
-    return {name: mirror for name, mirror in found.items() if mirror is not None and mirror.phase in CLOSED}
+    mirrors = {"": member.query(ReadMirror())} | {
+        opened.keyspace.name: opened.mirror for opened in member.keyspaces.open()
+    }
+    return {name: mirror for name, mirror in mirrors.items() if mirror is not None and mirror.phase in CLOSED}
 
 
 class Checks:
@@ -53,11 +55,13 @@ class Checks:
 
     def run(self, time: float) -> None:
         """Run all checks. `time`: seconds since 1970."""
-        found = dict([*self._space(), *self._quota(), *self._renewals(), *self._certificates(time), *self._rotations()])
-        found.update([*self._backup(time), *self._mirrors(time), *self._buckets()])
-        for key in self._found | found:
-            self._member.host.report(key, found.get(key))
-        self._found = found
+        problems = dict(
+            [*self._space(), *self._quota(), *self._renewals(), *self._certificates(time), *self._rotations()]
+        )
+        problems.update([*self._backup(time), *self._mirrors(time), *self._buckets()])
+        for key in self._found | problems:
+            self._member.host.report(key, problems.get(key))
+        self._found = problems
 
     def _space(self) -> Problems:
         member = self._member
@@ -81,8 +85,8 @@ class Checks:
         prefixes = self._prefixes.known()
         if prefixes:
             what += f"; the largest prefixes, with their history, are {', '.join(map(str, prefixes))}"
-        options = sorted({f" --keyspace={each.keyspace}" if each.keyspace else "" for each in prefixes}) or [""]
-        commands = " and ".join([f"`ostraka compaction --all{each}`" for each in options])
+        options = sorted({f" --keyspace={prefix.keyspace}" if prefix.keyspace else "" for prefix in prefixes}) or [""]
+        commands = " and ".join([f"`ostraka compaction --all{option}`" for option in options])
         advice = (
             f"raise --quota-backend-bytes; or delete keys that you don't need, and drop the history with {commands}"
         )
@@ -95,7 +99,7 @@ class Checks:
         return headroom <= needed * (SLACK if key in self._found else 1)
 
     def _certificates(self, time: float) -> Problems:
-        periods = [each for port in self._process_stats.ports for each in port.credentials.validity().items()]
+        periods = [period for port in self._process_stats.ports for period in port.credentials.validity().items()]
         for flag, (end, begin) in periods:
             self._member.host.metrics.certificate_ends[flag] = end
             if _ends_soon(begin, end, time):
@@ -103,7 +107,9 @@ class Checks:
                 advice = "renew it, since new connections fail without it; the node loads the new file by itself"
                 yield f"certificate {flag}", Problem(what, advice, outage=time >= end)
         ending = {
-            (each.end, each.user) for each in self._process_stats.clients() if _ends_soon(each.begin, each.end, time)
+            (client.end, client.user)
+            for client in self._process_stats.clients()
+            if _ends_soon(client.begin, client.end, time)
         }
         for end, user in sorted(ending)[:MAX_NAMED_CLIENTS]:
             what = f"a certificate of the user {user} {'expires' if time < end else 'has expired'} on {_date(end)}"
@@ -123,7 +129,7 @@ class Checks:
                 yield f"certificate {flag} refused", Problem(what, advice)
 
     def _rotations(self) -> Problems:
-        users = {each.user for each in self._process_stats.clients() if self._member.access.is_superseded(each)}
+        users = {client.user for client in self._process_stats.clients() if self._member.access.is_superseded(client)}
         for user in sorted(users)[:MAX_NAMED_CLIENTS]:
             advice = f"restart it with the new key, and only then run `ostraka init --finish-rotation {user}`"
             yield f"certificate old {user}", Problem(f"a client of the user {user} still uses an old key", advice)

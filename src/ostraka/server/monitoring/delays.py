@@ -62,24 +62,28 @@ class Delays:
 
     def of_process(self) -> Duration:
         """The proven delay of a loop that was paused, blocked, or without a processor."""
-        return self._persistent(lambda each: 0 if each.is_busy else each.loop, *self._proven)
+        return self._persistent(lambda reading: 0 if reading.is_busy else reading.loop, *self._proven)
 
     def of_disk(self) -> Duration:
         """The proven delay of the disk. A late loop also notices the end of a sync late, which proves nothing."""
-        delay = self._persistent(lambda each: each.disk, *self._proven)
+        delay = self._persistent(lambda reading: reading.disk, *self._proven)
         return (
             delay
-            if delay and delay > DEGRADED_FACTOR * self._persistent(lambda each: each.loop, *self._admitted)
+            if delay and delay > DEGRADED_FACTOR * self._persistent(lambda reading: reading.loop, *self._admitted)
             else 0
         )
 
     def admitted(self) -> Duration:
         """The delay with which other nodes compare theirs. It has any cause."""
-        return self._persistent(lambda each: max(each.loop, each.disk), *self._admitted)
+        return self._persistent(lambda reading: max(reading.loop, reading.disk), *self._admitted)
 
     def _persistent(self, delay_of: Callable[[Reading], Duration], time: Duration, past: Duration) -> Duration:
         """The highest delay that was reached for this time, within this past."""
-        recent = [(delay_of(each), each.lasted) for each in self._readings if each.at > self._readings[-1].at - past]
+        recent = [
+            (delay_of(reading), reading.lasted)
+            for reading in self._readings
+            if reading.at > self._readings[-1].at - past
+        ]
         for delay, lasted in sorted(recent, reverse=True):
             time -= lasted
             if time <= 0:

@@ -103,24 +103,35 @@ class DenialLog:
             count.next_example_at = now + PERSISTENCE_TIME
             count.address = shown_address(call.server.client_address)
             ranges = named_ranges(path, request)
-            forbidden = [each for each in ranges if self._is_forbidden(caller, each, keyspace)]
+            forbidden = [named for named in ranges if self._is_forbidden(caller, named, keyspace)]
             count.keys = shown_keys(forbidden or ranges, keyspace or getattr(request, "bucket", ""))
 
     def take(self) -> list[Denial]:
         """The lasting denials. Also logs those that are due."""
         now = self._member.host.clock.now()
-        self._counts = {subject: it for subject, it in self._counts.items() if now - it.last_at < KEEP_TIME}
-        persistent = {subject: it for subject, it in self._counts.items() if it.is_persistent}
-        due = [subject for subject, it in persistent.items() if it.calls > it.logged_calls and now >= it.next_line_at]
-        for subject in sorted(due, key=lambda each: persistent[each].next_line_at)[:MAX_LOGGED]:
+        self._counts = {subject: count for subject, count in self._counts.items() if now - count.last_at < KEEP_TIME}
+        persistent = {subject: count for subject, count in self._counts.items() if count.is_persistent}
+        due = [
+            subject
+            for subject, count in persistent.items()
+            if count.calls > count.logged_calls and now >= count.next_line_at
+        ]
+        for subject in sorted(due, key=lambda subject: persistent[subject].next_line_at)[:MAX_LOGGED]:
             self._log(subject, persistent[subject], now)
         if self._omitted:
             log.warning("permission denied: %d calls of further users or methods were not listed", self._omitted)
             self._omitted = 0
         offset = self._wall_clock() - now
         return [
-            Denial(max(it.last_at + offset, 0) / SECOND, it.calls, subject.method, subject.user, it.address, it.keys)
-            for subject, it in persistent.items()
+            Denial(
+                max(count.last_at + offset, 0) / SECOND,
+                count.calls,
+                subject.method,
+                subject.user,
+                count.address,
+                count.keys,
+            )
+            for subject, count in persistent.items()
         ]
 
     def _free_slot(self, user: str, now: Instant) -> bool:
@@ -132,9 +143,9 @@ class DenialLog:
         """
         if len(self._counts) < MAX_DENIALS:
             return True
-        held = Counter(each.user for each in self._counts)
+        held = Counter(counted.user for counted in self._counts)
         held[user] += 1
-        oldest = min(self._counts, key=lambda each: (-held[each.user], self._counts[each].last_at))
+        oldest = min(self._counts, key=lambda counted: (-held[counted.user], self._counts[counted].last_at))
         if held[oldest.user] <= held[user] and now - self._counts[oldest].last_at < LOG_INTERVAL:
             return False
         del self._counts[oldest]

@@ -97,7 +97,7 @@ class HealthCheck:
         disk, process = self._delays.of_disk(), self._delays.of_process()
         if now >= self._ask_at:
             self._ask(now, max(disk, process))
-        self._answers = {peer: each for peer, each in self._answers.items() if each.asked_at in self._asked}
+        self._answers = {peer: response for peer, response in self._answers.items() if response.asked_at in self._asked}
         self._enter(self._diagnose(now, disk > process))
         if self._health.condition is not Condition.HEALTHY:
             self._health.avoid(self._member.id, now)
@@ -141,7 +141,7 @@ class HealthCheck:
     def is_dispensable(self, peers: Collection[NodeId]) -> bool:
         """True if most groups of this node have quorums among these peers."""
         groups = self._host.groups.values()
-        return bool(peers) and 2 * sum(bool(_quorum_among(each, peers)) for each in groups) > len(groups)
+        return bool(peers) and 2 * sum(bool(_quorum_among(group, peers)) for group in groups) > len(groups)
 
     def _diagnose(self, now: Instant, is_disk: bool) -> Condition:
         if not self.is_dispensable(self._faster()):
@@ -194,11 +194,11 @@ class HealthCheck:
             group = self._host.groups[number]
             group.priority.suspend(self._is_cut_off)  # Otherwise the next leader would give the leadership back.
             if group.role == "leader":
-                self._transfer(group, [each for each in group.status().members.voters if each in successors], now)
+                self._transfer(group, [voter for voter in group.status().members.voters if voter in successors], now)
 
     def _transfer(self, group: Group, voters: list[NodeId], now: Instant) -> None:
         """Transfer a leadership to one of these voters, if possible to one that is not in quarantine."""
-        targets = [each for each in voters if each not in self._health.avoided] or voters
+        targets = [voter for voter in voters if voter not in self._health.avoided] or voters
         if targets and now >= self._transfer_at.get(group.id, now):
             self._transfer_at[group.id] = now + TRANSFER_RETRY * self.unit
             group.transfer_leadership(targets[0], partial(self._transferred, group.id), tuple(targets[1:]))
@@ -215,9 +215,9 @@ class HealthCheck:
         is_working = self._host.log.delay(self._host.clock.now()) < NEEDED_DISK_TIME * self.unit
         for group in self._host.groups.values():
             if group.role == "leader" and not group.byzantine:
-                responses = [self._answers[each] for each in group.status().members.voters if each in self._answers]
+                responses = [self._answers[voter] for voter in group.status().members.voters if voter in self._answers]
                 is_needed = is_working and not _quorum_among(group, self._host.connected)
-                if is_needed or (responses and not any(each.is_faster for each in responses)):
+                if is_needed or (responses and not any(response.is_faster for response in responses)):
                     group.add_event(events.Saved(group.saved))
 
     def _tell_groups(self) -> None:
@@ -228,5 +228,5 @@ class HealthCheck:
 def _quorum_among(group: Group, peers: Collection[NodeId]) -> list[NodeId]:
     """The group's voters among these peers, if they are a quorum; otherwise none."""
     voters = group.status().members.voters
-    found = [each for each in voters if each in peers]
-    return found if group.quorum(voters)({*found}) else []
+    among = [voter for voter in voters if voter in peers]
+    return among if group.quorum(voters)({*among}) else []

@@ -54,8 +54,8 @@ def largest(samples: dict[str, list[bytes]]) -> list[Prefix]:
             yield Prefix(len(keys) / total, keyspace, start)
 
     public = {keyspace: [loggable_part(key) for key in keys] for keyspace, keys in samples.items()}
-    found = [each for keyspace, keys in public.items() for each in split(keyspace, b"", keys)]
-    return sorted(found, reverse=True)[:MAX_PREFIXES]
+    prefixes = [prefix for keyspace, keys in public.items() for prefix in split(keyspace, b"", keys)]
+    return sorted(prefixes, reverse=True)[:MAX_PREFIXES]
 
 
 class LargestPrefixes:
@@ -83,7 +83,9 @@ class LargestPrefixes:
         mean_gap = size // SAMPLES + 1
         samples = defaultdict(list)
         gap = 0  # Bytes up to the next sample. It is random, since programs write their prefixes in turns.
-        for name, group in [(each.name, group) for each in member.served.all() for group in each.replicas()]:
+        for name, group in [
+            (keyspace.name, group) for keyspace in member.served.all() for group in keyspace.replicas()
+        ]:
             for rows in scan_in_slices(group.table, b"h", b"i"):
                 for _, row in rows:
                     gap -= len(row)

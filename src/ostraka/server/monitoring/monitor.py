@@ -108,7 +108,7 @@ class Monitor:
         self._ranges.check()
         removed, records = {node.id for node in nodes if node.state is NodeState.REMOVED}, self._member.records.of
         self._started = [node.id for node in nodes if node.name and node.id not in removed]
-        for node in [each for each in records if each in removed][:-MAX_REMOVED]:
+        for node in [node for node in records if node in removed][:-MAX_REMOVED]:
             del records[node]
 
     def _keep(self, kind: str, text: str, warning: bool) -> None:
@@ -142,7 +142,7 @@ class Monitor:
         health = replace(
             health,
             links={f"{peer:x}": works for peer, works in self._peers.links.items()},
-            watches=sum(each.watchers.count for each in self._member.watches),
+            watches=sum(service.watchers.count for service in self._member.watches),
             sample=samples[0] if samples else health.sample,
             has_slow_disk=self._sampler.slow_disk.is_exceeded,
             is_overloaded=self._sampler.overload.is_exceeded,
@@ -164,7 +164,7 @@ class Monitor:
         if not (keyspaces.is_member and keyspaces.placer.has_data_nodes):
             return None
         nodes = node_statuses(self._member, for_root=True)
-        return (*[finding for each in nodes for finding in each.findings], *of_health(nodes))
+        return (*[finding for node in nodes for finding in node.findings], *of_health(nodes))
 
     def _sample_if_due(self) -> tuple[list[Sample], list[Load] | None]:
         self._ticks += 1

@@ -26,8 +26,10 @@ def snapshot_headroom(member: Member) -> int:
 
 def largest_snapshot(member: Member) -> int:
     """The size of the largest group that can go on without this node."""
-    groups = [(each, each.status()) for each in member.host.groups.values()]
-    return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
+    groups = [(group, group.status()) for group in member.host.groups.values()]
+    return max(
+        [group.live_size() for group, status in groups if has_quorum_without(status.members, status.id)], default=0
+    )
 
 
 def data_limit(member: Member, snapshot: int) -> int:

@@ -70,7 +70,7 @@ class Peers:
     def listen(self, nodes: Collection[NodeId]) -> None:
         """Count a tick for the links that this node keeps to any of these nodes."""
         network, connected, reporting = self._network, self._member.host.connected, self._network.reporting_peers()
-        peers = [each for each in nodes if each != self._member.id and (network.members.get(each) or each in connected)]
+        peers = [node for node in nodes if node != self._member.id and (network.members.get(node) or node in connected)]
         before, self._received = self._received, {peer: network.traffic[peer].received_bytes for peer in peers}
         for peer in before.keys() - self._received.keys():
             self.links.pop(peer, None)

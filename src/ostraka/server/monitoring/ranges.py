@@ -45,7 +45,7 @@ class Ranges:
         """The loads since the last call, which was so many seconds ago."""
         loads = []
         for keyspace in self._member.keyspaces.open():
-            starts = [each.start for each in keyspace.ledger.last_snapshot().ranges]
+            starts = [key_range.start for key_range in keyspace.ledger.last_snapshot().ranges]
             counted, keyspace.load = keyspace.load, RangeLoad(starts)
             loads += [
                 Load(keyspace.keyspace.name, start, reads / seconds, writes / seconds, len(counted.starts))
@@ -54,13 +54,13 @@ class Ranges:
             ]
             if any(counted.writes):  # A node without clients would not learn of new ranges.
                 keyspace.run(ask(keyspace.keyspace.ledger, READ_CLOCK), lambda snapshot, error: None)
-        return nlargest(MAX_LOADS, loads, key=lambda each: each.reads + each.writes)
+        return nlargest(MAX_LOADS, loads, key=lambda load: load.reads + load.writes)
 
 
 def range_changes(keyspace: str, before: Sequence[OwnedRange], now: Sequence[OwnedRange]) -> Iterator[str]:
     """The differences between two range maps. They name ranges by their position, because keys may be secret."""
-    old = {each.start: each for each in before}
-    if old.keys() - {each.start for each in now}:
+    old = {key_range.start: key_range for key_range in before}
+    if old.keys() - {key_range.start for key_range in now}:
         yield f"ranges of {keyspace} were merged: it has {len(now)}"
     parent = before[0]
     for number, owned in enumerate(now, 1):

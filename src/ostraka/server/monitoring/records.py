@@ -151,7 +151,7 @@ class Records:
         recorded = [(event, self._name(node)) for node, record in self.of.items() for event in record.events]
         merged: list[ClusterEvent] = []
         last: dict[str, ClusterEvent] = {}  # By text.
-        for event, name in sorted(recorded, key=lambda each: each[0].time):
+        for event, name in sorted(recorded, key=lambda pair: pair[0].time):
             if event.text not in last or name in last[event.text].nodes:
                 last[event.text] = ClusterEvent(event.time, event.kind, event.text, event.warning, [])
                 merged.append(last[event.text])
@@ -160,14 +160,14 @@ class Records:
 
     def samples(self) -> dict[str, list[Sample]]:
         """The samples by the names of their nodes."""
-        step = max(1, ceil(sum(len(each.samples) for each in self.of.values()) / MAX_LISTED_SAMPLES))
-        found: dict[str, list[Sample]] = {}
+        step = max(1, ceil(sum(len(record.samples) for record in self.of.values()) / MAX_LISTED_SAMPLES))
+        by_name: dict[str, list[Sample]] = {}
         for node, record in self.of.items():
             samples = list(record.samples)
             if step > 1:
                 samples = [_peak(samples[first : first + step]) for first in range(0, len(samples), step)]
-            found.setdefault(self._name(node), []).extend(samples)  # A new node may have the name of a removed one.
-        return found
+            by_name.setdefault(self._name(node), []).extend(samples)  # A new node may have the name of a removed one.
+        return by_name
 
     def loads(self) -> list[Load]:
         """The load of each busy range, on all nodes together."""
@@ -187,35 +187,37 @@ class Records:
         for node, record in self.of.items():
             for usage in record.callers:
                 parts[usage.kind, usage.name].append(replace(usage, node=self._name(node)))
-        return heaviest([_total(each) for each in parts.values()], MAX_LISTED_CALLERS)
+        return heaviest([_total(part) for part in parts.values()], MAX_LISTED_CALLERS)
 
     def slow_calls(self) -> list[SlowCall]:
         """The last slow calls of all nodes, the newest first."""
         calls = [replace(call, node=self._name(node)) for node, record in self.of.items() for call in record.slow]
-        return nlargest(MAX_LISTED_CALLERS, calls, key=lambda each: each.time)
+        return nlargest(MAX_LISTED_CALLERS, calls, key=lambda call: call.time)
 
     def denials(self) -> list[Denial]:
         """The lasting denials of all nodes, the newest first."""
-        found = [replace(each, node=self._name(node)) for node, record in self.of.items() for each in record.denials]
-        return nlargest(MAX_LISTED_CALLERS, found, key=lambda each: each.time)
+        denials = [
+            replace(denial, node=self._name(node)) for node, record in self.of.items() for denial in record.denials
+        ]
+        return nlargest(MAX_LISTED_CALLERS, denials, key=lambda denial: denial.time)
 
 
 def heaviest(callers: Sequence[Usage], limit: int) -> list[Usage]:
     """The callers with the most time. A quarter of the places is for those with the most connections."""
-    by_time = sorted(callers, key=lambda each: (each.time, each.calls), reverse=True)
+    by_time = sorted(callers, key=lambda usage: (usage.time, usage.calls), reverse=True)
     first = limit - limit // 4
-    return by_time[:first] + nlargest(limit - first, by_time[first:], key=lambda each: each.connections)
+    return by_time[:first] + nlargest(limit - first, by_time[first:], key=lambda usage: usage.connections)
 
 
 def _total(parts: Sequence[Usage]) -> Usage:
     fields = "calls", "received", "sent", "refused", "abandoned", "waiting", "connections"
-    sums = {field: min(sum([getattr(each, field) for each in parts]), MAX_COUNT) for field in fields}
-    return replace(max(parts, key=lambda each: each.time), **sums)
+    sums = {field: min(sum([getattr(part, field) for part in parts]), MAX_COUNT) for field in fields}
+    return replace(max(parts, key=lambda part: part.time), **sums)
 
 
 def trusted_details(records: Mapping[NodeId, NodeRecord], group: Group) -> dict[NodeId, Details]:
     """The reports on which a node may act. With PBFT there are none: a liar could slow all writes, or stop backups."""
-    return {} if group.byzantine else {node: each.details for node, each in records.items() if each.details}
+    return {} if group.byzantine else {node: record.details for node, record in records.items() if record.details}
 
 
 def _is_hot(load: Load, total: float) -> bool:

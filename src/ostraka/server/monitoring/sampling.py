@@ -34,9 +34,12 @@ class Mean:
         self._count, self._total = 0, 0.0
 
     def read(self, histograms: Iterable[Histogram]) -> float | None:
-        used = [each for each in histograms if each.total]
+        used = [histogram for histogram in histograms if histogram.total]
         count, total = self._count, self._total
-        self._count, self._total = sum(each.count for each in used), sum(each.total for each in used)
+        self._count, self._total = (
+            sum(histogram.count for histogram in used),
+            sum(histogram.total for histogram in used),
+        )
         return round((self._total - total) / (self._count - count), 6) if self._count > count else None
 
 
@@ -47,7 +50,7 @@ class P99:
         self._counts = [0] * len(BUCKET_BOUNDS)
 
     def read(self, histograms: Iterable[Histogram]) -> float | None:
-        before, used = self._counts, [each.counts for each in histograms if each.total]
+        before, used = self._counts, [histogram.counts for histogram in histograms if histogram.total]
         self._counts = [*map(sum, zip(*used, strict=True))] or before
         sums = [*accumulate(new - old for new, old in zip(self._counts, before, strict=True))]
         return min(BUCKET_BOUNDS[bisect_left(sums, 0.99 * sums[-1])], BUCKET_BOUNDS[-2]) if sums[-1] else None
@@ -94,8 +97,8 @@ class Sampler:
         """The work since the last call, which was so many seconds before this time."""
         member, host = self._member, self._member.host
         tallies = [tally for path, tally in member.tallies.items() if not path.startswith(UNCOUNTED)]
-        timed = [times for each in tallies if each.path not in UNTIMED for times in (each.successes, each.failures)]
-        before, self._calls = self._calls, sum(each.started for each in tallies)
+        timed = [times for tally in tallies if tally.path not in UNTIMED for times in (tally.successes, tally.failures)]
+        before, self._calls = self._calls, sum(tally.started for tally in tallies)
         cpu, self._cpu = self._cpu, self._process_stats.cpu_seconds()
         headroom = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
         sync = self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal."))

@@ -30,12 +30,12 @@ _KIND_OF_KEY: Final = dict.fromkeys(("clone", "fork", "removed", "strangers", "s
 def own_health(member: Member) -> Health:
     """The last reported health of this node, with the present state of its groups."""
     group, status = member.group, member.query(ReadStatus()) or DatabaseStatus(0, 0, 0)
-    replicas = [each for each in member.host.groups.values() if each is not group]
+    replicas = [replica for replica in member.host.groups.values() if replica is not group]
     last = member.records.of[member.id].health or Health()
     unconfirmed = {AlarmKind.NOSPACE.name} if group.byzantine and not status.puts_refused else set()
     return replace(
         last,
-        links={f"{each:x}": True for each in sorted(member.host.connected)} | last.links,
+        links={f"{peer:x}": True for peer in sorted(member.host.connected)} | last.links,
         leads=group.leader == member.id,
         has_leader=group.leader != 0,
         term=member.term,
@@ -44,10 +44,10 @@ def own_health(member: Member) -> Health:
         alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms} - unconfirmed)),
         is_suspended=member.host.suspension != "",
         replicas=len(replicas),
-        leaderships=sum(each.role == "leader" for each in replicas),
+        leaderships=sum(replica.role == "leader" for replica in replicas),
         max_request_bytes=member.max_request_bytes,
         max_txn_ops=member.max_txn_ops,
-        fenced_by=tuple([f"{each:x}" for each in member.fence.confirmed]),
+        fenced_by=tuple([f"{node:x}" for node in member.fence.confirmed]),
         version=f"ostraka {__version__}",
         tolerated_faults=group.max_faulty(len(group.meta.members.voters)),
         last_backup=member.host.metrics.last_backup,
@@ -60,22 +60,27 @@ def own_problems(member: Member) -> tuple[Finding, ...]:
     words = [(key.partition(" ")[0], problem) for key, problem in member.host.problems.items()]
     return tuple(
         [
-            Finding(_KIND_OF_KEY.get(word, word), printable(each.what), printable(each.advice), each.outage)
-            for word, each in words
+            Finding(_KIND_OF_KEY.get(word, word), printable(problem.what), printable(problem.advice), problem.outage)
+            for word, problem in words
         ]
     )
 
 
 def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
     """The members and then the data nodes, by name. Only root gets the details of findings."""
-    nodes = [each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED]
-    found = [each if each.kind in KINDS else replace(each, kind="other") for each in _findings(member, nodes)]
+    nodes = [node for node in member.query(ListNodes()) or () if node.state is not NodeState.REMOVED]
+    findings = [
+        finding if finding.kind in KINDS else replace(finding, kind="other") for finding in _findings(member, nodes)
+    ]
     if (mirror := member.query(ReadMirror())) is not None and mirror.phase in OPEN:  # Reports are some seconds old.
-        found = [each for each in found if each.kind != "restore"]
+        findings = [finding for finding in findings if finding.kind != "restore"]
     elif mirror is not None and mirror.restores:  # Data nodes take the keyspaces that it loads for mirrors.
-        found = [each for each in found if each.kind != "mirror"]
+        findings = [finding for finding in findings if finding.kind != "mirror"]
     if not for_root:
-        found = [replace(each, what=KINDS[each.kind], advice="log in with the role root for details") for each in found]
+        findings = [
+            replace(finding, what=KINDS[finding.kind], advice="log in with the role root for details")
+            for finding in findings
+        ]
     statuses = [
         NodeStatus(
             id=f"{node.id:x}",
@@ -86,14 +91,14 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
             votes=node.id in member.group.meta.members.voters,
             health=own_health(member) if node.id == member.id else _reported_health(member, node),
             process=node.process,
-            findings=tuple(found) if node.id == member.id else (),
+            findings=tuple(findings) if node.id == member.id else (),
         )
         for node in nodes
     ]
     if member.group.byzantine:  # There, an initial member has no record until it registers.
         absent = set(member.group.meta.members.voters) - {node.id for node in nodes} - {member.id}
         statuses += [NodeStatus(id=f"{voter:x}", name="", url="", votes=True) for voter in sorted(absent)]
-    return sorted(statuses, key=lambda each: (not each.is_member, not each.name, each.name))
+    return sorted(statuses, key=lambda status: (not status.is_member, not status.name, status.name))
 
 
 def _reported_health(member: Member, node: Node) -> Health | None:
@@ -111,15 +116,15 @@ def _as_claim(node: Node, problem: Finding) -> Finding:
 def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
     """The problems that nodes report, and those that only the comparison of their reports shows."""
     name = member.host.timeline.name
-    records = [(each.name or name(each.id), member.records.of[each.id]) for each in nodes]
+    records = [(node.name or name(node.id), member.records.of[node.id]) for node in nodes]
     for node, (where, record) in zip(nodes, records, strict=True):
         reported = own_problems(member) if node.id == member.id else record.details.problems if record.details else ()
         if member.group.byzantine and node.id != member.id:
-            reported = tuple([_as_claim(node, each) for each in reported])
-        yield from [replace(each, where=(where,)) for each in reported]
+            reported = tuple([_as_claim(node, finding) for finding in reported])
+        yield from [replace(finding, where=(where,)) for finding in reported]
     if not member.keyspaces.is_member:
-        sources = [each for _, each in records if each.findings is not None]
-        sources.sort(key=lambda each: not (each.health and each.health.has_leader))
+        sources = [record for _, record in records if record.findings is not None]
+        sources.sort(key=lambda record: not (record.health and record.health.has_leader))
         yield from (sources and sources[0].findings) or ()
         return
     if nodes and not member.host.suspension:  # A suspended node has no links.
@@ -167,7 +172,7 @@ def _different_settings(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[F
 
 def _different_clocks(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Finding]:
     # A late report makes its sender's clock seem slow, so the highest reading is the best one.
-    offsets = [(name, max(each.clock_offsets, default=0)) for name, each in records if each.details]
+    offsets = [(name, max(record.clock_offsets, default=0)) for name, record in records if record.details]
     usual = median_low([offset for _, offset in offsets] or [0])
     if names := tuple([name for name, offset in offsets if abs(offset - usual) > MAX_CLOCK_SKEW]):
         advice = "synchronize all clocks with NTP; the data are safe, but times in logs are misleading"

@@ -258,7 +258,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
             return [f"{url.partition('://')[0]}://{host}:{port}" for host in hosts] if is_wildcard else [url]
 
         return {
-            name: tuple(sorted({each for url in urls for each in advertised(url)}))
+            name: tuple(sorted({address for url in urls for address in advertised(url)}))
             for name, urls in self.listen_keyspace_urls.items()
         }
 
@@ -468,10 +468,10 @@ def parse_urls(flag: str, text: str) -> tuple[str, ...]:
 def _checked_url(flag: str, url: str) -> str:
     if not url.isprintable():
         raise ConfigurationError(f"{flag}: the URL {url!r} contains an invisible character: remove it")
-    scheme, found, rest = url.partition("://")
+    scheme, separator, rest = url.partition("://")
     if scheme in ("unix", "unixs") and rest:
         return url
-    if not found or scheme not in ("http", "https"):
+    if not separator or scheme not in ("http", "https"):
         raise ConfigurationError(
             f"{flag}: URL scheme must be http, https, unix, or unixs: {url}: give http://host:port or unix://path"
         )
@@ -491,8 +491,8 @@ def parse_cluster(flag: str, text: str) -> dict[str, tuple[str, ...]]:
     """`name=url,name=url,…` by name; a name may come again with another URL. Raises ConfigurationError."""
     cluster: dict[str, list[str]] = {}
     for part in text.split(","):
-        name, found, url = part.strip().partition("=")
-        if not found or not name:
+        name, separator, url = part.strip().partition("=")
+        if not separator or not name:
             raise ConfigurationError(f"{flag}: {part!r} is not of the form name=http://host:port")
         cluster.setdefault(name, []).append(_checked_url(flag, url))
     return {name: tuple(sorted(urls)) for name, urls in cluster.items()}

@@ -151,10 +151,10 @@ class NodeCollector(Collector):
         )
         overview: DatabaseStatus | None = None if self.member.failed else self.member.query(ReadStatus())
         if overview is not None:
-            possible = {(kind, each) for kind in AlarmKind for each in self.member.group.meta.members.everyone()}
+            possible = {(kind, node) for kind in AlarmKind for node in self.member.group.meta.members.everyone()}
             alarms = [
-                ([f"{each:x}", AlarmKind(kind).name], int((kind, each) in overview.alarms))
-                for kind, each in sorted(possible | set(overview.alarms))
+                ([f"{node:x}", AlarmKind(kind).name], int((kind, node) in overview.alarms))
+                for kind, node in sorted(possible | set(overview.alarms))
             ]
             labels = ["server_id", "alarm_type"]
             yield _labelled(GaugeMetricFamily, "etcd_debugging_server_alarms", "1 for alarms.", labels, alarms)
@@ -177,9 +177,9 @@ class NodeCollector(Collector):
             yield _gauge("etcd_debugging_mvcc_keys_total", "Existing keys.", keys)
 
     def _placement(self) -> Iterator[Metric]:
-        groups = [each for each in self.member.host.groups.values() if each is not self.member.group]
+        groups = [group for group in self.member.host.groups.values() if group is not self.member.group]
         yield _gauge("ostraka_replicas", "Replicas of keyspaces' groups on this node.", len(groups))
-        yield _gauge("ostraka_replicas_leading", "Replicas that lead.", sum(each.role == "leader" for each in groups))
+        yield _gauge("ostraka_replicas_leading", "Replicas that lead.", sum(group.role == "leader" for group in groups))
         keyspaces = self.member.keyspaces
         if self.member.failed or not keyspaces.is_member:
             return
@@ -189,14 +189,18 @@ class NodeCollector(Collector):
         yield _labelled(GaugeMetricFamily, "ostraka_nodes", "Members and data nodes.", ["state"], counts)
         missing = sum(missing_replicas(overview).values())
         yield _gauge("ostraka_replicas_missing", "Replicas that are incomplete, or don't answer.", missing)
-        yield _gauge("ostraka_groups_moving", "Groups whose replicas change.", sum(each.is_changing for each in placed))
+        yield _gauge(
+            "ostraka_groups_moving", "Groups whose replicas change.", sum(placement.is_changing for placement in placed)
+        )
 
     def _findings(self) -> Iterator[Metric]:
         member, levels = self.member, ("warning", "outage")
         if member.failed:
             return
-        found = Counter((each.kind, levels[each.outage]) for each in find(node_statuses(member, for_root=True)))
-        counts = [([kind, level], found[kind, level]) for kind in KINDS for level in levels]
+        by_kind = Counter(
+            (finding.kind, levels[finding.outage]) for finding in find(node_statuses(member, for_root=True))
+        )
+        counts = [([kind, level], by_kind[kind, level]) for kind in KINDS for level in levels]
         yield _labelled(GaugeMetricFamily, "ostraka_findings", "Problems of the cluster.", ["kind", "level"], counts)
         yield _gauge("ostraka_retained_log_bytes", "Log kept for lagging peers.", member.host.log.wal.retained_size())
         yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
@@ -205,19 +209,19 @@ class NodeCollector(Collector):
         ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]
         yield _labelled(GaugeMetricFamily, "ostraka_certificate_end_seconds", "Time of expiry.", ["flag"], ends)
         lag = GaugeMetricFamily("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.")
-        if times := [each.complete_at for each in closed_mirrors(member).values() if each.complete_at]:
+        if times := [mirror.complete_at for mirror in closed_mirrors(member).values() if mirror.complete_at]:
             lag.add_metric([], max(time.time() - min(times) / 1000, 0))
         yield lag
 
     def _backlogs(self) -> Iterator[Metric]:
         backlogs = self.member.host.backlogs
-        of_kind = {kind: [each for job, each in backlogs.of.items() if job.kind == kind] for kind in WORK}
+        of_kind = {kind: [backlog for job, backlog in backlogs.of.items() if job.kind == kind] for kind in WORK}
         for name, text, value in (
             ("ostraka_backlog", "Background work that waits.", attrgetter("last.size")),
             ("ostraka_backlog_idle_seconds", "Time since a task's last progress.", attrgetter("idle")),
             ("ostraka_backlog_behind_seconds", "Time since a task last kept up.", attrgetter("behind")),
         ):
-            values = [([kind], max(map(value, found), default=0)) for kind, found in of_kind.items()]
+            values = [([kind], max(map(value, items), default=0)) for kind, items in of_kind.items()]
             yield _labelled(GaugeMetricFamily, name, text, ["task"], values)
         gap = max(backlogs.write_gaps.values(), default=0) / SECOND
         yield _gauge("ostraka_write_gap_seconds", "Time between two writes to a slowed keyspace.", gap)
@@ -232,15 +236,18 @@ class NodeCollector(Collector):
 
     def _watches(self) -> Iterator[Metric]:
         watches = self.member.watches
-        streams, count = sum(len(each.streams) for each in watches), sum(each.watchers.count for each in watches)
-        slow = sum(each.watchers.slow_count for each in watches)
-        held = sum(each.watchers.pending_bytes for each in watches)
+        streams, count = (
+            sum(len(service.streams) for service in watches),
+            sum(service.watchers.count for service in watches),
+        )
+        slow = sum(service.watchers.slow_count for service in watches)
+        held = sum(service.watchers.pending_bytes for service in watches)
         yield _gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams)
         yield _gauge("etcd_debugging_mvcc_watcher_total", "Watches.", count)
         yield _gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that are behind, and read the history.", slow)
         yield _gauge("ostraka_watch_bytes_held", "Bytes of changes that wait to be sent.", held)
         yield _counter(
-            "ostraka_watch_events_sent", "Events sent to watches.", sum(each.events_sent for each in watches)
+            "ostraka_watch_events_sent", "Events sent to watches.", sum(service.events_sent for service in watches)
         )
 
     def _buckets(self) -> Iterator[Metric]:
@@ -300,7 +307,7 @@ class NodeCollector(Collector):
         health = member.records.of[member.id].health
         links = [([peer], int(works)) for peer, works in (health.links if health else {}).items()]
         yield _labelled(GaugeMetricFamily, "ostraka_link_works", "1 for nodes that are heard.", ["From"], links)
-        known = [([local, f"{each:x}"], 1) for each in sorted(member.group.meta.members.everyone())]
+        known = [([local, f"{node:x}"], 1) for node in sorted(member.group.meta.members.everyone())]
         yield _labelled(GaugeMetricFamily, "etcd_network_known_peers", "1 for each member.", both, known)
         name, text = "etcd_network_peer_round_trip_time_seconds", "Round-trip times to peers, measured by each scrape."
         yield _histograms(name, text, ["To"], [([f"{peer:x}"], [self._round_trips[peer]]) for peer in peers])

@@ -69,15 +69,15 @@ class NewFiles:
             self._owner = model.stat()
             if os.geteuid() == ROOT and self._owner.st_uid != ROOT:
                 # A file that was there before may be root's on purpose.
-                self._earlier = {(each.name, each.inode) for each in _files_of_root(directories)}
+                self._earlier = {(file.name, file.inode) for file in _files_of_root(directories)}
                 self._timer = loop.call_later(SEARCH_INTERVAL, self._repeat)
 
     def give_to_owner(self) -> None:
         if self._timer is None:
             return
-        for each in _files_of_root(self._directories):
-            if (each.name, each.inode) not in self._earlier:
-                _give(each.name, self._owner, each.directory)
+        for file in _files_of_root(self._directories):
+            if (file.name, file.inode) not in self._earlier:
+                _give(file.name, self._owner, file.directory)
 
     def close(self) -> None:
         if self._timer is not None:
@@ -96,7 +96,7 @@ def owned_like(model: Path, directories: Sequence[Path]) -> Iterator[None]:
 
     A directory that was there before keeps its owner: its path may be another user's link to a directory of root.
     """
-    new = [each for top in directories for each in (top, *top.parents) if not os.path.lexists(each)]
+    new = [path for top in directories for path in (top, *top.parents) if not os.path.lexists(path)]
     yield
     if os.geteuid() == ROOT and model.exists() and (owner := model.stat()).st_uid != ROOT:
         for file in _files_of_root(directories):
@@ -111,7 +111,7 @@ def _give(path: str | Path, owner: os.stat_result, directory: int | None = None)
 
 
 def _files_of_root(directories: Sequence[Path]) -> Iterator[_File]:
-    tops = [Path(os.path.realpath(each)) for each in directories]
+    tops = [Path(os.path.realpath(directory)) for directory in directories]
     for top in tops:
         with suppress(OSError):
             for parent, folders, files, directory in os.fwalk(top):
@@ -119,12 +119,12 @@ def _files_of_root(directories: Sequence[Path]) -> Iterator[_File]:
                 folders[:] = [name for name in folders if name in own]  # The others are not searched.
                 for name in own:
                     with suppress(FileNotFoundError):
-                        found = os.lstat(name, dir_fd=directory)
+                        status = os.lstat(name, dir_fd=directory)
                         # A hard link may lead to a file outside of the database.
-                        if found.st_uid == ROOT and (found.st_nlink == 1 or stat.S_ISDIR(found.st_mode)):
-                            yield _File(directory, name, found.st_ino)
+                        if status.st_uid == ROOT and (status.st_nlink == 1 or stat.S_ISDIR(status.st_mode)):
+                            yield _File(directory, name, status.st_ino)
 
 
 def _is_own(path: Path, top: Path, tops: Sequence[Path]) -> bool:
     """True if a path below `top` is the database's, or leads to another of its directories, such as the log's."""
-    return bool(_OWN_PATH.fullmatch(str(path.relative_to(top)))) or any(each.is_relative_to(path) for each in tops)
+    return bool(_OWN_PATH.fullmatch(str(path.relative_to(top)))) or any(other.is_relative_to(path) for other in tops)

@@ -60,8 +60,8 @@ def _memory_limits(cgroup: Path) -> list[int]:
 def _limits(cgroup: Path, name: str) -> list[list[int]]:
     """The limits in the files with this name: of this process's group, such as a systemd unit, and of all above it."""
     own = _own_group()
-    found = [_read_numbers(cgroup / group / name) for group in (own, *own.parents)]
-    return [numbers for numbers in found if numbers]
+    limits = [_read_numbers(cgroup / group / name) for group in (own, *own.parents)]
+    return [numbers for numbers in limits if numbers]
 
 
 def _own_group() -> Path:
@@ -84,11 +84,11 @@ def _read_numbers(path: Path) -> list[int]:
 def raise_file_limit() -> int:
     """Raise the limit of open files as far as possible, up to `MAX_OPEN_FILES`. Returns the new limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        return wanted
-    return wanted if soft == resource.RLIM_INFINITY else soft
+    target = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
+    if soft != resource.RLIM_INFINITY and soft < target:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+        return target
+    return target if soft == resource.RLIM_INFINITY else soft
 
 
 def connections_allowed(files: int, memory: int, forwards: bool = False) -> int:

@@ -130,7 +130,9 @@ class Server:
             (self._client_credentials, config.advertise_client_urls),
             (credentials, config.initial_advertise_peer_urls),
         )
-        platform.process_stats.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
+        platform.process_stats.ports = [
+            Renewals(credentials, urls) for credentials, urls in secured if credentials is not None
+        ]
         is_embedded = make_application is not None
         if bootstrap.is_new(config):
             _log_creation(config)

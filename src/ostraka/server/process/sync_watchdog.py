@@ -98,7 +98,7 @@ class SyncWatchdog:
                 transport.abort()  # Their unread requests are old, and their callers have tried other nodes since.
 
         self._after_stall = after_stall
-        for own in filter(None, [each.get_extra_info("socket") for each in transports]):
+        for own in filter(None, [transport.get_extra_info("socket") for transport in transports]):
             with suppress(OSError), socket.socket(fileno=os.dup(own.fileno())) as copy:  # uvloop's has no `shutdown`.
                 copy.shutdown(socket.SHUT_RDWR)
 

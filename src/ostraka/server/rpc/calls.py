@@ -277,7 +277,7 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
 def _as_trailer(text: str) -> str:
     """A text that may quote a client, in printable ASCII with Python's escapes."""
     if not (text.isascii() and text.isprintable()):
-        text = "".join([each if " " <= each <= "~" else ascii(each)[1:-1] for each in text[:MAX_DETAIL_LENGTH]])
+        text = "".join([char if " " <= char <= "~" else ascii(char)[1:-1] for char in text[:MAX_DETAIL_LENGTH]])
     return text[:MAX_DETAIL_LENGTH].strip()
 
 

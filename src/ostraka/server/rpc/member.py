@@ -330,10 +330,10 @@ class Member:
 
     def read(self, query: Query[QueryResult]) -> QueryResult:
         """Read the applied state for a handler. Raises CallRefused if it can't be read."""
-        found = self.query(query)
-        if found is None:
+        result = self.query(query)
+        if result is None:
             raise CallRefused(SERVER_STOPPED)
-        return found
+        return result
 
     def count_ranges(self, duration: Duration, succeeded: bool, ranges: int = 1) -> None:
         """Count the time in which this number of ranges was read from the applied state."""

@@ -90,17 +90,17 @@ def not_sharded(path: str) -> Refusal | None:
 
 def find_keyspace(member: Member, name: str) -> ServedKeyspace | Refusal:
     """The sharded keyspace with this name, or the refusal of calls that name it."""
-    found = member.served.get(name)
-    if found is not None:
-        return found
+    keyspace = member.served.get(name)
+    if keyspace is not None:
+        return keyspace
     if refused := Feature.SHARDED_KEYSPACES.engine_refusal(member.group.byzantine):
         return Status.UNIMPLEMENTED, refused.message
-    known = member.query(ListKeyspaces())
-    if known is None:
+    keyspaces = member.query(ListKeyspaces())
+    if keyspaces is None:
         return SERVER_STOPPED
-    if any(each.name == name for each in known):
+    if any(entry.name == name for entry in keyspaces):
         return OPENING
-    names = ", ".join(sorted(each.name for each in known))
+    names = ", ".join(sorted(entry.name for entry in keyspaces))
     shown = name[:MAX_NAME_LENGTH]
     there = f"the sharded keyspaces are {names}" if names else "there are none yet"
     return (

@@ -166,11 +166,11 @@ class Pipeline:
         if name is None or not (self._is_sharded or self._not_sharded is not None or describes_keyspace(call.head)):
             refusal = self._guard.refusal(call, message, is_current)
             return rpc.keyspace.refusal() if refusal is None and self._needs_whole_data else refusal
-        found = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
-        rpc.keyspace = self._member.served.default if isinstance(found, tuple) else found
-        if isinstance(found, tuple):
-            return found
-        return found.refusal() or (restore_refusal(rpc) if found.sharded.may_be_restoring else None)
+        keyspace = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
+        rpc.keyspace = self._member.served.default if isinstance(keyspace, tuple) else keyspace
+        if isinstance(keyspace, tuple):
+            return keyspace
+        return keyspace.refusal() or (restore_refusal(rpc) if keyspace.sharded.may_be_restoring else None)
 
     def _is_slowed(self, rpc: Rpc) -> bool:
         """True if a call may have to wait for its caller's cap, or for background work."""

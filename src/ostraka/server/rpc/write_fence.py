@@ -41,18 +41,18 @@ class WriteFence:
         self._read_alarms()
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if outcome.members_changed or any(isinstance(each, SetAlarm) for each in outcome.notices):
+        if outcome.members_changed or any(isinstance(notice, SetAlarm) for notice in outcome.notices):
             self._read_alarms()
 
     def _read_alarms(self) -> None:
         alarms = corrupt_members(self._group.query(ReadStatus()))
         if alarms != self.alarms:
             self.alarms, self.confirmed = alarms, ()
-            earlier = [each for each in self._pending_calls if each.rpc.writes]
+            earlier = [pending for pending in self._pending_calls if pending.rpc.writes]
             Task(self._host, partial(self._confirm, earlier, alarms)).wake()
 
     def _confirm(self, earlier: list[PendingCall], alarms: tuple[NodeId, ...]) -> Waits[None]:
-        while any(each in self._pending_calls for each in earlier):
+        while any(pending in self._pending_calls for pending in earlier):
             yield Pause(CHECK_INTERVAL)
         yield Wait(self._host.flusher.flush)
         if alarms is self.alarms:  # Equal ones may have been cleared, and raised again.

@@ -164,8 +164,8 @@ class Auth:
         caller = access.identify(rpc.call) if access.enabled else Caller()
         if not isinstance(caller, Caller):
             return caller
-        found = respond(access.state, caller, request, keyspace_named_by(rpc.call) or "")
-        return found if isinstance(found, Failure) else self._pack(found)
+        response = respond(access.state, caller, request, keyspace_named_by(rpc.call) or "")
+        return response if isinstance(response, Failure) else self._pack(response)
 
     # Logins.
 
@@ -200,8 +200,8 @@ class Auth:
         if is_correct is None:
             raise CallRefused(TOO_MANY_REQUESTS)
         if not is_correct:
-            known = login_name(access.state, name)
-            who = repr(known) if known else "an unknown user"
+            login = login_name(access.state, name)
+            who = repr(login) if login else "an unknown user"
             log.warning("a login as %.200s from %s failed: wrong name or password", who, address)
             raise CallRefused(LOGIN_FAILED)
 
@@ -234,8 +234,13 @@ def _role_size_after(state: AuthState, grant: commands.RoleGrantPermission) -> i
     role = state.role(grant.role)
     if role is None or grant.permission is None:
         return 0
-    others = [each for _, permissions in role.in_keyspaces for each in permissions]
-    return sum([len(each.key) + len(each.range_end) for each in (grant.permission, *role.permissions, *others)])
+    others = [permission for _, permissions in role.in_keyspaces for permission in permissions]
+    return sum(
+        [
+            len(permission.key) + len(permission.range_end)
+            for permission in (grant.permission, *role.permissions, *others)
+        ]
+    )
 
 
 def _get_user(state: AuthState, caller: Caller, request: etcd.AuthUserGetRequest, _keyspace: str) -> Any:
@@ -259,7 +264,10 @@ def _get_role(state: AuthState, caller: Caller, request: etcd.AuthRoleGetRequest
     if role is None:
         return error_messages.ROLE_NOT_FOUND
     permissions = [ROOT_PERMISSION] if role.name == ROOT else role.permissions_in(keyspace)
-    perm = [etcd.Permission(permType=each.kind, key=each.key, range_end=each.range_end) for each in permissions]
+    perm = [
+        etcd.Permission(permType=permission.kind, key=permission.key, range_end=permission.range_end)
+        for permission in permissions
+    ]
     return etcd.AuthRoleGetResponse(perm=perm)
 
 

@@ -204,7 +204,7 @@ class Buckets:
             raise Refused("there are no buckets, so there is no ring: create a bucket first; nothing was done")
         node = self.member.query(FindNode(request.member))
         in_cluster = node is not None and node.state is not NodeState.REMOVED
-        present = request.member in [each.member for each in (*ring.members, *ring.before)]
+        present = request.member in [owner.member for owner in (*ring.members, *ring.before)]
         if request.action == etcd.BucketChangeRingRequest.JOIN and node is not None and in_cluster:
             if node.zone and request.domain not in ("", node.zone):
                 raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
@@ -224,9 +224,9 @@ class Buckets:
             with suppress(CallTimedOut):
                 yield Wait(partial(self._try_read_index, lambda: True))
         known = _known(member)
-        visible = [each for each in known.buckets if _is_visible(member, rpc.call, each.name)]
+        visible = [bucket for bucket in known.buckets if _is_visible(member, rpc.call, bucket.name)]
         response = etcd.BucketListResponse(
-            buckets=[bucket_message(each) for each in sorted(visible, key=lambda each: each.name)],
+            buckets=[bucket_message(bucket) for bucket in sorted(visible, key=lambda bucket: bucket.name)],
             members=[] if known.ring is None else _members(known.ring, visible),
             handing_over=known.ring is not None and bool(known.ring.before),
             replica=self._replica(),
@@ -341,7 +341,7 @@ class Buckets:
             missing = Status.UNAVAILABLE, f"ostraka: {reason} to look for it; nothing was done"
         yield Pause(0)  # The replica gets the new state first.
         while (bucket := self._open_bucket(name)) is None:
-            if name not in [each.name for each in _known(self.member).buckets]:
+            if name not in [listed.name for listed in _known(self.member).buckets]:
                 raise CallRefused(missing)
             yield Pause(OPENING_PAUSE)  # This member is still opening its replica for the first bucket.
         return bucket
@@ -525,7 +525,7 @@ def _needs_space(operation: etcd.BucketOperation) -> bool:
         case "change_set":
             return bool(operation.change_set.add)
         case "change_map":
-            return any(_needs_space(each.operation) for each in operation.change_map.update)
+            return any(_needs_space(update.operation) for update in operation.change_map.update)
     return True
 
 
@@ -536,10 +536,10 @@ def _known(member: Member) -> KnownBuckets:
 
 def _members(ring: Ring, buckets: Sequence[Bucket]) -> list[Any]:
     """The `BucketMember` messages of a ring."""
-    now, before = ({each.member: each for each in part} for part in (ring.members, ring.before))
+    now, before = ({owner.member: owner for owner in part} for part in (ring.members, ring.before))
     placement = Placement(ring)
-    sole_holders = {each.name: placement.sole_holders(each) for each in buckets}
-    possible = {each.name: placement.possible_sole_holders(each) - sole_holders[each.name] for each in buckets}
+    sole_holders = {bucket.name: placement.sole_holders(bucket) for bucket in buckets}
+    possible = {bucket.name: placement.possible_sole_holders(bucket) - sole_holders[bucket.name] for bucket in buckets}
     return [
         etcd.BucketMember(
             id=node,

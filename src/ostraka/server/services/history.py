@@ -19,10 +19,10 @@ class History:
         methods.unary(HOLD_HISTORY, self.hold)
 
     def find(self, rpc: Rpc, request: etcd.HistoryFindRequest) -> Steps[Result]:
-        found = TimeFound(0, 0)
+        result = TimeFound(0, 0)
         if rpc.member.read(ReadStatus()).knows(Feature.TIME_MARKS):
-            found = yield from rpc.keyspace.find_time(rpc, request.time)
-        return bytes(etcd.HistoryFindResponse(revision=found.revision, time=found.time).SerializeToString())
+            result = yield from rpc.keyspace.find_time(rpc, request.time)
+        return bytes(etcd.HistoryFindResponse(revision=result.revision, time=result.time).SerializeToString())
 
     def hold(self, rpc: Rpc, request: etcd.HistoryHoldRequest) -> Steps[Result]:
         revision = yield from rpc.keyspace.hold_history(

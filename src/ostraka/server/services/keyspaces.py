@@ -203,13 +203,13 @@ class Keyspaces:
         if not member.read(ReadStatus()).knows(Feature.KEYSPACE_CLOSING):
             done: Reply = yield Propose(DeleteKeyspace(request.name))
             return done if isinstance(done, Failure) else None
-        while (found := find_keyspace(member, request.name)) == OPENING:
+        while (served := find_keyspace(member, request.name)) == OPENING:
             yield Pause(OPENING_CHECK_INTERVAL)
         if member.fence.alarms:
             return CORRUPT  # It could be closed, but not deleted.
-        if isinstance(found, tuple):
-            return found
-        keyspace = found.sharded
+        if isinstance(served, tuple):
+            return served
+        keyspace = served.sharded
         if keyspace.checks.tears and not request.force:
             return refusal(str(keyspace.checks.refusal()), Status.FAILED_PRECONDITION)
         overview = overview_of(member)
@@ -225,8 +225,8 @@ class Keyspaces:
         """List the sharded keyspaces by name: after a read index, or at once at the level eventual."""
         if not _is_eventual(rpc):
             yield from read_index_for_root(rpc)
-        known = self.member.read(ListKeyspaces())
-        keyspaces = [_message(self.member, each) for each in sorted(known, key=lambda each: each.name)]
+        listed = self.member.read(ListKeyspaces())
+        keyspaces = [_message(self.member, keyspace) for keyspace in sorted(listed, key=lambda keyspace: keyspace.name)]
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
@@ -280,7 +280,7 @@ def _merge(coordinator: Coordinator, request: etcd.KeyspaceMergeRequest) -> Work
 
 def _move(coordinator: Coordinator, request: etcd.KeyspaceMoveRequest) -> Work[RangeChanged]:
     snapshot = yield from coordinator.snapshot()
-    owned = next((each for each in snapshot.ranges if each.start == request.key), None)
+    owned = next((key_range for key_range in snapshot.ranges if key_range.start == request.key), None)
     if owned is None:
         raise Refused(f"no range begins with {request.key[:64]!r}: split the range at this key first; nothing was done")
     if request.group not in coordinator.data:
@@ -302,34 +302,39 @@ def _message(member: Member, keyspace: Keyspace) -> etcd.Keyspace:
 def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]]:
     """A snapshot, and the transactions with locks in each group that answers."""
     snapshot = yield from coordinator.snapshot()
-    found: list[tuple[TxnId, ...] | Exception] = yield Together(
+    results: list[tuple[TxnId, ...] | Exception] = yield Together(
         tuple([steps.ask(group, ListPrepared()) for group in snapshot.needed])
     )
     return snapshot, {
-        group: each for group, each in zip(snapshot.needed, found, strict=True) if isinstance(each, tuple)
+        group: result for group, result in zip(snapshot.needed, results, strict=True) if isinstance(result, tuple)
     }
 
 
-def _description(rpc: Rpc, found: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]) -> bytes:
-    snapshot, holders = found
-    known = rpc.sharded.keyspace
+def _description(rpc: Rpc, result: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]) -> bytes:
+    snapshot, holders = result
+    keyspace = rpc.sharded.keyspace
     response = etcd.KeyspaceDescribeResponse(
-        keyspace=_message(rpc.member, known),
+        keyspace=_message(rpc.member, keyspace),
         groups=[
             etcd.KeyspaceGroup(
-                id=each,
-                ledger=each == known.ledger,
-                leader=rpc.sharded.routes.to(each).leader if each in holders else 0,
+                id=group,
+                ledger=group == keyspace.ledger,
+                leader=rpc.sharded.routes.to(group).leader if group in holders else 0,
                 transactions=[
                     etcd.KeyspaceTransaction(revision=txn.start, member=txn.node, number=txn.number)
-                    for txn in holders.get(each, ())[:MAX_LISTED]
+                    for txn in holders.get(group, ())[:MAX_LISTED]
                 ],
             )
-            for each in known.groups
+            for group in keyspace.groups
         ],
         ranges=[
-            etcd.KeyspaceRange(key=each.start, range_end=each.end, group=each.owners[-1][1], moving_to=each.moving_to)
-            for each in snapshot.ranges
+            etcd.KeyspaceRange(
+                key=key_range.start,
+                range_end=key_range.end,
+                group=key_range.owners[-1][1],
+                moving_to=key_range.moving_to,
+            )
+            for key_range in snapshot.ranges
         ],
     )
     return rpc.keyspace.packer.header(snapshot.timestamp) + bytes(response.SerializeToString())

@@ -107,8 +107,10 @@ def require_mirrors(rpc: Rpc, feature: Feature) -> Steps[None]:
 def _sharded_status(rpc: Rpc) -> Steps[Result]:
     yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
     ledger = rpc.sharded.keyspace.ledger
-    found = yield from reply_of(rpc, Txn(), lambda version: permitted(ledger, version, mirroring.read_progress(ledger)))
-    return found if isinstance(found, Failure) else _pack_sharded(rpc, found, b"")
+    progress = yield from reply_of(
+        rpc, Txn(), lambda version: permitted(ledger, version, mirroring.read_progress(ledger))
+    )
+    return progress if isinstance(progress, Failure) else _pack_sharded(rpc, progress, b"")
 
 
 def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:

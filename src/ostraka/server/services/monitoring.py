@@ -64,7 +64,7 @@ class Monitoring:
         return Callers(records.callers(), records.slow_calls(), self._caps(), records.denials())
 
     def _caps(self) -> list[Cap]:
-        return [Cap(*each) for each in self.member.read(ListCaps())]
+        return [Cap(*row) for row in self.member.read(ListCaps())]
 
 
 def _address(text: str) -> str:

@@ -80,11 +80,11 @@ def _file_of(symbol: str) -> Any:
         return schema.pool.FindFileContainingSymbol(symbol)
     except KeyError:
         within, _, last = symbol.rpartition(".")
-        found = schema.pool.FindFileContainingSymbol(within)  # A method is found by its service.
-        service = found.services_by_name.get(within.rpartition(".")[2])
+        file = schema.pool.FindFileContainingSymbol(within)  # A method is found by its service.
+        service = file.services_by_name.get(within.rpartition(".")[2])
         if service is None or last not in service.methods_by_name:
             raise
-        return found
+        return file
 
 
 def _put_files(response: Any, file: Any) -> None:
@@ -96,4 +96,4 @@ def _put_files(response: Any, file: Any) -> None:
             if imported.name not in files:
                 files[imported.name] = imported
                 waiting.append(imported)
-    response.file_descriptor_response.file_descriptor_proto.extend(each.serialized_pb for each in files.values())
+    response.file_descriptor_response.file_descriptor_proto.extend(file.serialized_pb for file in files.values())

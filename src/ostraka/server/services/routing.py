@@ -29,10 +29,10 @@ class Routing:
             return bytes(etcd.LocalKeysResponse(reads=[b""], writes=[b""]).SerializeToString())
         member, keyspace, caller = rpc.member, rpc.sharded, caller_of(rpc)
         hidden = member.access.state.forbidden_ranges(caller, PermissionKind.READ, rpc.keyspace.name) if caller else []
-        leaders = {each: route.leader for each in keyspace.groups if (route := keyspace.routes.to(each)).local()}
+        leaders = {group: route.leader for group in keyspace.groups if (route := keyspace.routes.to(group)).local()}
         ranges = keyspace.ledger.last_snapshot().ranges if rpc.keyspace.knows_permissions() else ()
-        reads = [each for each in ranges if leaders.get(owner_at(each, NOW))]
-        writes = [each for each in reads if leaders[owner_at(each, NOW)] == member.id]
+        reads = [key_range for key_range in ranges if leaders.get(owner_at(key_range, NOW))]
+        writes = [key_range for key_range in reads if leaders[owner_at(key_range, NOW)] == member.id]
         response = etcd.LocalKeysResponse(reads=bounds_of(reads, hidden), writes=bounds_of(writes, hidden))
         return bytes(response.SerializeToString())
 
@@ -48,7 +48,7 @@ def bounds_of(ranges: Sequence[OwnedRange], hidden: Sequence[tuple[bytes, bytes]
         return hidden[index][0] if index >= 0 and (not hidden[index][1] or key < hidden[index][1]) else key
 
     bounds: set[bytes] = set()
-    for each in ranges:
-        for key in (each.start, each.end) if each.end else (each.start,):
+    for key_range in ranges:
+        for key in (key_range.start, key_range.end) if key_range.end else (key_range.start,):
             bounds ^= {shown(key)}
     return sorted(bounds)

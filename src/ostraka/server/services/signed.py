@@ -97,8 +97,8 @@ class Signed:
         member, group = self.member, self.member.group
         if not group.meta.members.keys:
             return _NOTHING_SIGNED
-        voters = [each for each in known_members(member) or [] if not each.learner]
-        urls = [next((url for url in each.client_urls if url.startswith("http")), "") for each in voters]
+        voters = [info for info in known_members(member) or [] if not info.learner]
+        urls = [next((url for url in voter.client_urls if url.startswith("http")), "") for voter in voters]
         changes = encode(group.certificates.first_states()[1:])
         body = etcd.MemberHistory(cluster_id=member.cluster_id, changes=changes, client_urls=urls).SerializeToString()
         return self._signed(body, members_to_sign(request.request, body))
@@ -133,10 +133,10 @@ class Signed:
         done = decode_reply(reply)
         replies = done.replies if isinstance(done, BatchDone) else (reply,)
         caller = self.member.access.state.caller_with(request.signature[:KEY_BYTES])
-        for each, result in zip(commands_in(command), replies, strict=False):
+        for part, result in zip(commands_in(command), replies, strict=False):
             if result == _DENIED and self.member.denials is not None:
-                method = f"Signed/{type(each).__name__}"
-                self.member.denials.add(rpc.call, method, refusal_of(PERMISSION_DENIED), each, caller)
+                method = f"Signed/{type(part).__name__}"
+                self.member.denials.add(rpc.call, method, refusal_of(PERMISSION_DENIED), part, caller)
 
     def _is_of_outsider(self, request: Request) -> bool:
         """True for a request that would only fill the log. With an empty one, a deleted user learns an outcome."""
@@ -169,7 +169,7 @@ class Signed:
     def _check(self, rpc: Rpc, payloads: tuple[bytes, ...], batch: list[Command | None]) -> None:
         """Apply the limits that depend on this member's flags, as for other clients. Raises CallRefused."""
         member = self.member
-        if any(len(each) > member.max_request_bytes for each in payloads):
+        if any(len(payload) > member.max_request_bytes for payload in payloads):
             raise CallRefused(TOO_LARGE, f"at most {member.max_request_bytes} bytes are allowed")
         for command in batch:
             if type(command) is Txn and (refused := txn_error(command, member.max_txn_ops)) is not None:
@@ -196,8 +196,8 @@ def _with_counts(rpc: Rpc, reply: bytes) -> Steps[bytes]:
     done = decode_reply(reply)
     if isinstance(done, BatchDone):
         replies: list[bytes] = []
-        for each in done.replies:
-            counted = yield from _with_counts(rpc, each)
+        for part in done.replies:
+            counted = yield from _with_counts(rpc, part)
             replies.append(counted)
         return encode(BatchDone(tuple(replies)))
     return encode((yield from when_counted(rpc, done))) if isinstance(done, Deleting) else reply

@@ -42,7 +42,7 @@ class RecentReplies:
 
     def stop_waiting(self, request: Request, on_reply: ReplyCallback) -> None:
         name = _id_of(request)
-        if others := [each for each in self._waiting.pop(name, []) if each is not on_reply]:
+        if others := [callback for callback in self._waiting.pop(name, []) if callback is not on_reply]:
             self._waiting[name] = others
 
     def applied(self, entry: Entry, outcome: Outcome) -> None:
@@ -60,8 +60,8 @@ class RecentReplies:
             self._expiries.append((self._clock.now() + REPLY_LIFETIME, name))
             if not self._has_timer:
                 self._expire()
-        for answer in self._waiting.pop(name, []):
-            answer(reply, None)
+        for callback in self._waiting.pop(name, []):
+            callback(reply, None)
 
     def _drop_oldest(self) -> None:
         name = self._expiries.popleft()[1]

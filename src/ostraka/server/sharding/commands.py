@@ -108,7 +108,7 @@ def recording_deletions(rpc: Rpc, caller: Caller | None, work: Work[Any]) -> Wor
 
 def _deleted_keys(done: object) -> int:
     if isinstance(done, TxnDone):
-        return sum([_deleted_keys(each) for each in done.responses])
+        return sum([_deleted_keys(response) for response in done.responses])
     return done.deleted if isinstance(done, (DeleteDone, Committed)) else 0
 
 
@@ -125,7 +125,7 @@ def using_leases(
         return NOT_UPGRADED
     version = users.version
     forbidden = users.forbidden_ranges(caller, kind, rpc.sharded.keyspace.name) if caller and leases else []
-    if forbidden and (yield from coordinator.leases.keys(leases, [KeyRange(*each) for each in forbidden], 0)):
+    if forbidden and (yield from coordinator.leases.keys(leases, [KeyRange(*bounds) for bounds in forbidden], 0)):
         yield from check(coordinator.ledger, version)
         return PERMISSION_DENIED
     return None if work is None else (yield from work)

@@ -170,9 +170,9 @@ class ShardedKeyspace(ServedKeyspace):
         if not opened.groups or opened.checks.tears or opened.mirror is not None:  # A mirror compacts with its source.
             return None
         held = [group.query(ListHeldRanges()) for group in opened.groups.values()]
-        revision = max(opened.revision, *[each.newest for each in held])  # The ledger may be on other nodes.
+        revision = max(opened.revision, *[history.newest for history in held])  # The ledger may be on other nodes.
         led = opened.groups[self._ledger] if opened.is_leader else None
-        return LocalHistory(revision, min([each.compacted for each in held]), led)
+        return LocalHistory(revision, min([history.compacted for history in held]), led)
 
     def time_map_replica(self) -> Group | None:
         return self._opened.groups.get(self._ledger)
@@ -293,7 +293,7 @@ class ShardedKeyspace(ServedKeyspace):
 
     def _confirm_any_owner(self, done: Callable[[str], None]) -> None:
         """The ledger has answered, but all its keys may have moved to other groups."""
-        owners = tuple(sorted({each.owners[-1][1] for each in self._opened.ledger.last_snapshot().ranges}))
+        owners = tuple(sorted({key_range.owners[-1][1] for key_range in self._opened.ledger.last_snapshot().ranges}))
 
         def answered(sizes: dict[GroupId, int]) -> None:
             done("" if sizes else self._silent(owners, sizes)[0])
@@ -334,17 +334,17 @@ class ShardedKeyspace(ServedKeyspace):
         yield from wait_for_version(
             rpc, lambda: Feature.KEYSPACE_URLS.is_in(self._opened.version()) and not urls_of(member.id)
         )
-        nodes = [each for each in member.read(ListNodes()) if each.state is not NodeState.REMOVED]
+        nodes = [node for node in member.read(ListNodes()) if node.state is not NodeState.REMOVED]
         learners, leaders = (
             member.group.meta.members.learners,
             {self._opened.ledger.leader, *self._opened.nodes_of(self._ledger)},
         )
-        found = [
-            MemberInfo(each.id, each.name, each.peer_urls, urls_of(each.id), each.id in learners) for each in nodes
+        infos = [
+            MemberInfo(node.id, node.name, node.peer_urls, urls_of(node.id), node.id in learners) for node in nodes
         ]
-        if not any(each.client_urls for each in found):  # A client would replace its endpoints by none.
+        if not any(info.client_urls for info in infos):  # A client would replace its endpoints by none.
             raise CallRefused(_NO_URLS)
-        return [each for each in found if each.client_urls or each.id in leaders]
+        return [info for info in infos if info.client_urls or info.id in leaders]
 
     def end_streams(self, refusal: Refusal) -> None:
         super().end_streams(refusal)
@@ -354,6 +354,6 @@ class ShardedKeyspace(ServedKeyspace):
 
 def _list_leases(rpc: Rpc) -> Work[LeaseList | Failure]:
     caller = caller_of(rpc)
-    found = yield from rpc.sharded.coordinator.leases.all()
-    refused: Failure | None = yield from using_leases(rpc, caller, found.ids, None, PermissionKind.READ)
-    return refused or found
+    listed = yield from rpc.sharded.coordinator.leases.all()
+    refused: Failure | None = yield from using_leases(rpc, caller, listed.ids, None, PermissionKind.READ)
+    return refused or listed

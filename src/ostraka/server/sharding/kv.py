@@ -136,8 +136,8 @@ class ShardedKV(KeyspaceKV):
         keyspace = points[0][0].sharded
         ledger, rounds = keyspace.keyspace.ledger, keyspace.rounds[may_be_old]
 
-        def answered(group: GroupId, some: _Points, revision: int, found: Any, error: OstrakaError | None) -> None:
-            rounds.answered(round_, group, len(some), partial(self._reply, some, revision, found, error))
+        def answered(group: GroupId, some: _Points, revision: int, result: Any, error: OstrakaError | None) -> None:
+            rounds.answered(round_, group, len(some), partial(self._reply, some, revision, result, error))
 
         def ask_groups(snapshot: Snapshot | None, error: OstrakaError | None) -> None:
             by_owner = self._by_owner(points, snapshot)
@@ -177,11 +177,11 @@ class ShardedKV(KeyspaceKV):
             by_owner.setdefault(group, []).append(point)
         return by_owner
 
-    def _reply(self, points: _Points, revision: int, found: FoundKeys | None, error: OstrakaError | None) -> None:
+    def _reply(self, points: _Points, revision: int, result: FoundKeys | None, error: OstrakaError | None) -> None:
         """End point reads. Each one that has no answer yet gets a coordinator of its own."""
         packer = points[0][0].keyspace.packer
         for index, (rpc, read) in enumerate(points):
-            pairs = None if found is None else found[index]
+            pairs = None if result is None else result[index]
             try:
                 if error is not None:
                     refuse_sharded(rpc, error)
@@ -249,9 +249,9 @@ def _read_keys(group: GroupId, points: _Points, snapshot: Snapshot, done: Done) 
     keys, timestamps = [read.key for _, read in points], [read.revision or newest for _, read in points]
     query = ReadKeys(keys, timestamps, snapshot.needed.get(group, 0))
     route = keyspace.routes.to(group)
-    found = route.ask_now(query, query.needed)
-    if found is not MUST_WAIT:
-        done(found, None)
+    result = route.ask_now(query, query.needed)
+    if result is not MUST_WAIT:
+        done(result, None)
     elif points[0][1].serializable and route.local() is not None:  # The replica lags, and may reach no majority.
         done(None, None)
     else:

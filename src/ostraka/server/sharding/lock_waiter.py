@@ -41,7 +41,7 @@ class ShardedWaiter(LockWaiter):
         if isinstance(done, Failure | OstrakaError):
             self._settle(done)
             return
-        before, own = [each.kvs for each in done.responses]
+        before, own = [response.kvs for response in done.responses]
         if not own or own[0].create_revision != self.token:
             self._settle(SESSION_EXPIRED)
         elif before:

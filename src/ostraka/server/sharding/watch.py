@@ -76,7 +76,7 @@ class ShardedWatch(Watch):
         if not self.watchers.held:
             return []
         opened = self._keyspace
-        down = [each for each in opened.keyspace.data if opened.contacts.silence(each) >= self.member.leader_timeout]
+        down = [group for group in opened.keyspace.data if opened.contacts.silence(group) >= self.member.leader_timeout]
         ranges = opened.ledger.last_snapshot().ranges  # The end of a move also needs the former owner.
         lost = [KeyRange(owned.start, owned.end) for owned in ranges if any(map(owned.names, down))]
         held = [watcher for watchers in self.watchers.held.values() for watcher in watchers]

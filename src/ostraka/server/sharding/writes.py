@@ -71,7 +71,7 @@ class SmallWrites:
         writes, self._waiting, self._size = self._waiting, [], 0
         if writes:
             keyspace = writes[0].rpc.sharded
-            work = keyspace.coordinator.attempts.batches.join([each.ticket for each in writes])
+            work = keyspace.coordinator.attempts.batches.join([write.ticket for write in writes])
             keyspace.run(work, partial(self._decided, writes), partial(_abort, writes))
 
     def _decided(self, writes: list[_SmallWrite], result: None, error: OstrakaError | None) -> None:

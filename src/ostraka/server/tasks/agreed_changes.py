@@ -63,8 +63,10 @@ class AgreedChanges:
         view = membership_view(self._host, self._group) if changes else None
         if view is None or self._host.identity.member not in now.voters:
             return None
-        targets = [target_of(each, now) for each in changes]
-        return next((each for each in targets if each is not None and view.quorum(each.voters)(view.started)), None)
+        targets = [target_of(change, now) for change in changes]
+        return next(
+            (target for target in targets if target is not None and view.quorum(target.voters)(view.started)), None
+        )
 
     def _answered(self, target: Members, error: OstrakaError | None) -> None:
         if self._requested is target:

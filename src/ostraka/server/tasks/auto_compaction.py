@@ -74,8 +74,10 @@ class AutoCompaction:
         # The check at the start may come too early. Stored ages are read only once the replica has caught up, wall
         # clocks count only if they agree, and a compaction needs a leader. With --keep-history=24h, the next check is
         # six minutes later, so a program that runs a minute each day would keep its old history.
-        groups = [each.time_map_replica() for each in self._member.served.all()]
-        leaders = [(each.id, each.leader) for each in groups if each is not None and not each.read_waiters.is_behind]
+        groups = [keyspace.time_map_replica() for keyspace in self._member.served.all()]
+        leaders = [
+            (group.id, group.leader) for group in groups if group is not None and not group.read_waiters.is_behind
+        ]
         situation = leaders, self._clocks_agree()
         if situation != self._situation:
             self._situation = situation
@@ -87,11 +89,13 @@ class AutoCompaction:
     def yields_to_space(self) -> bool:
         """True unless this node or a member has a time or a number in --auto-compaction-retention."""
         others = self._retentions_of_members()
-        return bool(others or not self._inherits) and all(each.only_when_full for each in (self._retention, *others))
+        return bool(others or not self._inherits) and all(
+            retention.only_when_full for retention in (self._retention, *others)
+        )
 
     def _retentions_of_members(self) -> set[Retention]:
-        reports = [self._member.records.of[each].details for each in self._member.group.meta.members.voters]
-        return {each.retention for each in reports if each is not None}
+        reports = [self._member.records.of[voter].details for voter in self._member.group.meta.members.voters]
+        return {report.retention for report in reports if report is not None}
 
     def _follow_members(self) -> None:
         retentions = self._retentions_of_members()
@@ -110,8 +114,8 @@ class AutoCompaction:
             self._advice.update({})
             return
         self._task.every = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
-        histories = {each: history for each in self._member.served.all() if (history := each.history())}
-        self._ages = {each: self._ages.get(each) or RevisionAges(age) for each in histories}
+        histories = {keyspace: history for keyspace in self._member.served.all() if (history := keyspace.history())}
+        self._ages = {keyspace: self._ages.get(keyspace) or RevisionAges(age) for keyspace in histories}
         old = {}
         expired = {}
         for keyspace, history in histories.items():
@@ -147,8 +151,8 @@ class AutoCompaction:
     def _clocks_agree(self) -> bool:
         """True if the wall clocks of most voters are known, and all of those are close to this node's."""
         member, voters = self._member, self._member.group.meta.members.voters
-        readings = [[0.0] if each == member.id else list(member.records.of[each].clock_offsets) for each in voters]
-        skews = [abs(each[-1]) * SECOND for each in readings if each]
+        readings = [[0.0] if voter == member.id else list(member.records.of[voter].clock_offsets) for voter in voters]
+        skews = [abs(reading[-1]) * SECOND for reading in readings if reading]
         return 2 * len(skews) > len(voters) and max(skews) <= MAX_SKEW_SHARE * self._period
 
     def _compact(self, keyspace: ServedKeyspace, history: LocalHistory, revision: int) -> None:
@@ -176,9 +180,9 @@ class AutoCompaction:
         member = self._member
         states = [
             member.records.backups,
-            *[each.backups for each in trusted_details(member.records.of, member.group).values()],
+            *[report.backups for report in trusted_details(member.records.of, member.group).values()],
         ]
-        last = max(filter(None, states), key=lambda each: each.saved_at, default=None)
+        last = max(filter(None, states), key=lambda state: state.saved_at, default=None)
         if last is None or last.failed_at or self._is_short_of_space():
             return revision
         return min(revision, last.revisions.get(keyspace.name or "default", revision))

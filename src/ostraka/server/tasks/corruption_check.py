@@ -85,7 +85,9 @@ class CorruptionCheck:
                 keyspace.request_comparisons(after_compaction)
 
     def _forget_ended(self) -> None:
-        for group in [each.group for each in self._comparisons.values() if not self._host.runs(each.group)]:
+        for group in [
+            comparison.group for comparison in self._comparisons.values() if not self._host.runs(comparison.group)
+        ]:
             del self._comparisons[group.id]
             self._passed(group)
 
@@ -95,7 +97,9 @@ class CorruptionCheck:
         """Wait until this node's replicas were compared, as far as that is possible."""
         clock = self._host.clock
         deadline = clock.now() + INITIAL_CHECK_TIMEOUT + extra_election_time(self._member.group.engine.settings)
-        for group in [group for each in self._member.served.all() if each.can_compare() for group in each.replicas()]:
+        for group in [
+            group for keyspace in self._member.served.all() if keyspace.can_compare() for group in keyspace.replicas()
+        ]:
             if self._comparisons[group.id].is_possible:
                 self._unchecked.add(group.id)
                 spawn(self._host, self._ask(self._comparisons[group.id]))
@@ -191,14 +195,14 @@ class CorruptionCheck:
         buckets, driver = self._member.buckets.known().buckets, self._member.buckets.driver
         if driver is not None and driver.replica.durable_hints.counts:
             return False
-        return all(min(each.replicas, (each.earlier or each).replicas) > 1 for each in buckets) and all(
+        return all(min(bucket.replicas, (bucket.earlier or bucket).replicas) > 1 for bucket in buckets) and all(
             map(self._others_can_elect, self._host.groups.values())
         )
 
     def _others_can_elect(self, group: Group) -> bool:
         """A replica without a link does not count, since it may never return."""
         members, phase2 = group.meta.members, group.engine.settings.phase2_quorum
-        missing = {each for each in members.everyone() if group.ids.node_of(each) not in self._host.connected}
+        missing = {replica for replica in members.everyone() if group.ids.node_of(replica) not in self._host.connected}
         missing.add(group.ids.own)
         could_choose = 0 < phase2 <= len(missing.intersection(members.voters))  # Then an election needs one of them.
         return not could_choose and has_quorum_without(members, *missing)

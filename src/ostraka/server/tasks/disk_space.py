@@ -183,10 +183,10 @@ class DiskSpaceMonitor:
         member = self._member
         if not member.quota:
             return 0
-        wanted, used_then = self._refused
+        needed, used_then = self._refused
         target = member.quota * _QUOTA_RECOVERY_RATIO
         # The refused request is forgotten once the data has shrunk: see `_measure_quota`.
-        target = max(target - wanted, min(target, used_then * _QUOTA_RECOVERY_RATIO))
+        target = max(target - needed, min(target, used_then * _QUOTA_RECOVERY_RATIO))
         return max(member.size_in_use() - int(target), 0)
 
     def _free_for_recovery(self) -> int:
@@ -197,7 +197,7 @@ class DiskSpaceMonitor:
         """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
         size, limit = entry.size(), self.min_free // _CHECKS_PER_MIN_FREE
         if quota := self._member.quota:  # Other members admit writes, too, and `ignore_value` repeats a whole value.
-            size = max(size, sum([len(each.new.value) for each in outcome.changes if each.new is not None]))
+            size = max(size, sum([len(change.new.value) for change in outcome.changes if change.new is not None]))
             limit = min(limit, quota // _CHECKS_PER_QUOTA)
         self._applied_bytes += size
         if self._applied_bytes > limit:
@@ -206,7 +206,7 @@ class DiskSpaceMonitor:
 
     def _note_cleared_alarms(self, entry: Entry, outcome: Outcome) -> None:
         """Accept puts at once when a client clears NOSPACE at any member. The next check finds members still full."""
-        cleared = [each.kind for each in outcome.notices if isinstance(each, SetAlarm) and not each.raised]
+        cleared = [notice.kind for notice in outcome.notices if isinstance(notice, SetAlarm) and not notice.raised]
         if AlarmKind.NOSPACE in cleared:
             self._member.note_space(self._member.disk_headroom, ())
 
@@ -224,23 +224,23 @@ class DiskSpaceMonitor:
         """Update the alarm and the reserve."""
         member = self._member
         overview: DatabaseStatus = member.group.query(ReadStatus())
-        full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
+        full = tuple([node for kind, node in overview.alarms if kind == AlarmKind.NOSPACE])
         headroom = self.headroom()
         keyspaces = member.keyspaces
         member.raises_alarms = keyspaces.is_member
-        said = member.id in overview.full_members if member.raises_alarms else self._was_raised
-        if self._was_raised and not said:  # A client may have cleared it.
+        is_raised = member.id in overview.full_members if member.raises_alarms else self._was_raised
+        if self._was_raised and not is_raised:  # A client may have cleared it.
             self._refused = 0, 0
-        self._was_raised = said
-        reason = self._why_full(said)
+        self._was_raised = is_raised
+        reason = self._why_full(is_raised)
         member.free_for_puts = self._free_for_recovery() if reason else self._recovered_free
         keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
         if member.quota:
             keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
         if not member.raises_alarms:
-            said = self._was_raised = bool(reason)
+            is_raised = self._was_raised = bool(reason)
         # This member refuses puts at once. The others do so when they have applied the alarm.
-        member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
+        member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not is_raised else ())
         is_low = self._free() < self._recovered_free + self._reserve
         self._must_return_space = self._must_return_space or reason != "" or is_low
         self._note_removals()
@@ -256,9 +256,9 @@ class DiskSpaceMonitor:
         if not reason and not is_low:
             self._reserves.keep()
         if member.group.snapshots.guard.lacks_space:
-            if said or self._has_proposed:
+            if is_raised or self._has_proposed:
                 spawn(member.host, self._withdraw_alarm(), key="space alarm")
-        elif bool(reason) != said:
+        elif bool(reason) != is_raised:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
 
     def _is_mostly_dead(self) -> bool:
@@ -269,7 +269,7 @@ class DiskSpaceMonitor:
     def _note_removals(self) -> None:
         """The removed copy of a range keeps its space until the files are compacted, as compacted history does."""
         member = self._member
-        before, self._removals = self._removals, sum([each.removals() for each in member.keyspaces.open()])
+        before, self._removals = self._removals, sum([keyspace.removals() for keyspace in member.keyspaces.open()])
         if self._removals > before:
             self._compacted = -1
             if member.quota and member.size_in_use() > member.quota // 2:
@@ -306,7 +306,7 @@ class DiskSpaceMonitor:
     def _compaction(self, overview: DatabaseStatus) -> tuple[int, bool]:
         """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
         keyspaces = self._member.keyspaces
-        others = [each.compaction() for each in keyspaces.open()]
+        others = [keyspace.compaction() for keyspace in keyspaces.open()]
         return (
             max(overview.compact_revision, 0) + sum(revision for revision, _ in others),
             overview.is_sweeping or any(is_sweeping for _, is_sweeping in others),
@@ -342,14 +342,14 @@ class DiskSpaceMonitor:
             recovered = max(self._recovered_free, needed) >> 20
             return f"the disk has {max(free, 0) >> 20} MiB left: puts are refused until it has {recovered} MiB"
         used = self._measure_quota() if quota else 0
-        wanted = self._refused[0]
-        if used + wanted > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
+        requested = self._refused[0]
+        if used + requested > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
             if not was_full and self._may_count_old_data():
                 spawn(self._member.host, self._catch_up(), key=_CATCH_UP)
                 return ""
             if not was_full:
-                self._note_full_quota(wanted, used)
-            request = f", a request needs {wanted} more" if wanted else ""
+                self._note_full_quota(requested, used)
+            request = f", a request needs {requested} more" if requested else ""
             return (
                 f"the data takes {used} bytes{request}, and --quota-backend-bytes is {quota}: puts are refused until "
                 "keys are deleted, the history is compacted, and members are defragmented"
@@ -367,7 +367,7 @@ class DiskSpaceMonitor:
         """Apply all that is committed, and free the space of the history that was compacted up to then."""
         member = self._member
         yield Wait(member.group.read_index)  # The alarm needs this group's quorum anyway.
-        for group in [each for each in member.host.groups.values() if each.leader and each is not member.group]:
+        for group in [group for group in member.host.groups.values() if group.leader and group is not member.group]:
             with suppress(OstrakaError):
                 yield within(member.host.clock, member.request_timeout, Wait(group.read_index))
         before = self._compacted
@@ -395,14 +395,14 @@ class DiskSpaceMonitor:
 
 def free_bytes(directory: Path) -> int:
     """Free bytes in the file system of this directory, for this user."""
-    found = os.statvfs(directory)
-    return found.f_bavail * found.f_frsize
+    stats = os.statvfs(directory)
+    return stats.f_bavail * stats.f_frsize
 
 
 def volume_bytes(directory: Path) -> int:
     """Size of the volume of this directory."""
-    found = os.statvfs(directory)
-    return found.f_blocks * found.f_frsize
+    stats = os.statvfs(directory)
+    return stats.f_blocks * stats.f_frsize
 
 
 def volume_scale(directory: Path) -> float:

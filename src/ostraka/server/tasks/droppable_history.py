@@ -23,7 +23,9 @@ class DroppableHistory:
     def __init__(self, member: Member, portions: Mapping[ServedKeyspace, Sequence[Obsolete]]) -> None:
         self._member: Final = member
         self._portions: Final = portions
-        self.size: Final = sum([each.size for of_keyspace in portions.values() for each in of_keyspace])  # For a quota.
+        self.size: Final = sum(
+            [portion.size for of_keyspace in portions.values() for portion in of_keyspace]
+        )  # For a quota.
 
     def size_in_files(self) -> int:
         """The same after compression."""
@@ -51,19 +53,19 @@ class DroppableHistory:
 
 def measure_history(member: Member, newest: Mapping[ServedKeyspace, int]) -> Waits[DroppableHistory]:
     """Find the rows that compactions up to these revisions would free."""
-    keyspaces = [each for each in member.served.all() if each in newest]
-    histories = {each: history for each in keyspaces if (history := each.history())}
-    found: dict[ServedKeyspace, list[Obsolete]] = {each: [] for each in histories}
+    keyspaces = [keyspace for keyspace in member.served.all() if keyspace in newest]
+    histories = {keyspace: history for keyspace in keyspaces if (history := keyspace.history())}
+    portions: dict[ServedKeyspace, list[Obsolete]] = {keyspace: [] for keyspace in histories}
     for keyspace, history in histories.items():
         for group in keyspace.replicas():
             for portion in obsolete_rows(group, history.compacted, newest[keyspace]):
-                found[keyspace].append(portion)
+                portions[keyspace].append(portion)
                 yield from rest(member.host)
-    return DroppableHistory(member, found)
+    return DroppableHistory(member, portions)
 
 
 def _revision_that_frees(share: float, portions: Sequence[Obsolete]) -> int:
-    missing = share * sum([each.size for each in portions])
+    missing = share * sum([portion.size for portion in portions])
     revision = 0
     for portion in sorted(portions):
         if missing > 0:

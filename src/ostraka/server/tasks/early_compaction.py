@@ -93,7 +93,7 @@ class EarlyCompaction:
             return
         if self._bytes > (self._member.quota or self._member.disk_headroom) // 4:  # Older writes count less and less.
             counts = self._revisions, self._changes, self._replacing, self._bytes
-            self._revisions, self._changes, self._replacing, self._bytes = [each // 2 for each in counts]
+            self._revisions, self._changes, self._replacing, self._bytes = [count // 2 for count in counts]
         revision = 0
         for change in outcome.changes:
             new = change.new
@@ -107,11 +107,11 @@ class EarlyCompaction:
         """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
         member, headroom, gap = self._member, self._headroom or 0, 0
         if self._headroom is not None and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
-            nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
+            nodes = sum([node.state is not NodeState.REMOVED for node in member.query(ListNodes()) or ()]) or 1
             # With a fixed time, the room would be gone after two minutes, and a rewrite may wait for a long backup.
             fill_time = max(MIN_FILL_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
             gap = min(fill_time * nodes * self._bytes // max(self._revisions * headroom, 1), MAX_WRITE_GAP)
-        names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
+        names = [keyspace.name for keyspace in member.served.all()] if gap >= MIN_WRITE_GAP else []
         pressures = [Pressure("space", name, 1, gap) for name in names]
         if pressures:
             rate = max(headroom * SECOND // MIN_FILL_TIME, MIN_COPY_RATE)
@@ -136,7 +136,7 @@ class EarlyCompaction:
 
     def _has_two_states(self, now: Instant) -> bool:
         """True while a snapshot takes space beside the old state. That growth is no history, and ends by itself."""
-        if any(each.snapshots.is_pulling for each in self._member.host.groups.values()):
+        if any(group.snapshots.is_pulling for group in self._member.host.groups.values()):
             self._has_two_states_until = now + INSTALL_TIME
         return self._has_two_states_until is not None and now < self._has_two_states_until
 
@@ -158,7 +158,7 @@ class EarlyCompaction:
             capacity - used if self._is_tight else None,
             None if is_full else self._snapshot_headroom.headroom_for_writes(),
         )
-        self._headroom = min([each for each in headrooms if each is not None], default=None)
+        self._headroom = min([headroom for headroom in headrooms if headroom is not None], default=None)
         self._slow_writers()
         if has_two_states:
             self._lowest = used
@@ -172,7 +172,9 @@ class EarlyCompaction:
         if not (is_full or is_filling) or not self._is_allowed():
             self._kept = {}
         elif not self._kept:
-            self._kept = {each: history.revision for each in member.served.all() if (history := each.history())}
+            self._kept = {
+                keyspace: history.revision for keyspace in member.served.all() if (history := keyspace.history())
+            }
             self._kept_since = now
             self._kept_size = used
             self._kept_capacity = capacity

@@ -24,7 +24,7 @@ UPGRADE_TIME: Final[Duration] = 600 * SECOND
 def stored_culprits(disk: Files, say: Callable[[str], None]) -> list[NodeId]:
     """The members that earlier processes have convicted. Call this before the log changes the directory."""
     try:
-        return [each.culprit for each in read_proofs(disk)]
+        return [proof.culprit for proof in read_proofs(disk)]
     except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
         say(f"the stored proofs against other members can't be read, and are ignored: {error}")
         return []
@@ -57,7 +57,7 @@ def _version_problem(host: Host, group: Group) -> Problem | None:
     if group.query(ReadStatus()).knows(Feature.CONSENT):
         return None
     versions, voters = dict(group.query(ListMembers()).versions), group.meta.members.voters
-    older = ", ".join([_name(host, each) for each in voters if not Feature.CONSENT.is_in(versions.get(each, 1))])
+    older = ", ".join([_name(host, voter) for voter in voters if not Feature.CONSENT.is_in(versions.get(voter, 1))])
     version = Feature.CONSENT.version
     what = f"leases and handshakes trust single members until command version {version} is announced by {older}"
     return Problem(what, "finish the upgrade (docs/operate/upgrades.md)") if older else None

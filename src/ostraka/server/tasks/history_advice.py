@@ -39,7 +39,7 @@ class HistoryAdvice:
         """`old`: for each keyspace, the revisions from its last compaction to a day ago, if there are any."""
         host = self._member.host
         # An earlier release lacks the flag. It would also pass this finding on as `other`, which fails `doctor`.
-        versions = {each.health.version for each in self._member.records.of.values() if each.health}
+        versions = {record.health.version for record in self._member.records.of.values() if record.health}
         if not old or len(versions) > 1:
             self._measured = {}
             host.report("old_history", None)
@@ -50,7 +50,7 @@ class HistoryAdvice:
         host, before = self._member.host, self._measured
         if old.keys() != before.keys():
             return True
-        if "old_history" in host.problems and any(old[each].start != before[each].start for each in old):
+        if "old_history" in host.problems and any(old[keyspace].start != before[keyspace].start for keyspace in old):
             return True  # A compaction may have ended the problem.
         return old != before and host.clock.now() >= self._next_measurement
 
@@ -67,12 +67,12 @@ class HistoryAdvice:
     def _is_heavy(self, groups: list[Group], revisions: range) -> Waits[bool]:
         """Both scans end once the answer is known, so neither much data nor much history is read to its end."""
         store = self._member.host.store
-        total = store.unflushed_size() + sum([store.uncompressed_size(each.live_size) for each in groups])
+        total = store.unflushed_size() + sum([store.uncompressed_size(group.live_size) for group in groups])
         current = yield from self._sum_up_to(total // OUTWEIGHS, _current_sizes(groups))
         needed = max(OUTWEIGHS * current, MIN_OLD_BYTES)
         if needed > total:
             return False
-        sizes = (each.size for group in groups for each in obsolete_rows(group, revisions.start, revisions.stop))
+        sizes = (row.size for group in groups for row in obsolete_rows(group, revisions.start, revisions.stop))
         return (yield from self._sum_up_to(needed, sizes)) > needed
 
     def _sum_up_to(self, limit: int, sizes: Iterator[int]) -> Waits[int]:

@@ -41,8 +41,8 @@ class KeyCount:
     def _count_rest(self) -> Waits[None]:
         steps = STEPS_AT_ONCE
         while self._next_row != _END:
-            found, self._next_row = self._member.group.table.count(self._next_row, _END, steps * KEYS_PER_STEP)
-            self._count, steps = self._count + found, 1
+            counted, self._next_row = self._member.group.table.count(self._next_row, _END, steps * KEYS_PER_STEP)
+            self._count, steps = self._count + counted, 1
             if self._next_row != _END:
                 yield from rest(self._member.host, STEP_INTERVAL)
 

@@ -57,9 +57,9 @@ class LeaseClock:
     def thin_out(self) -> None:
         """Keep fewer times of older entries, so that their number grows only with the logarithm of the age."""
         times, kept = self._applied, self._applied[:1]
-        for each, later in pairwise(times[1:]):
+        for time, later in pairwise(times[1:]):
             if (later[1] - kept[-1][1]) * PRECISION > self.now - later[1]:
-                kept.append(each)
+                kept.append(time)
         self._applied = kept + times[1:][-1:]
 
     def encode(self) -> bytes:
@@ -141,10 +141,10 @@ class LeaseTimers:
             if self._due.get(lease) != due:
                 continue
             del self._due[lease]
-            if (known := reports.leases.get(lease)) is None:
+            if (reported := reports.leases.get(lease)) is None:
                 continue
             renewal = reports.renewal_of(lease)
-            end = self._clock.time_of(renewal.index) + known.ttl * SECOND
+            end = self._clock.time_of(renewal.index) + reported.ttl * SECOND
             self._look_again(lease, end if end > now else now + self._timeout)
             # A lease with enough reports remains if its keys need several entries.
             if end <= now and (self._host.identity.member not in renewal.reporters or reports.is_over(lease)):

@@ -101,14 +101,14 @@ class MembershipView(msgspec.Struct, frozen=True):
 
     def with_voter(self, node: NodeId) -> Members:
         """The configuration with this member as a voter."""
-        learners = tuple(each for each in self.configuration.learners if each != node)
+        learners = tuple(learner for learner in self.configuration.learners if learner != node)
         voters = tuple(sorted({*self.configuration.voters, node}))
         return Members(voters, learners, keys=self.configuration.keys)
 
     def without(self, node: NodeId) -> Members:
         """The configuration without this member."""
         now = self.configuration
-        voters, learners = (tuple(each for each in ids if each != node) for ids in (now.voters, now.learners))
+        voters, learners = (tuple(other for other in ids if other != node) for ids in (now.voters, now.learners))
         return Members(voters, learners, keys=tuple(pair for pair in now.keys if pair[0] != node))
 
 
@@ -119,7 +119,7 @@ def membership_view(host: Host, group: Group) -> MembershipView | None:
     except StorageError as failure:
         host.fail(failure)
         return None
-    registrations = {each.member.id: each for each in known.registrations}
+    registrations = {registration.member.id: registration for registration in known.registrations}
     return MembershipView(group.meta.members, dict(known.addresses), registrations, dict(known.versions), group.quorum)
 
 
@@ -140,12 +140,14 @@ def was_removed(host: Host, group: Group, node: NodeId) -> bool:
     if view is None or (group.byzantine and node in group.status().members.everyone()):
         return False
     placed = group.query(ListPlacements()).groups
-    if any(node in each.nodes for each in placed.values()):
+    if any(node in placement.nodes for placement in placed.values()):
         return False
-    following = [each for each in host.groups.values() if each is not group and each.id not in placed]
-    if not all(is_outside(host, each, node) for each in following):
+    following = [replica for replica in host.groups.values() if replica is not group and replica.id not in placed]
+    if not all(is_outside(host, replica, node) for replica in following):
         return False
-    if not {*host.groups, *placed}.issuperset(each for known in group.query(ListKeyspaces()) for each in known.groups):
+    if not {*host.groups, *placed}.issuperset(
+        group_id for keyspace in group.query(ListKeyspaces()) for group_id in keyspace.groups
+    ):
         return False  # This node does not know the members of these groups yet.
     address = view.addresses.get(node)
     if address is None:
@@ -167,12 +169,12 @@ def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
     A member's first disk is its only one: with another disk, it has lost its votes and acknowledgements.
     """
     view = membership_view(host, group)
-    known = None if view is None else view.registrations.get(node) or host.links.directory.data_nodes.get(node)
-    if known is None or known.disk == disk:
+    registration = None if view is None else view.registrations.get(node) or host.links.directory.data_nodes.get(node)
+    if registration is None or registration.disk == disk:
         return ""
     return (
-        f"member {node:x} comes with disk {disk:x}, and disk {known.disk:x} is registered for it, with its votes "
-        "and its log: give it back its own data directory, or, if that is lost, remove the member and add it "
+        f"member {node:x} comes with disk {disk:x}, and disk {registration.disk:x} is registered for it, with its "
+        "votes and its log: give it back its own data directory, or, if that is lost, remove the member and add it "
         "anew (with PBFT: `ostraka member replace`); or, if it comes from a new restore, stop all members of the "
         "earlier restore, and restore them, too"
     )
@@ -181,8 +183,8 @@ def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
 def has_registered_disk(host: Host, group: Group) -> bool:
     """True if the local state has this member's registration, with its present disk."""
     view = membership_view(host, group)
-    known = None if view is None else view.registrations.get(host.identity.member)
-    return known is not None and known.disk == host.identity.disk
+    registration = None if view is None else view.registrations.get(host.identity.member)
+    return registration is not None and registration.disk == host.identity.disk
 
 
 class MemberDirectory(CatalogDirectory):
@@ -390,7 +392,7 @@ class MemberLifecycle:
 
     def _common_version(self, view: MembershipView, counted: Collection[NodeId]) -> int:
         """The highest command version that all data nodes and the `counted` members support."""
-        versions = [each.version for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
+        versions = [node.version for node in self.directory.data_nodes.values() if node.state is not NodeState.REMOVED]
         members = view.configuration.voters if self.group.byzantine else view.configuration.everyone()
         return min(versions + [view.versions.get(node, 1) for node in members if node in counted], default=1)
 

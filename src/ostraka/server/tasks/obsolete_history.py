@@ -20,7 +20,7 @@ class Obsolete(NamedTuple):
 def obsolete_rows(group: Group, compacted: int, revision: int) -> Iterator[Obsolete]:
     """Read a replica's changes between two revisions, as a sweep would. The caller rests after each result."""
     table = group.table
-    start, stop = (b"h" + encode_change_id(each + 1, 0) for each in (compacted, revision))
+    start, stop = (b"h" + encode_change_id(bound + 1, 0) for bound in (compacted, revision))
     for rows in scan_in_slices(table, start, stop):
         size = 0
         for number, (name, row) in enumerate(rows, 1):

@@ -101,7 +101,7 @@ class ReplicaComparison:
     def silent_nodes(self) -> list[NodeId]:
         """The nodes whose hashes this replica lacks."""
         group = self.group
-        return [group.ids.node_of(each) for each in group.meta.members.everyone() if each not in self._hashes]
+        return [group.ids.node_of(replica) for replica in group.meta.members.everyone() if replica not in self._hashes]
 
     def request(self, after_compaction: bool) -> None:
         """Begin a comparison if this replica leads."""
@@ -169,7 +169,7 @@ class ReplicaComparison:
         own, voters = self._hashes.get(self.group.ids.own), self.group.meta.members.voters
         if own is None:
             return
-        votes = Counter([self._hashes[each] for each in voters if each in self._hashes])
+        votes = Counter([self._hashes[voter] for voter in voters if voter in self._hashes])
         [(right, self.agreeing)] = votes.most_common(1) or [(own, 0)]
         if 2 * self.agreeing <= len(voters):
             if votes.total() == len(voters):
@@ -177,7 +177,7 @@ class ReplicaComparison:
             elif len(votes) > 1:
                 self._on_verdict(self, Verdict.UNDECIDED)
         elif own != right:
-            agreeing = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
+            agreeing = [voter for voter in voters if self._hashes.get(voter) == right and voter not in self._copies]
             self._on_verdict(self, Verdict.WRONG if self._knows_copies and len(agreeing) > 1 else Verdict.UNCONFIRMED)
         else:
             if self.agreeing == len(voters) and self.group.ids.own in self._copies:

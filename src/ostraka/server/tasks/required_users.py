@@ -44,8 +44,8 @@ def _revocation(member: Member) -> AuthCommand | None:
     state, mirror, status = member.access.state, member.query(ReadMirror()), member.query(ReadStatus())
     if mirror is None or status is None or mirror.phase in CLOSED or (status.revision == 1 and len(state.users()) == 1):
         return None
-    roles = [each.name for each in state.roles()]
-    steps: list[AuthCommand] = [RoleAdd(each) for each in missing_roles(member.access.revoked, roles)]
+    roles = [role.name for role in state.roles()]
+    steps: list[AuthCommand] = [RoleAdd(role) for role in missing_roles(member.access.revoked, roles)]
     return next(iter(steps or map(RoleDelete, outdated_roles(roles))), None)
 
 

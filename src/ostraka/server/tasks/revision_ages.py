@@ -35,8 +35,8 @@ class RevisionAges:
 
     def recall(self, marks: Sequence[TimeMark], current: TimeMark, now: Instant) -> None:
         """Add the stored marks. `present` has the last entry's stamp, which is past, so no age is overestimated."""
-        past = [each for each in marks if each.stamp <= current.stamp]
-        self._seen = deque(sorted([*self._seen, *[(now - current.stamp + each.stamp, each.revision) for each in past]]))
+        past = [mark for mark in marks if mark.stamp <= current.stamp]
+        self._seen = deque(sorted([*self._seen, *[(now - current.stamp + mark.stamp, mark.revision) for mark in past]]))
         self._marks = [*past, current]
         self._recalled_at = now
 

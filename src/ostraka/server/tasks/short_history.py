@@ -30,7 +30,7 @@ class ShortHistory:
         self._recalled: Final[set[str]] = set()  # The names of the keyspaces that `_recall` has seen.
         # Only these events outlast a restart, and it often takes one to add space.
         events = member.records.of[member.id].events
-        self._earlier: Final = [each.time for each in events if each.kind == "compaction" and each.warning]
+        self._earlier: Final = [event.time for event in events if event.kind == "compaction" and event.warning]
 
     def note_dropped(self, keyspace: ServedKeyspace, revision: int) -> None:
         self._dropped[keyspace] = revision
@@ -45,7 +45,7 @@ class ShortHistory:
     def _recall(self, keyspace: ServedKeyspace) -> None:
         """Take a keyspace's last compaction before the restart for an early one."""
         history = keyspace.history()
-        is_current = not any(each.read_waiters.is_behind for each in keyspace.replicas())
+        is_current = not any(replica.read_waiters.is_behind for replica in keyspace.replicas())
         if history is not None and is_current and keyspace.name not in self._recalled:
             self._recalled.add(keyspace.name)
             self._dropped.setdefault(keyspace, history.compacted)

@@ -102,7 +102,9 @@ class SnapshotHeadroom:
         now = self._member.host.clock.now()
         if self._recent and now - self._recent[-1].time < SAMPLE_INTERVAL:
             return
-        revisions = {each: history.revision for each in self._member.served.all() if (history := each.history())}
+        revisions = {
+            keyspace: history.revision for keyspace in self._member.served.all() if (history := keyspace.history())
+        }
         self._recent.append(_Sample(now, revisions))
         while self._recent and now - self._recent[0].time >= self._spared:
             self._old_enough = self._recent.popleft().revisions

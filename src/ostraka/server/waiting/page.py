@@ -26,7 +26,7 @@ code { padding: 1px 4px; border: 1px solid var(--rule); user-select: all; }
 
 def waiting_page(name: str, finding: Finding) -> bytes:
     """The page of the node with this name."""
-    steps = "".join(f"<li>{_sentence(each)}</li>" for each in finding.advice.split("; "))
+    steps = "".join(f"<li>{_sentence(step)}</li>" for step in finding.advice.split("; "))
     return (
         '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width, initial-scale=1">'
         f'<title>Ostraka</title><link rel="icon" href="data:,"><style>{base_style()}{_STYLE}</style>'

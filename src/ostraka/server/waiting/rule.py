@@ -135,7 +135,9 @@ def expected_members(own: Notice, responses: Responses) -> dict[str, Notice | Pe
     while True:
         # Each round begins anew, since a further notice may also show that a listed member was removed.
         expected = {url: by_address.get(endpoint(url), Peer.SILENT) for url in _named_urls(own, notices)}
-        additional = [each for each in expected.values() if isinstance(each, Notice) and each not in notices]
+        additional = [
+            response for response in expected.values() if isinstance(response, Notice) and response not in notices
+        ]
         if not additional:
             return expected
         notices += additional
@@ -160,18 +162,18 @@ def _named_urls(own: Notice, notices: list[Notice]) -> list[str]:
 def decide(own: Notice, responses: Responses, has_begun: bool = False) -> Plan | Finding:
     """The cluster to found, or the reason to wait. `has_begun`: another member has founded it already."""
     expected = expected_members(own, responses)
-    empty = [*{each.peer_urls: each for each in expected.values() if isinstance(each, Notice)}.values()]
-    if with_data := [url for url, each in expected.items() if each is Peer.HAS_DATA]:
+    empty = [*{response.peer_urls: response for response in expected.values() if isinstance(response, Notice)}.values()]
+    if with_data := [url for url, response in expected.items() if response is Peer.HAS_DATA]:
         what = f"a leader among the members with data, at {', '.join(with_data)}"
         return waits_for(what, f"start all members; {_MOUNT}; {LOST_MAJORITY}")
 
-    consent = next((each.consent for each in empty if each.consent is not None), None)
+    consent = next((notice.consent for notice in empty if notice.consent is not None), None)
     gone = {endpoint(url) for url in consent.without if is_valid(url)} if consent else set()
-    absent = {url: each for url, each in expected.items() if isinstance(each, Peer)}
+    absent = {url: response for url, response in expected.items() if isinstance(response, Peer)}
     if not gone.issuperset(map(endpoint, absent)):
         return _wait_for_members(absent, empty)
 
-    if searching := [each.name for each in empty if each.search is None]:
+    if searching := [notice.name for notice in empty if notice.search is None]:
         return waits_for(f"the search for backups on {', '.join(searching)}", "check that --backup-dir answers")
     question = _question(empty)
     if consent is not None and (not consent.needs_backup or newest_backup(empty)):
@@ -188,15 +190,15 @@ def _question(empty: list[Notice]) -> Finding | None:
     if failed := _failures(empty):
         advice = f"repair the location or its credentials, and the member goes on by itself; {_choices(empty)}"
         return waits_for(f"--backup-dir, which may have backups, and can't be read: {failed[0]}", advice, True)
-    only_join = all(each.only_joins for each in empty)
-    if newest_backup(empty) and not only_join and any(each.search and each.search.is_automatic for each in empty):
+    only_join = all(notice.only_joins for notice in empty)
+    if newest_backup(empty) and not only_join and any(notice.search and notice.search.is_automatic for notice in empty):
         return None
     if tips := _tips(empty):
         name, tip = tips[0]
         reason = f"{name} has backups in {tip.path.rpartition('/')[0]}"
         if len(tips) > 1:
             reason = f"the backups have {len(tips)} branches, which `ostraka backup list` shows"
-    elif any(each.has_run for each in empty):
+    elif any(notice.has_run for notice in empty):
         reason = "the cluster has run before, and no backup with data is in --backup-dir"
     elif only_join:
         advice = f"{_MOUNT}; to found a cluster, restart one member without --initial-cluster-state existing"
@@ -214,7 +216,7 @@ def _wait_for_members(absent: Mapping[str, Peer], empty: list[Notice]) -> Findin
     else:
         what = f"the members at {urls}, which don't answer, and may have data"
         advice = "start them, and check their peer URLs; go on without them only if their data is gone for good"
-    if _tips(empty) or any(each.has_run for each in empty):
+    if _tips(empty) or any(notice.has_run for notice in empty):
         return waits_for(what, f"{advice}; {_choices(empty, ' --without ' + shlex.quote(','.join(absent)))}")
     return waits_for(what, f"{advice}: take them out of each --initial-cluster, and of any file *.members")
 
@@ -237,7 +239,7 @@ def passed_over(empty: list[Notice], options: str = "") -> str:
     whole = newest_backup(empty)
     if whole is None or whole.missing:
         return ""
-    incomplete = [(each.name, tip) for each in empty if each.search for tip in each.search.incomplete]
+    incomplete = [(notice.name, tip) for notice in empty if notice.search for tip in notice.search.incomplete]
     newest = whole
     holder = ""
     for name, tip in incomplete:
@@ -250,7 +252,7 @@ def passed_over(empty: list[Notice], options: str = "") -> str:
 def newest_backup(empty: list[Notice]) -> Tip | None:
     """The backup that the members can restore by themselves; None if there is none, or if a person must choose."""
     tips = _tips(empty)
-    is_own = any(each.search and each.search.own for each in empty)
+    is_own = any(notice.search and notice.search.own for notice in empty)
     return tips[0].tip if len(tips) == 1 and is_own and not _failures(empty) else None
 
 
@@ -261,7 +263,7 @@ def _tips(empty: list[Notice]) -> list[HeldTip]:
     would make one branch look like two, and stop an automatic restore. So a tip is dropped if one from another
     location outranks it.
     """
-    searches = [(each.name, each.search) for each in empty if each.search]
+    searches = [(notice.name, notice.search) for notice in empty if notice.search]
     has_own = any(search.own for _, search in searches)
     locations = [(member, search.own if has_own else search.foreign) for member, search in searches]
     reported = [tip for _, tips in locations for tip in tips]
@@ -285,13 +287,13 @@ def _originals_first(tips: list[HeldTip]) -> list[HeldTip]:
     A staging cluster that was copied from production goes on saving after production is lost. By time alone, the
     operator would be offered staging's data first.
     """
-    ids = {each.tip.series.id for each in tips if each.tip.series}
+    ids = {candidate.tip.series.id for candidate in tips if candidate.tip.series}
 
     def is_copy(tip: Tip) -> bool:
         return bool(tip.series and tip.series.parent and tip.series.parent.series in ids)
 
-    return sorted(tips, key=lambda each: (is_copy(each.tip), -each.tip.saved_at))
+    return sorted(tips, key=lambda candidate: (is_copy(candidate.tip), -candidate.tip.saved_at))
 
 
 def _failures(empty: list[Notice]) -> list[str]:
-    return [f"{each.name}: {each.search.failure}" for each in empty if each.search and each.search.failure]
+    return [f"{notice.name}: {notice.search.failure}" for notice in empty if notice.search and notice.search.failure]

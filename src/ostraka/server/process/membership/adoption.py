@@ -57,8 +57,8 @@ def _convert(config: ServerConfig, folder: Path) -> None:
     from ostraka.server.backup.restore import convert_etcd_member
 
     file = BboltFile(folder / "snap" / "db")
-    found = restored_member(file, folder / "wal" if (folder / "wal").exists() else config.directories[-1])
-    if found is None:
+    restored = restored_member(file, folder / "wal" if (folder / "wal").exists() else config.directories[-1])
+    if restored is None:
         raise WrongIdentity(
             f"{config.data_dir} holds the data of an etcd. Ostraka starts with such data only directly after a "
             f"complete `etcdutl snapshot restore`, with the same --wal-dir. Otherwise {SAVE_ADVICE}; nothing was "
@@ -68,4 +68,4 @@ def _convert(config: ServerConfig, folder: Path) -> None:
         raise ConfigurationError("--consensus pbft: a restore by etcdutl has no keys: use `ostraka snapshot restore`")
     folder.rename(config.data_dir / _CONVERTING)
     sync_directory(config.data_dir)
-    convert_etcd_member(config, file, found)
+    convert_etcd_member(config, file, restored)

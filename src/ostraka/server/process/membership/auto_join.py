@@ -46,7 +46,7 @@ def record_members(member: Member, config_file: Path, token: str, platform: Plat
 
     recorded: list[str] = []
     while True:
-        urls = [url for each in known_members(member) or () for url in each.peer_urls[:1]]
+        urls = [url for info in known_members(member) or () for url in info.peer_urls[:1]]
         if urls and urls != recorded:
             recorded = urls
             yield Wait(partial(platform.run_in_thread, partial(write, urls)))
@@ -79,7 +79,7 @@ class AutoJoin:
 
     async def _check(self, urls: tuple[str, ...]) -> None:
         # The old member is chosen first. Otherwise a late answer could remove the one that has just replaced it.
-        listed = [each for each in known_members(self._member) or () if same_endpoints(each.peer_urls, urls)]
+        listed = [info for info in known_members(self._member) or () if same_endpoints(info.peer_urls, urls)]
         if listed and not listed[0].name:  # It is added, and has not started.
             return
         # A copy of the flags on another machine must not evict a member, so the answer must come from its address.

@@ -86,12 +86,12 @@ def search(config: ServerConfig, read: Callable[[Location], Survey] = survey) ->
     location = str(config.backups.directory)
     content = read(location_of(location))
     own = own_backups(content, flags_of(config)).manifests
-    if branches := branches_of({name: each for name, each in own.items() if name in content.unretired}):
+    if branches := branches_of({name: manifest for name, manifest in own.items() if name in content.unretired}):
         *_, newest = own.values()
         cluster = newest.origin.cluster if newest.origin else ""
         voters = (*filter(is_valid, newest.members.peer_urls),) if newest.members else ()  # Since 0.6.0.
-        last = [_tip(location, each.newest, each.manifests[each.newest]) for each in branches]
-        incomplete = tuple(each for each in last if each.missing)
+        last = [_tip(location, branch.newest, branch.manifests[branch.newest]) for branch in branches]
+        incomplete = tuple(tip for tip in last if tip.missing)
         return Search(
             _tips(location, branches),
             is_automatic=config.auto_restore,
@@ -118,10 +118,10 @@ def _tip(location: str, name: str, manifest: Manifest) -> Tip:
     return Tip(f"{folder}/{name}", manifest.began.timestamp(), manifest.series or None, tuple(manifest.missing or ()))
 
 
-def saved_members(config: ServerConfig, found: Search) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def saved_members(config: ServerConfig, result: Search) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The additions to `Notice.members` and `Notice.removed` that follow from a backup."""
-    voters = found.voters
-    is_cluster_of_flags = found.cluster == f"{config.cluster_id:x}"
+    voters = result.voters
+    is_cluster_of_flags = result.cluster == f"{config.cluster_id:x}"
     removed = replaced(config, voters) if is_cluster_of_flags and is_among(config, voters) else []
     quorum = min(len(voters) // 2 + 1, config.settings.phase2_quorum or len(voters))
     later = unlisted(config, voters)
@@ -148,10 +148,10 @@ def replaced(config: ServerConfig, members: Sequence[str]) -> list[str]:
     return [urls[0] for urls in config.initial_cluster.values() if current.isdisjoint(map(endpoint, urls))]
 
 
-def begin(config: ServerConfig, found: Search, plan: Plan | None) -> None:
+def begin(config: ServerConfig, result: Search, plan: Plan | None) -> None:
     """Record the result of the search. `plan`: None if the others have founded the cluster already. Raises OSError."""
-    asks = plan.by_consent if plan else bool(found.failure or found.foreign)
-    saved_at = max([each.saved_at for each in found.own], default=UNKNOWN_TIME if asks else 0)
+    asks = plan.by_consent if plan else bool(result.failure or result.foreign)
+    saved_at = max([tip.saved_at for tip in result.own], default=UNKNOWN_TIME if asks else 0)
     if plan and saved_at and (newest := newest_backup(plan.initial_members)) and newest.saved_at < saved_at:
         saved_at = (
             UNKNOWN_TIME  # A wrong clock or an incomplete backup must not make this member the one that restores.

@@ -231,22 +231,22 @@ def load_or_create_identity(
     Raises WrongIdentity, Removed, Corruption, NewerFormat, OSError.
     """
     refuse_removed(config)
-    found = read_identity(disk)
-    if found is not None:
+    stored = read_identity(disk)
+    if stored is not None:
         birth = read_birth(disk)
-        check_identity(config, found, birth)
-        if not birth.machine and keys.get(config.member_id) != birth.keys.get(found.member):
+        check_identity(config, stored, birth)
+        if not birth.machine and keys.get(config.member_id) != birth.keys.get(stored.member):
             raise WrongIdentity(
                 f"{config.data_dir} belongs to a member with another key than the one in {config.node_key}: a member "
                 "keeps its key for life; give the one that it was first started with"
             )
-        return found, birth
+        return stored, birth
     if hard_state.FILE in disk.names():  # A new birth record would replace the true one.
         raise Corruption(f"the file identity is missing, though {config.data_dir} has data: {RESTORE_ADVICE}")
     disk_id = rng.getrandbits(63) + 1
     if joined is not None and joined.node is not None:
         node = joined.node
-        peers = {each.member: each.peer_urls for each in joined.members} | {node.id: node.peer_urls}
+        peers = {info.member: info.peer_urls for info in joined.members} | {node.id: node.peer_urls}
         identity = Identity(joined.cluster, node.id, node.disk)
         birth = Birth("", (), peers, config.name, config.protocol, machine=node.machine)
     elif joined is None and not config.existing:
@@ -265,11 +265,11 @@ def load_or_create_identity(
         if file is not None:
             first = {node: file.members[name] for name, node in file.member_ids().items()}
         peers = {
-            each.member: each.peer_urls for each in joined.members if not first or all(map(is_valid, each.peer_urls))
+            info.member: info.peer_urls for info in joined.members if not first or all(map(is_valid, info.peer_urls))
         }
-        known = {**first, own_id: keys[config.member_id]} if first else {}
+        member_keys = {**first, own_id: keys[config.member_id]} if first else {}
         voters = tuple(sorted(peers if joined.is_founder else first))
-        birth = Birth(config.token, voters, peers, config.name, config.protocol, known)
+        birth = Birth(config.token, voters, peers, config.name, config.protocol, member_keys)
         birth = _with_administrators(birth, file)
     write_birth(disk, birth)
     return identity, birth
@@ -278,27 +278,27 @@ def load_or_create_identity(
 def find_member(config: ServerConfig, joined: JoinInfo) -> NodeId:
     """The id of the member that has our peer URLs. Raises WrongIdentity."""
     mine = set(config.initial_advertise_peer_urls)
-    for each in joined.members:
-        if mine != set(each.peer_urls):
+    for info in joined.members:
+        if mine != set(info.peer_urls):
             continue
-        if each.name:
+        if info.name:
             raise WrongIdentity(
-                f"member {each.member:x} at {','.join(each.peer_urls)} has been started before, as {each.name}, and "
+                f"member {info.member:x} at {','.join(info.peer_urls)} has been started before, as {info.name}, and "
                 f"{config.data_dir} holds no data: give it back its own data directory, or, if that is lost, remove "
                 "that member and add it anew (with PBFT: `ostraka member replace`)"
             )
-        return each.member
-    listed = "; ".join(f"{each.member:x} at {','.join(each.peer_urls)}" for each in joined.members)
+        return info.member
+    listed = "; ".join(f"{info.member:x} at {','.join(info.peer_urls)}" for info in joined.members)
     raise WrongIdentity(
         f"no member of cluster {joined.cluster:x} has the peer URLs {','.join(sorted(mine))} (its members: {listed}): "
         f"add it first, with `ostraka member add {config.name} --peer-urls {','.join(sorted(mine))}`"
     )
 
 
-def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
+def check_identity(config: ServerConfig, stored: Identity, birth: Birth) -> None:
     """Raise WrongIdentity if the flags belong to another member or cluster than the data directory."""
     mine = tuple(sorted(config.initial_advertise_peer_urls))
-    here = birth.peer_urls.get(found.member, ())
+    here = birth.peer_urls.get(stored.member, ())
     if birth.consensus != config.protocol:
         engine, _, size = birth.consensus.partition(":")
         flags = f"--consensus {engine}" + (f" --phase2-quorum {size}" if size else "")
@@ -307,25 +307,25 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
             f"give {flags}, or another --data-dir"
         )
     if config.is_data_node or birth.machine:
-        _check_data_node(config, found, birth)
+        _check_data_node(config, stored, birth)
         return
-    if (file := bootstrap_file(config)) is not None and file.cluster_id != found.cluster:
+    if (file := bootstrap_file(config)) is not None and file.cluster_id != stored.cluster:
         began_with = "a plain list of keys" if birth.administrators is None else "another founding file"
         raise WrongIdentity(
-            f"{config.data_dir} belongs to cluster {found.cluster:016x}, which began with {began_with}, so "
+            f"{config.data_dir} belongs to cluster {stored.cluster:016x}, which began with {began_with}, so "
             f"{config.cluster_keys} would have no effect: give the original as --cluster-keys, and make changes with "
             "`ostraka user` and `ostraka member`"
         )
     if birth.token != config.token and not config.existing:
         raise WrongIdentity(
-            f"{config.data_dir} belongs to cluster {found.cluster:016x}, which began with the token {birth.token!r}: "
+            f"{config.data_dir} belongs to cluster {stored.cluster:016x}, which began with the token {birth.token!r}: "
             f"--initial-cluster-token is {config.token!r}; give that of the directory, or another --data-dir"
         )
     if mine != tuple(sorted(here)) and config.name != birth.name:
         raise WrongIdentity(
-            f"{config.data_dir} belongs to member {found.member:016x}, {birth.name} at {','.join(here)}, and the flags "
-            f"are those of {config.name} at {','.join(mine)}: start with the flags of {birth.name}, or with another "
-            "data directory"
+            f"{config.data_dir} belongs to member {stored.member:016x}, {birth.name} at {','.join(here)}, and the "
+            f"flags are those of {config.name} at {','.join(mine)}: start with the flags of {birth.name}, or with "
+            "another data directory"
         )
     has_other_voters = birth.administrators is None and {*config.member_ids().values()} != {*birth.voters}
     if mine != tuple(sorted(here)) or (birth.voters and has_other_voters):
@@ -334,9 +334,9 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
         )
 
 
-def _check_data_node(config: ServerConfig, found: Identity, birth: Birth) -> None:
+def _check_data_node(config: ServerConfig, stored: Identity, birth: Birth) -> None:
     """Refuse a start as another kind of node. `NodeRegistration` checks the address of a data node."""
-    owner = f"{config.data_dir} belongs to {birth.name} ({found.member:x})"
+    owner = f"{config.data_dir} belongs to {birth.name} ({stored.member:x})"
     if not birth.machine:
         raise WrongIdentity(f"{owner}, which is a member: leave out --join, or give another --data-dir")
     if not config.is_data_node:

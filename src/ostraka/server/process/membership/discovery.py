@@ -56,10 +56,10 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
     with ExitStack() as stack:
         ports = stack.enter_context(closing(WaitingPorts(config)))
         member = EmptyMember(config, hello, ports, stack)
-        while isinstance(found := await member.decide(), Finding):
-            await ports.show(found, warns=found is not _LISTENING)
+        while isinstance(decision := await member.decide(), Finding):
+            await ports.show(decision, warns=decision is not _LISTENING)
             await clocks.sleep(DECISION_INTERVAL)
-        return found
+        return decision
 
 
 class EmptyMember:
@@ -156,8 +156,8 @@ class EmptyMember:
         moment, the sole founder of a grown cluster would hear of no other member, and found a second cluster.
         """
         config = self._config
-        others = [each.peer_urls for each in joined.members if not backup_search.is_among(config, each.peer_urls)]
-        urls = [url for each in others for url in each[:1] if is_valid(url)]
+        others = [member.peer_urls for member in joined.members if not backup_search.is_among(config, member.peer_urls)]
+        urls = [url for peer_urls in others for url in peer_urls[:1] if is_valid(url)]
         if backup_search.unlisted(config, urls) == urls and set(urls).isdisjoint(self._record.peer_urls):
             make_directories(config.data_dir.absolute())
             members_file.write(config.data_dir / CALLERS_FILE, config.token, urls)
@@ -175,9 +175,12 @@ class EmptyMember:
 
     def _notice(self, search: Search | None) -> Notice:
         config = self._config
-        searches = [search, *[each.search for each in self._peers.answers.values() if isinstance(each, Notice)]]
-        with_backups = [each for each in searches if each and each.own]
-        newest = max(with_backups, key=lambda each: max(tip.saved_at for tip in each.own), default=Search())
+        searches = [
+            search,
+            *[response.search for response in self._peers.answers.values() if isinstance(response, Notice)],
+        ]
+        with_backups = [result for result in searches if result and result.own]
+        newest = max(with_backups, key=lambda result: max(tip.saved_at for tip in result.own), default=Search())
         saved, replaced = backup_search.saved_members(config, newest)
         return Notice(
             config.name,
@@ -229,7 +232,7 @@ class EmptyMember:
         if (file := bootstrap.bootstrap_file(config)) is not None:
             return None if own_id in file.member_ids().values() and not config.existing else joined
         if own_id == config.member_id and not (config.existing and config.engine.signs):
-            if joined.cluster == identity.cluster_id(each.member for each in joined.members):
+            if joined.cluster == identity.cluster_id(member.member for member in joined.members):
                 return self._begin(replace(joined, is_founder=True))
             if joined.cluster == config.cluster_id and not config.existing:
                 return self._begin(joined)
@@ -239,7 +242,7 @@ class EmptyMember:
     async def _apply(self, url: str, joined: JoinInfo) -> Finding:
         """Ask one member to add this one, in place of any member at its address."""
         config, now = self._config, loop_clock.now() / SECOND
-        is_replacement = any(backup_search.is_among(config, each.peer_urls) for each in joined.members)
+        is_replacement = any(backup_search.is_among(config, member.peer_urls) for member in joined.members)
         if is_replacement and now < self._replaced_from:
             return waits_for(
                 "its volume, since those of other members have come late",
@@ -289,7 +292,7 @@ class EmptyMember:
         peers.ask(expected)
         if len(expected) == 1 and loop_clock.now() / SECOND < self._listens_until:
             return _LISTENING
-        empty = sum(isinstance(each, Notice) for each in expected.values())
+        empty = sum(isinstance(response, Notice) for response in expected.values())
         if empty > 1 and 2 * empty >= len(expected):  # This cluster can run again only if volumes come back.
             self._replaced_from = loop_clock.now() / SECOND + LATE_VOLUME_WAIT
 
@@ -299,11 +302,13 @@ class EmptyMember:
         bootstrapped = self._cluster_of(plan)
         self._proposed[bootstrapped.cluster] = plan
         self._publish(replace(own, proposal=bootstrapped.cluster))
-        others = {url: each for url, each in expected.items() if isinstance(each, Notice) and each is not own}
+        others = {
+            url: response for url, response in expected.items() if isinstance(response, Notice) and response is not own
+        }
         if differing := [
-            each.name for url, each in others.items() if self._proposal(url, each) != bootstrapped.cluster
+            other.name for url, other in others.items() if self._proposal(url, other) != bootstrapped.cluster
         ]:
-            names = ", ".join(each.name for each in plan.initial_members)
+            names = ", ".join(notice.name for notice in plan.initial_members)
             advice = "if this lasts, read their logs, and compare --initial-cluster and --initial-cluster-token"
             return waits_for(f"{', '.join(differing)} to agree on a cluster of {names}", advice)
         return self._begin(bootstrapped)
@@ -315,7 +320,7 @@ class EmptyMember:
 
     def _cluster_of(self, plan: Plan) -> JoinInfo:
         token = self._config.token
-        urls = {identity.member_id(each.peer_urls, token): each.peer_urls for each in plan.initial_members}
+        urls = {identity.member_id(notice.peer_urls, token): notice.peer_urls for notice in plan.initial_members}
         members = tuple([wire.RosterMember(node, "", urls[node]) for node in sorted(urls)])
         return JoinInfo(identity.cluster_id(urls), members, is_founder=True)
 

@@ -92,9 +92,9 @@ class Growth:
 
     def _warn_of_strangers(self, view: MembershipView) -> None:
         config = self._config
-        known = [*self._birth.peer_urls.values(), *(each.peer_urls for each in view.addresses.values())]
-        known_urls = {url for urls in known for url in urls}
-        names = {config.name, *(each.member.name for each in view.registrations.values())}
+        url_lists = [*self._birth.peer_urls.values(), *(address.peer_urls for address in view.addresses.values())]
+        known_urls = {url for urls in url_lists for url in urls}
+        names = {config.name, *(registration.member.name for registration in view.registrations.values())}
         listed = config.initial_cluster.items()
         strangers = [name for name, urls in listed if name not in names and known_urls.isdisjoint(urls)]
         if strangers and not (config.auto_join and config.existing):  # With both, they are about to join.

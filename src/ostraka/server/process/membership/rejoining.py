@@ -69,7 +69,7 @@ def set_aside_if_wanted_back(config: ServerConfig) -> None:
 def _set_aside(directory: Path) -> None:
     """Rename a directory. If its node was down at the removal, it may have the last copy of a write."""
     names = (directory.with_name(f"{directory.name}.removed-{number}") for number in count(1))
-    target = next(each for each in names if not each.exists())
+    target = next(name for name in names if not name.exists())
     try:
         directory.rename(target)
     except OSError as error:

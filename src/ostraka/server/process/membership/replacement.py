@@ -62,7 +62,7 @@ def _running(member: Member) -> set[NodeId]:
 
 
 def _processes(member: Member, server: NodeId) -> set[NodeId]:
-    return {each.id for each in current_nodes(member.group.query(ListNodes())) if each.machine == server}
+    return {node.id for node in current_nodes(member.group.query(ListNodes())) if node.machine == server}
 
 
 def _is_absent(member: Member, old: NodeId) -> bool:
@@ -105,7 +105,7 @@ def _risk_to_buckets(member: Member, old: NodeId) -> Problem | None:
     if ring is None or old not in ring.holders:
         return None
     # A dropped member counts until the handover has replaced its copies.
-    nodes = {each.member for each in (*ring.members, *ring.before)}
+    nodes = {owner.member for owner in (*ring.members, *ring.before)}
     absent = len(nodes - _running(member).difference(ring.lost))
     for bucket in known.buckets:
         if bucket.fewest_copies <= absent:

@@ -57,7 +57,7 @@ class Departures:
         if not member.is_departing:
             member.is_departing = True
             spawn(member.host, self._serve_again())
-        if all(each.rpc.call.path == _REMOVAL for each in member.pending_calls):
+        if all(pending.rpc.call.path == _REMOVAL for pending in member.pending_calls):
             self._send(sender, is_answer=True)
 
     def _serve_again(self) -> Waits[None]:

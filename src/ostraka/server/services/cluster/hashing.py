@@ -154,5 +154,5 @@ def _add_change(table: Table, compacted: int, crc: int, row: Pair, pinned: Pinne
         if (replaced := table.peek(key)) is not None:
             crc -= change_checksum(key, replaced)
         elif is_uncompacted or key >= b"h" + encode_change_id(compacted, 0):
-            crc -= sum([change_checksum(*each) for each in pinned.scan(key, key + b"\0")])
+            crc -= sum([change_checksum(*stored) for stored in pinned.scan(key, key + b"\0")])
     return crc % CHECKSUM_MODULUS

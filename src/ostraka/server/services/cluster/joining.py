@@ -49,7 +49,7 @@ class Joining:
             done: Reply = yield Propose(AddNode(node))
             if isinstance(done, Failure):
                 return done
-        urls = [url for each in self.member.read(ListNodes()) if each.is_member for url in each.peer_urls]
+        urls = [url for node in self.member.read(ListNodes()) if node.is_member for url in node.peer_urls]
         return self.member.packer.header(0) + bytes(etcd.JoinResponse(member_urls=urls).SerializeToString())
 
 

@@ -104,8 +104,8 @@ class Maintenance:
         if HOLDS_VERSION in member.host.problems:
             trailers.append((HELD_VERSION, str(max(overview.cluster_version, 1))))
         errors = [  # As in etcd, an unknown member is omitted.
-            f"memberID:{each} alarm:{AlarmKind(kind).name} " if each else f"alarm:{AlarmKind(kind).name} "
-            for kind, each in overview.alarms
+            f"memberID:{node} alarm:{AlarmKind(kind).name} " if node else f"alarm:{AlarmKind(kind).name} "
+            for kind, node in overview.alarms
         ]
         if (mirror := member.query(ReadMirror())) is not None and mirror.restores:
             errors.append("ostraka: the restore is incomplete")
@@ -175,8 +175,8 @@ class Maintenance:
         raises = request.action == etcd.AlarmRequest.ACTIVATE
         if request.action == etcd.AlarmRequest.GET:
             # A client whose put was just refused finds the alarm, even if that is not committed yet.
-            raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, each) for each in member.full_members]})
-            return header + _alarms([each for each in raised if request.alarm in (0, each[0])])
+            raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, node) for node in member.full_members]})
+            return header + _alarms([entry for entry in raised if request.alarm in (0, entry[0])])
         if request.action not in etcd.AlarmRequest.AlarmAction.values() or request.alarm not in {0, *AlarmKind}:
             return _UNKNOWN_ALARM
         if not request.alarm:
@@ -230,7 +230,7 @@ class Maintenance:
             status = Status.RESOURCE_EXHAUSTED if isinstance(failure, Overloaded) else Status.INTERNAL
             return status, f"ostraka: {failure}"
         done = [*rpc.call.metadata.get(DEFRAGMENTED, "").split(), f"{self.member.id:x}"]
-        waiting = [each for each in self._processes() if f"{each:x}" not in done]
+        waiting = [process for process in self._processes() if f"{process:x}" not in done]
         if not waiting or rpc.call.over:
             return b""
         self._pass_on(rpc, waiting[0], b"", (DEFRAGMENTED, " ".join(done)))
@@ -238,9 +238,9 @@ class Maintenance:
 
     def _processes(self) -> list[NodeId]:
         """The nodes of this server: see `data_nodes.processes`."""
-        nodes = [each for each in self.member.read(ListNodes()) if each.state is not NodeState.REMOVED]
-        machines = [each.machine for each in nodes if each.id == self.member.id]
-        return [each.id for each in nodes if each.machine in machines]
+        nodes = [node for node in self.member.read(ListNodes()) if node.state is not NodeState.REMOVED]
+        machines = [node.machine for node in nodes if node.id == self.member.id]
+        return [node.id for node in nodes if node.machine in machines]
 
     def _compact_files(self, done: Callable[[OstrakaError | None], None]) -> None:
         try:

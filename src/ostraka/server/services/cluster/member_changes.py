@@ -339,16 +339,18 @@ class MemberReplace(MemberAddWithKey):
         An id has priority, since a faulty member can choose any name.
         """
         by_id = [node for node in view.configuration.everyone() if f"{node:x}" == self._wanted.lower().lstrip("0")]
-        return by_id or [node for node, each in view.registrations.items() if each.member.name == self._wanted]
+        return by_id or [
+            node for node, registration in view.registrations.items() if registration.member.name == self._wanted
+        ]
 
     def rejection(self, view: MembershipView) -> Refusal | None:
         if not self.group.supports(Feature.CONSENT):
             return NO_REPLACEMENT
         if len(self.key) != KEY_BYTES:
             return NO_KEY
-        if len(found := self._matching(view)) != 1 or self._old not in (0, found[0]):
+        if len(matches := self._matching(view)) != 1 or self._old not in (0, matches[0]):
             return UNCLEAR_MEMBER
-        self._old = found[0]
+        self._old = matches[0]
         if self.key in dict(view.configuration.keys).values():
             return NO_NEW_KEY
         others = {node: address for node, address in view.addresses.items() if node != self._old}
@@ -368,7 +370,7 @@ class MemberReplace(MemberAddWithKey):
     def target(self, view: MembershipView) -> Members:
         now = view.configuration
         voters, learners = (
-            tuple(sorted([self.node if each == self._old else each for each in ids]))
+            tuple(sorted([self.node if node == self._old else node for node in ids]))
             for ids in (now.voters, now.learners)
         )
         return Members(voters, learners, keys=tuple(sorted([*view.without(self._old).keys, (self.node, self.key)])))
@@ -483,14 +485,14 @@ class DataNodeUpdate(MemberUpdate):
 def _is_taken(host: Host, view: MembershipView, peer_urls: tuple[str, ...]) -> bool:
     """True if a member or a data node has one of these peer URLs."""
     members = [address for address in view.addresses.values() if address.status is MembershipStatus.MEMBER]
-    return _is_of_data_node(host, peer_urls) or any(url in each.peer_urls for each in members for url in peer_urls)
+    return _is_of_data_node(host, peer_urls) or any(url in info.peer_urls for info in members for url in peer_urls)
 
 
 def _is_of_data_node(host: Host, peer_urls: tuple[str, ...]) -> bool:
     """True if a data node has one of these peer URLs."""
     directory = host.links.directory
-    current = [each for each in directory.data_nodes.values() if each.id not in directory.removed]
-    return any(url in each.peer_urls for each in current for url in peer_urls)
+    current = [node for node in directory.data_nodes.values() if node.id not in directory.removed]
+    return any(url in node.peer_urls for node in current for url in peer_urls)
 
 
 def may_add_voter(voters: tuple[NodeId, ...], running: AbstractSet[NodeId]) -> bool:

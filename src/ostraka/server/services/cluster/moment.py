@@ -64,7 +64,7 @@ class MomentFinder:
                 break
             yield Pause(RETRY_PAUSE)
         else:
-            moment = Moment({each.name: _CHANGING for each in self._member.keyspaces.known()}, None)
+            moment = Moment({keyspace.name: _CHANGING for keyspace in self._member.keyspaces.known()}, None)
         self._send(framed(msgspec.msgpack.encode(moment)))
         return None
 
@@ -80,17 +80,20 @@ class MomentFinder:
             yield ReadIndex()
             flushed = yield from self._begin_flush()
             yield Pause(FLUSH_START_TIME) if ends_early else flushed
-            applied, known = member.group.applied, member.keyspaces.known()
+            applied, keyspaces = member.group.applied, member.keyspaces.known()
             after = yield from self._in_each(list(before), _revision)
         finally:
-            for each in opened:
-                each.run(propose(each.keyspace.ledger, PauseCommits(pause, 0)), lambda _reply, _error: None)
-        if any(each not in after or after[each] != before[each].revision for each in opened):
+            for keyspace in opened:
+                keyspace.run(propose(keyspace.keyspace.ledger, PauseCommits(pause, 0)), lambda _reply, _error: None)
+        if any(keyspace not in after or after[keyspace] != before[keyspace].revision for keyspace in opened):
             return None
         yield flushed
         states = {state.id: state for state in before.values()}
-        found = {each.name: states.get(each.number) or self._failures.get(each.name, "") for each in known}
-        return Moment(found, applied) if all(found.values()) else None  # A keyspace may be new.
+        by_name = {
+            keyspace.name: states.get(keyspace.number) or self._failures.get(keyspace.name, "")
+            for keyspace in keyspaces
+        }
+        return Moment(by_name, applied) if all(by_name.values()) else None  # A keyspace may be new.
 
     def _begin_flush(self) -> Steps[Wait]:
         """Returns a step that waits for the end of the flush."""
@@ -122,12 +125,12 @@ class MomentFinder:
                 done()
 
         def begin(done: Callable[[], None]) -> None:
-            for each in keyspaces:
-                each.run(work(each), partial(ended, done, each))
+            for keyspace in keyspaces:
+                keyspace.run(work(keyspace), partial(ended, done, keyspace))
 
         if keyspaces:
             yield Wait(begin, has_timeout=False)
-        return {each: result for each, result in results.items() if result is not None}
+        return {keyspace: result for keyspace, result in results.items() if result is not None}
 
 
 def _revision(opened: OpenKeyspace) -> Work[int]:
@@ -140,4 +143,4 @@ def _pause(command: PauseCommits, opened: OpenKeyspace) -> Work[KeyspaceMoment]:
         yield from propose(ledger, command)
     revision = yield from _revision(opened)
     leases = yield from ask(ledger, ReadLeases(None))
-    return KeyspaceMoment(opened.keyspace.number, revision, {number: each.ttl for number, each in leases.items()})
+    return KeyspaceMoment(opened.keyspace.number, revision, {number: lease.ttl for number, lease in leases.items()})

@@ -59,7 +59,7 @@ class NodesService:
         overview = overview_of(self.member)
         groups = [*_groups(overview)]
         response = etcd.NodeListResponse(
-            nodes=_nodes(overview, Counter(each.leader for each in groups)),
+            nodes=_nodes(overview, Counter(group.leader for group in groups)),
             groups=groups,
             findings=map(asdict, find(node_statuses(self.member, for_root=True))),
         )
@@ -82,7 +82,7 @@ class NodesService:
         if node.is_member:
             drain = "`ostraka node drain`, and then " if overview.alive([node.id]) else ""
             return refusal(f"this is a member: run {drain}`ostraka member remove {node.id:x}`")
-        if additional := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
+        if additional := [other for other, view in overview.nodes.items() if view.node.machine == node.id != other]:
             return refusal(f"its further processes would end with it: first remove {overview.names(additional)}")
         can_go = node.id not in overview.ring.holders and _can_go(overview, node)
         can_go = can_go or node.state is NodeState.REMOVED or node.id in lineage.forked_nodes(self.member.group.table)
@@ -92,16 +92,16 @@ class NodesService:
         """The node with this id or name. A removed one counts only if no other has its name."""
         yield from read_index_for_root(rpc)
         require_placement(self.member)
-        listed: dict[NodeId, Node] = {each.id: each for each in self.member.read(ListNodes())}
-        known = lineage.forked_nodes(self.member.group.table) | listed
-        node = read_id(name, known)
-        found = [known[node]] if node else [each for each in known.values() if each.name == name != ""]
-        current = [each for each in found if each.state is not NodeState.REMOVED]
-        if not found:
+        listed: dict[NodeId, Node] = {info.id: info for info in self.member.read(ListNodes())}
+        by_id = lineage.forked_nodes(self.member.group.table) | listed
+        node = read_id(name, by_id)
+        matches = [by_id[node]] if node else [info for info in by_id.values() if info.name == name != ""]
+        current = [info for info in matches if info.state is not NodeState.REMOVED]
+        if not matches:
             raise CallRefused(nodes.unknown(name))
         if len(current) > 1:
             raise CallRefused(refusal("several nodes have this name: give the id that `ostraka nodes` shows"))
-        return (current or found)[0]
+        return (current or matches)[0]
 
     def _set_state(self, actor: Actor, node: Node, state: NodeState) -> Steps[Result]:
         overview = overview_of(self.member)
@@ -111,7 +111,7 @@ class NodesService:
             or _ring_blocker(overview, node)
         ):
             return refusal(reason)
-        active = sum(each.state is NodeState.ACTIVE for each in self.member.read(ListNodes()))
+        active = sum(other.state is NodeState.ACTIVE for other in self.member.read(ListNodes()))
         done: Reply = yield Propose(SetNodeState(node.id, state, active))
         if done == nodes.FEWER_ACTIVE:
             return (yield from self._set_state(actor, node, state))
@@ -140,26 +140,28 @@ def refusal(reason: str, status: Status = Status.FAILED_PRECONDITION) -> Refusal
 
 def _can_go(overview: Overview, node: Node) -> bool:
     """True if a node is drained, or if it is down, and its groups have a quorum without it."""
-    held = [each for each in overview.placements.groups.values() if node.id in each.nodes]
+    held = [placement for placement in overview.placements.groups.values() if node.id in placement.nodes]
     if overview.alive([node.id]):
         return not held and node.state is NodeState.DRAINING  # An active node could get a replica at any moment.
-    return all(2 * len(overview.alive(side)) > len(side) for each in held for side in (each.source, each.target))
+    return all(
+        2 * len(overview.alive(side)) > len(side) for placement in held for side in (placement.source, placement.target)
+    )
 
 
 def _drain_blocker(overview: Overview, node: Node) -> str:
     """The reason why this node and its further processes could not give all their replicas away, or ""."""
-    leaving = {node.id, *[each for each, view in overview.nodes.items() if view.node.machine == node.id]}
+    leaving = {node.id, *[other for other, view in overview.nodes.items() if view.node.machine == node.id]}
     others = [view for view in overview.nodes.values() if view.takes_replicas and view.node.id not in leaving]
     machines = len({view.node.machine for view in others})
     for keyspace in overview.placed_keyspaces:
-        wanted = overview.placements.keyspaces[keyspace.number].replicas
-        for each in [overview.placements.groups[group] for group in keyspace.groups]:
-            if leaving.intersection(each.nodes) and not overview.may_have_quorum(each):
+        replicas = overview.placements.keyspaces[keyspace.number].replicas
+        for placement in [overview.placements.groups[group] for group in keyspace.groups]:
+            if leaving.intersection(placement.nodes) and not overview.may_have_quorum(placement):
                 return (
-                    f"group {each.group} of the keyspace {keyspace.name} has no quorum, so it can't move: start "
-                    f"{overview.names(each.nodes)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
+                    f"group {placement.group} of the keyspace {keyspace.name} has no quorum, so it can't move: start "
+                    f"{overview.names(placement.nodes)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
                 )
-            if leaving.intersection(each.target) and machines < min(wanted, len(each.target)):
+            if leaving.intersection(placement.target) and machines < min(replicas, len(placement.target)):
                 return (
                     f"too few machines would be left for the replicas of the keyspace {keyspace.name}: first add a "
                     f"node, or lower their number with `ostraka keyspace update {keyspace.name} --replicas N`"
@@ -183,10 +185,12 @@ def _ring_blocker(overview: Overview, node: Node) -> str:
     if node.id not in ring.holders:
         return ""
     # A server that was just added joins the ring some seconds later. The handover then waits for it.
-    active = {each for each, view in overview.nodes.items() if view.node.machine == each and state_of(view) == "active"}
+    active = {
+        other for other, view in overview.nodes.items() if view.node.machine == other and state_of(view) == "active"
+    }
     owners = active.difference(ring.left).union(ring.holders) - {node.id}
-    others = [each for each in owners if each in overview.nodes and overview.nodes[each].takes_replicas]
-    if any(len(others) < each.min_replicas for each in overview.buckets):
+    others = [owner for owner in owners if owner in overview.nodes and overview.nodes[owner].takes_replicas]
+    if any(len(others) < bucket.min_replicas for bucket in overview.buckets):
         return "too few nodes would be left for the replicas of the buckets: first add a node"
     return ""
 

@@ -89,9 +89,9 @@ class Cluster:
         """The response with the present members."""
         if members is None:
             return SERVER_STOPPED
-        response = METHODS[rpc.call.path].response(members=[member_message(each) for each in members])
+        response = METHODS[rpc.call.path].response(members=[member_message(info) for info in members])
         if isinstance(change, MemberAdd):
-            [added] = [each for each in response.members if change.node == each.ID] or [None]
+            [added] = [info for info in response.members if change.node == info.ID] or [None]
             added = added or etcd.Member(ID=change.node, peerURLs=change.peer_urls)
             if not isinstance(change, MemberReplace):
                 added.isLearner = change.learner  # As in etcd, the reply shows the role that was requested.
@@ -149,11 +149,13 @@ def known_members(member: Member) -> list[MemberInfo] | None:
     infos = []
     for node in view.configuration.everyone():
         address, registration = view.addresses.get(node), view.registrations.get(node)
-        said = MemberInfo(node, "", (), ()) if registration is None else registration.member
-        urls = address.peer_urls if address is not None and address.peer_urls else said.peer_urls
+        registered = MemberInfo(node, "", (), ()) if registration is None else registration.member
+        urls = address.peer_urls if address is not None and address.peer_urls else registered.peer_urls
         if not urls and node in member.addresses:
             urls = (member.addresses[node],)
-        infos.append(MemberInfo(node, said.name, urls, said.client_urls, node in view.configuration.learners))
+        infos.append(
+            MemberInfo(node, registered.name, urls, registered.client_urls, node in view.configuration.learners)
+        )
     return infos
 
 

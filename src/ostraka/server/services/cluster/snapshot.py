@@ -136,8 +136,8 @@ def left_out(member: Member) -> tuple[tuple[str, str], ...]:
     """The metadata for what a backup of the default keyspace lacks: keyspaces and buckets, or PBFT's signatures."""
     if member.group.byzantine:
         return ((UNCONFIRMED, "1"),)
-    keyspaces = ", ".join([each.name for each in member.keyspaces.known()])
-    buckets = ", ".join([each.name for each in member.buckets.known().buckets])
+    keyspaces = ", ".join([keyspace.name for keyspace in member.keyspaces.known()])
+    buckets = ", ".join([bucket.name for bucket in member.buckets.known().buckets])
     return tuple([pair for pair in ((LEFT_OUT, keyspaces), (LEFT_OUT_BUCKETS, buckets)) if pair[1]])
 
 

@@ -61,11 +61,11 @@ class Lease:
         return LeaseGrant(request.ID or new_id(self.member.host.rng), max(request.TTL, self._min_ttl))
 
     def _leases(self, rpc: Rpc, request: etcd.LeaseLeasesRequest) -> Steps[Result]:
-        found = yield from rpc.keyspace.leases(rpc)
-        if isinstance(found, Failure):
-            return found
-        response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
-        return rpc.keyspace.packer.header(found.revision) + bytes(response.SerializeToString())
+        listed = yield from rpc.keyspace.leases(rpc)
+        if isinstance(listed, Failure):
+            return listed
+        response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=lease) for lease in listed.ids])
+        return rpc.keyspace.packer.header(listed.revision) + bytes(response.SerializeToString())
 
 
 class KeepAlives:

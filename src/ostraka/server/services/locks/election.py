@@ -86,10 +86,10 @@ class Election:
         return observer
 
     def _leader(self, rpc: Rpc, request: etcd.LeaderRequest) -> Steps[Result]:
-        found = yield from rpc.keyspace.read(rpc, owner_query(request.name))
-        if isinstance(found, Failure):
-            return Status.UNKNOWN, found.message
-        return leader_or_refusal(rpc.keyspace.packer, found, request)
+        result = yield from rpc.keyspace.read(rpc, owner_query(request.name))
+        if isinstance(result, Failure):
+            return Status.UNKNOWN, result.message
+        return leader_or_refusal(rpc.keyspace.packer, result, request)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if not self.observers:
@@ -195,17 +195,17 @@ class Observer:
         self._read(self._name)
 
     def _read(self, name: bytes) -> None:
-        found = self._service.member.query(owner_query(name))
-        assert not isinstance(found, Failure), "a read of the present revision can't fail"
-        if found is None:
+        result = self._service.member.query(owner_query(name))
+        assert not isinstance(result, Failure), "a read of the present revision can't fail"
+        if result is None:
             self.end(SERVER_STOPPED)
         else:
-            self._show(found)
+            self._show(result)
 
-    def _show(self, found: RangeDone) -> None:
-        self._must_read, self._seen_revision, self._leader = False, found.revision, b""
-        for pair in found.kvs:
-            self._send(found.revision, pair)
+    def _show(self, result: RangeDone) -> None:
+        self._must_read, self._seen_revision, self._leader = False, result.revision, b""
+        for pair in result.kvs:
+            self._send(result.revision, pair)
 
     def _begin(self) -> None:
         self._service.member.group.read_index(self.call.guarded(self._readable))
@@ -265,15 +265,15 @@ class ShardedObserver(Observer):
         self.read_leader()
 
     def _read(self, name: bytes) -> None:
-        def answered(found: RangeDone | Failure | OstrakaError) -> None:
-            if isinstance(found, Failure):
-                self.end((Status.UNKNOWN, found.message))
-            elif isinstance(found, OstrakaError):
-                self.end(self._service.member.refusal(found))
+        def answered(result: RangeDone | Failure | OstrakaError) -> None:
+            if isinstance(result, Failure):
+                self.end((Status.UNKNOWN, result.message))
+            elif isinstance(result, OstrakaError):
+                self.end(self._service.member.refusal(result))
             elif not self._ended:
                 watch, keys = self._rpc.keyspace.watch, Interval(*queue_range(name))
-                self._watch = InnerWatch(watch, self.call, keys, found.revision, self.call.guarded(self._changed))
-                self._show(found)
+                self._watch = InnerWatch(watch, self.call, keys, result.revision, self.call.guarded(self._changed))
+                self._show(result)
 
         self._stop_watching()
         self._must_read = False  # So no second read begins meanwhile.

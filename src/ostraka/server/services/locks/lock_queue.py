@@ -137,9 +137,9 @@ class LockQueue:
         if name.order is None:
             try:
                 if len(name.waiters) == 1:  # An order of its own would cost more than it saves.
-                    found = self.group.query(predecessor_query(waiter.name, waiter.token))
-                    assert not isinstance(found, Failure), "a read of the present revision can't fail"
-                    return key_id(found.kvs[0].key) if found.kvs else b""
+                    result = self.group.query(predecessor_query(waiter.name, waiter.token))
+                    assert not isinstance(result, Failure), "a read of the present revision can't fail"
+                    return key_id(result.kvs[0].key) if result.kvs else b""
                 table = without_hidden(self.group.table, self.group.query(ListDeletions()))
                 name.order = CreationOrder(0)
                 for pair in map(decode_pair, current_rows(table, *queue_range(waiter.name))):
@@ -180,7 +180,9 @@ class LockQueue:
                 if change.new is None:
                     self._check_soon(self._waiting.pop(key_id(change.key), ()))
         except Exception as error:  # noqa: BLE001
-            abort_all([each.call for each in self.calls], error)  # Any order may be wrong. It ends with its waiters.
+            abort_all(
+                [waiter.call for waiter in self.calls], error
+            )  # Any order may be wrong. It ends with its waiters.
 
     def _installed(self) -> None:
         """Let all waiters check the queue again, since a snapshot or a large deletion has no list of changes."""
@@ -261,11 +263,11 @@ class LockWaiter:
         """Wait for the key before ours, or confirm ownership if there is none."""
         if self.end_if_refused():
             return
-        found = self.queue.predecessor(self)
-        if found is None:
+        predecessor = self.queue.predecessor(self)
+        if predecessor is None:
             self._settle(NotExecuted("this member has failed"))
-        elif found:
-            self.queue.wait_for_deletion(self, found)
+        elif predecessor:
+            self.queue.wait_for_deletion(self, predecessor)
         else:
             self.queue.group.read_index(self.guarded(self._confirm))
 
@@ -336,10 +338,10 @@ class LockWaiter:
 
     def _revision_if_present(self) -> int:
         """The applied revision if our key still exists, else 0."""
-        found = self.queue.query(Range(self.key))
-        assert not isinstance(found, Failure), "a read of the present revision can't fail"
-        there = found is not None and found.kvs and found.kvs[0].create_revision == self.token
-        return found.revision if found is not None and there else 0
+        result = self.queue.query(Range(self.key))
+        assert not isinstance(result, Failure), "a read of the present revision can't fail"
+        there = result is not None and result.kvs and result.kvs[0].create_revision == self.token
+        return result.revision if result is not None and there else 0
 
     def _settle(self, result: Failure | OstrakaError | None) -> None:
         self._is_finished = True
@@ -385,9 +387,9 @@ class LockWaiter:
 
 def _pair(done: TxnDone) -> KeyValue:
     """The existing key that the transaction has read."""
-    found = done.responses[0]
-    assert isinstance(found, RangeDone) and len(found.kvs) == 1, f"a key that is not absent was read as {found}"
-    return found.kvs[0]
+    result = done.responses[0]
+    assert isinstance(result, RangeDone) and len(result.kvs) == 1, f"a key that is not absent was read as {result}"
+    return result.kvs[0]
 
 
 def _token(done: TxnDone) -> int:

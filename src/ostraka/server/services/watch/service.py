@@ -102,7 +102,7 @@ class Watch:
         member.watches.append(self)
 
     def _held_by_others(self) -> int:
-        return sum([each.watchers.pending_bytes for each in self.member.watches if each is not self])
+        return sum([service.watchers.pending_bytes for service in self.member.watches if service is not self])
 
     def _observe(self) -> None:
         """Pass all changes of the state to `watchers` from now on."""
@@ -175,7 +175,7 @@ class Watch:
         self.watchers.replace_state(self._revision())
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if outcome.notices and any(isinstance(each, RaiseRevision | MirrorStep) for each in outcome.notices):
+        if outcome.notices and any(isinstance(notice, RaiseRevision | MirrorStep) for notice in outcome.notices):
             self._installed()  # Revisions were skipped.
         elif outcome.changes:
             try:
@@ -229,12 +229,12 @@ class Watch:
 
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
         """The key before this revision; None if it did not exist, or if that revision is compacted and not `pinned`."""
-        found = self.member.query(Range(key, revision=revision - 1))
+        result = self.member.query(Range(key, revision=revision - 1))
         # A later view may lack the row, and a search for a removed row skips all removed rows after it.
-        if found == COMPACTED and (views := [view for kept, view in self.pinned.items() if revision in kept]):
+        if result == COMPACTED and (views := [view for kept, view in self.pinned.items() if revision in kept]):
             rows = rows_at_revision(PinnedHistory(self.member.group.table, views[0]), key, b"", revision - 1)
             return next(map(decode_pair, rows), None)
-        return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None
+        return result.kvs[0] if isinstance(result, RangeDone) and result.kvs else None
 
     def pack(self, changes: Sequence[Change], event_filter: EventFilter) -> list[bytes]:
         """Pack a part of a long revision. Small events are joined, since each object costs memory and time."""
@@ -362,7 +362,7 @@ class WatchStream:
             self._refuse(rejection)
             return
         size = WATCH_OVERHEAD_BYTES + len(request.key) + len(request.range_end)
-        if sum([each.watch_bytes for each in self._member.watches]) + size > MAX_WATCH_BYTES:
+        if sum([service.watch_bytes for service in self._member.watches]) + size > MAX_WATCH_BYTES:
             self._refuse(TOO_MANY_WATCHES)
             return
         if not number:

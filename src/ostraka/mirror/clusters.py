@@ -74,7 +74,7 @@ class Side:
     async def keyspaces(self) -> dict[str, int]:
         """The id of each sharded keyspace of the cluster, by its name."""
         reply = await self.read(f"{_KEYSPACES}/List", etcd.KeyspaceListRequest())
-        return {each.name: each.id for each in reply.keyspaces}
+        return {keyspace.name: keyspace.id for keyspace in reply.keyspaces}
 
     async def read_status(self) -> Any:
         status = await self.read(MIRROR_STATUS, etcd.MirrorStatusRequest())
@@ -90,11 +90,11 @@ class Side:
         self._checked(await self.calls.unary(MIRROR_STEP, step, repeatable=True))
 
     def _checked(self, reply: Any) -> Any:
-        found = reply.header.cluster_id
-        self.cluster = self.cluster or found
-        if found and found != self.cluster:
-            names = ",".join(each.name for each in self.calls.endpoints.each)
-            raise Refused(f"{names} leads to the cluster {found:x}, not to {self.cluster:x}: check the endpoints")
+        cluster = reply.header.cluster_id
+        self.cluster = self.cluster or cluster
+        if cluster and cluster != self.cluster:
+            names = ",".join(endpoint.name for endpoint in self.calls.endpoints.each)
+            raise Refused(f"{names} leads to the cluster {cluster:x}, not to {self.cluster:x}: check the endpoints")
         return reply
 
     async def read(self, path: str, request: Any, metadata: Metadata = ()) -> Any:
@@ -120,12 +120,12 @@ class Side:
     async def lease_ids(self) -> set[int]:
         read = self.read if self.keyspace else self._read_current
         reply = await read("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest())
-        return {each.ID for each in reply.leases}
+        return {lease.ID for lease in reply.leases}
 
     async def nodes(self) -> list[NodeStatus]:
         """The members and data nodes of an Ostraka cluster that have ever started."""
         reply = await self.calls.unary(NODES, etcd.MonitoringRequest(), writes=False)
-        return [each for each in msgspec.json.decode(reply.json, type=list[NodeStatus]) if each.name]
+        return [node for node in msgspec.json.decode(reply.json, type=list[NodeStatus]) if node.name]
 
     async def auth_version(self) -> tuple[int, bool]:
         """The auth revision, and True if a login is required. The pair rises with each change of users or roles."""
@@ -157,9 +157,9 @@ class Source(Side):
     async def settings(self) -> dict[str, Any] | None:
         """The settings of the sharded keyspace that can change. None: it is no such keyspace, or was deleted."""
         if self.keyspace:
-            for each in (await self.read(f"{_KEYSPACES}/List", etcd.KeyspaceListRequest())).keyspaces:
-                if each.id == self.status.keyspace_id:
-                    return ({"replicas": each.replicas} if each.replicas else {}) | settings_of(each)
+            for keyspace in (await self.read(f"{_KEYSPACES}/List", etcd.KeyspaceListRequest())).keyspaces:
+                if keyspace.id == self.status.keyspace_id:
+                    return ({"replicas": keyspace.replicas} if keyspace.replicas else {}) | settings_of(keyspace)
         return None
 
     async def has_fences(self) -> bool:
@@ -177,7 +177,7 @@ class Source(Side):
         request = etcd.StatusRequest()
         replies = [await self.read("/etcdserverpb.Maintenance/Status", request) for _ in self.calls.endpoints.each]
         # Calls avoid slow endpoints. But a newer member keeps the storage version 3.5 while the cluster has older ones.
-        return any(each.version.startswith("3.5.") or each.storageVersion.startswith("3.5") for each in replies)
+        return any(reply.version.startswith("3.5.") or reply.storageVersion.startswith("3.5") for reply in replies)
 
     async def accepts_operations(self, count: int) -> bool:
         """True if a transaction may have this many operations."""
@@ -203,18 +203,20 @@ class Source(Side):
 
     async def ttls(self, leases: Iterable[int]) -> list[tuple[int, int]]:
         """The given leases that still exist, with their granted TTLs."""
-        requests = [etcd.LeaseTimeToLiveRequest(ID=each) for each in sorted(leases)]
-        found = []
+        requests = [etcd.LeaseTimeToLiveRequest(ID=lease) for lease in sorted(leases)]
+        ttls = []
         for start in range(0, len(requests), MAX_PARALLEL_CALLS):
             part = requests[start : start + MAX_PARALLEL_CALLS]
-            replies = await asyncio.gather(*[self.read("/etcdserverpb.Lease/LeaseTimeToLive", each) for each in part])
-            found += [(each.ID, each.grantedTTL) for each in replies if each.grantedTTL or each.TTL != -1]
-        return found
+            replies = await asyncio.gather(
+                *[self.read("/etcdserverpb.Lease/LeaseTimeToLive", request) for request in part]
+            )
+            ttls += [(reply.ID, reply.grantedTTL) for reply in replies if reply.grantedTTL or reply.TTL != -1]
+        return ttls
 
     async def alarms(self, kind: str = "CORRUPT") -> set[int]:
         """The member ids of all alarms of this kind. "NONE": of any kind."""
         reply = await self.read(_ALARM, etcd.AlarmRequest(action="GET", alarm=kind))
-        return {each.memberID for each in reply.alarms}
+        return {alarm.memberID for alarm in reply.alarms}
 
     async def set_alarm(self, member: int, raised: bool, kind: str = "CORRUPT") -> None:
         request = etcd.AlarmRequest(action="ACTIVATE" if raised else "DEACTIVATE", memberID=member, alarm=kind)
@@ -225,8 +227,8 @@ class Source(Side):
         if self._is_etcd:
             return []
         return [
-            each.name
-            for each in (await self._read_current("/ostraka.v1.Buckets/List", etcd.BucketListRequest())).buckets
+            bucket.name
+            for bucket in (await self._read_current("/ostraka.v1.Buckets/List", etcd.BucketListRequest())).buckets
         ]
 
     async def has_objects(self) -> bool | None:
@@ -273,9 +275,9 @@ class Source(Side):
             if response.canceled:
                 raise NotExecuted(f"{stream.endpoint} has ended the watch: {response.cancel_reason or 'compacted'}")
             pairs += [
-                stored_pair(each.kv, each.kv.mod_revision, each.type == EventKind.DELETE)
-                for each in response.events
-                if each.kv.mod_revision > after
+                stored_pair(event.kv, event.kv.mod_revision, event.type == EventKind.DELETE)
+                for event in response.events
+                if event.kv.mod_revision > after
             ]
             if self.keyspace and not (response.events or response.created):
                 progress = response.header.revision
@@ -324,11 +326,18 @@ class Target(Side):
         request = etcd.KeyspaceCreateRequest(name=self.keyspace, sharded=True, mirror=True)
         settings = {}
         if source.keyspace:
-            found = await source.read(f"{_KEYSPACES}/Describe", etcd.KeyspaceDescribeRequest(name=source.keyspace))
-            request.data_groups = min(found.keyspace.data_groups, max(len(await self.nodes()), 2))
-            request.replicas = found.keyspace.replicas
-            settings = settings_of(found.keyspace)
-            request.splits.extend([each.key for each in found.ranges[1 :: len(found.ranges) // MAX_FIRST_RANGES + 1]])
+            description = await source.read(
+                f"{_KEYSPACES}/Describe", etcd.KeyspaceDescribeRequest(name=source.keyspace)
+            )
+            request.data_groups = min(description.keyspace.data_groups, max(len(await self.nodes()), 2))
+            request.replicas = description.keyspace.replicas
+            settings = settings_of(description.keyspace)
+            request.splits.extend(
+                [
+                    key_range.key
+                    for key_range in description.ranges[1 :: len(description.ranges) // MAX_FIRST_RANGES + 1]
+                ]
+            )
         try:
             await self.calls.unary(f"{_KEYSPACES}/Create", request, repeatable=True)
         except (Refused, OutcomeUnknown):  # Another copier, or an earlier attempt, may have created it.
@@ -339,7 +348,7 @@ class Target(Side):
 
     async def copy_settings(self, keyspace: str, settings: dict[str, Any]) -> list[str]:
         """Give a keyspace these settings. Returns a warning for each that this cluster can't have."""
-        return [line for each in settings.items() for line in (await self.copy_setting(keyspace, *each))[1]]
+        return [line for setting in settings.items() for line in (await self.copy_setting(keyspace, *setting))[1]]
 
     async def copy_setting(self, keyspace: str, setting: str, value: Any) -> tuple[bool, list[str]]:
         """Copy as much of a setting as fits this cluster. Returns False if the change was refused, and the warnings."""
@@ -375,7 +384,7 @@ class Target(Side):
         if not zones or not Feature.LEADER_ZONES.is_in(self.status.command_version):
             return zones
         listed = await self.read("/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
-        return [zone for zone in zones if not any(each.zone == zone for each in listed.nodes)]
+        return [zone for zone in zones if not any(node.zone == zone for node in listed.nodes)]
 
     async def standby_keyspaces(self) -> tuple[list[Target], dict[str, OstrakaError]]:
         """The sharded mirrors that belong to this mirror of a cluster, and the errors of keyspaces that may do so."""
@@ -389,7 +398,7 @@ class Target(Side):
             except OstrakaError as error:
                 errors[side.keyspace] = error
         sources = (status.source,) if status.phase in OPEN else (status.source, 0)  # 0: it has had no copier yet.
-        return [each for each in sides if each.status.phase and each.status.source in sources], errors
+        return [side for side in sides if side.status.phase and side.status.source in sources], errors
 
     async def begin(self, action: Action) -> None:
         """Send an action as the first step of a new copier."""

@@ -113,7 +113,7 @@ class Comparison:
         done, size = 0, KEYS_PER_READ
         while done < len(keys):
             reads = [etcd.RangeRequest(key=key, revision=self._target.revision) for key in keys[done : done + size]]
-            request = etcd.TxnRequest(success=[etcd.RequestOp(request_range=each) for each in reads])
+            request = etcd.TxnRequest(success=[etcd.RequestOp(request_range=read) for read in reads])
             try:
                 theirs, ours = await asyncio.gather(self._source.read(TXN, request), self._target.read(TXN, request))
             except Compacted:
@@ -132,5 +132,5 @@ class Comparison:
 def _require_equal(theirs: Iterable[Any], ours: Iterable[Any]) -> None:
     for one, other in zip_longest(theirs, ours):
         if one != other:
-            key = min(each.key for each in (one, other) if each is not None)
+            key = min(pair.key for pair in (one, other) if pair is not None)
             raise Refused(f"the key {key!r} differs between the source and the mirror: start a new mirror")

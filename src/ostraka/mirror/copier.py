@@ -274,7 +274,7 @@ class Copier:
 
     async def _clear_old_alarms(self) -> None:
         alarms = await self.stops("NONE")
-        for alarm in [each for each in sorted(alarms) if self.alarm - self.epoch < each < self.alarm]:
+        for alarm in [alarm for alarm in sorted(alarms) if self.alarm - self.epoch < alarm < self.alarm]:
             await self.resume_source(alarm)
             self.report("a switch was not completed: the source accepts writes again")
             await self.warn_of_unprotected_users("Check its users and roles, since the mirror copies them")

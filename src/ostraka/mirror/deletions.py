@@ -39,18 +39,18 @@ async def send_changes(target: Target, action: Append | Load) -> None:
     for keys, lease in _runs(deleted & leases.keys(), leases, pairs):
         ranges.append((keys[0], keys[-1] + b"\0", lease))
         omitted.update(keys)
-    await target.send(WithDeletions(replace(action, pairs=[each for each in pairs if each.key not in omitted]), ranges))
+    await target.send(WithDeletions(replace(action, pairs=[pair for pair in pairs if pair.key not in omitted]), ranges))
 
 
 async def _leases_of_keys(target: Target, deleted: set[bytes]) -> dict[bytes, int]:
     """The mirror's keys from the first deleted one to the last, each with its lease."""
     start, stop, limit = min(deleted), max(deleted) + b"\0", 1 + PAGE_BYTES // (50 + max(map(len, deleted)))
-    found: dict[bytes, int] = {}
+    leases: dict[bytes, int] = {}
     while True:
         page = await target.range(start, range_end=stop, limit=limit, keys_only=True)
-        found.update({pair.key: pair.lease for pair in page.kvs})
+        leases.update({pair.key: pair.lease for pair in page.kvs})
         if not page.more:
-            return found
+            return leases
         start = page.kvs[-1].key + b"\0"
 
 

@@ -38,9 +38,9 @@ class Losses:
     async def begin(self) -> None:
         """Make the checks that are too slow for the pause."""
         source = self._copier.source
-        nodes = [each.health for each in await self._copier.target.nodes() if each.health and each.health.max_txn_ops]
-        self._max_request_bytes = min([each.max_request_bytes for each in nodes], default=_DEFAULT_REQUEST_BYTES)
-        operations = min([each.max_txn_ops for each in nodes], default=_DEFAULT_TXN_OPS)
+        nodes = [node.health for node in await self._copier.target.nodes() if node.health and node.health.max_txn_ops]
+        self._max_request_bytes = min([node.max_request_bytes for node in nodes], default=_DEFAULT_REQUEST_BYTES)
+        operations = min([node.max_txn_ops for node in nodes], default=_DEFAULT_TXN_OPS)
         if operations < MAX_PROBED_OPERATIONS and await source.accepts_operations(operations + 1):
             self._found_at_start.append(
                 f"only the source accepts transactions with over {operations} operations: raise the mirror's "
@@ -52,7 +52,7 @@ class Losses:
                 "any, raise the mirror's --max-request-bytes"
             )
         mirrors, _ = await self._copier.target.standby_keyspaces()
-        if deleted := sorted({each.keyspace for each in mirrors}.difference(await source.keyspaces())):
+        if deleted := sorted({mirror.keyspace for mirror in mirrors}.difference(await source.keyspaces())):
             self._found_at_start.append(
                 f"the source has deleted {', '.join(deleted)}: in the mirror, too, run `ostraka keyspace delete`"
             )
@@ -70,19 +70,19 @@ class Losses:
 
     async def check(self) -> None:
         """Raise Refused with all losses so far, unless the switch is forced."""
-        found = [*self._found_at_start]
+        losses = [*self._found_at_start]
         if parts := await self._copier.not_copied():
-            found.append(_left_behind(parts))
+            losses.append(_left_behind(parts))
         if self._too_large:
-            key, size = max(self._too_large.items(), key=lambda each: each[1])
-            found.append(
+            key, size = max(self._too_large.items(), key=lambda item: item[1])
+            losses.append(
                 f"the mirror would refuse to put {len(self._too_large):,} of its keys again, such as "
                 f"{key[:MAX_SHOWN_KEY_BYTES]!r}: raise its --max-request-bytes from {self._max_request_bytes} to over "
                 f"{size}"
             )
-        if found and not self._force:
-            raise Refused(f"{'; '.join(found)}. To switch in spite of this, add --force")
-        for loss in found:
+        if losses and not self._force:
+            raise Refused(f"{'; '.join(losses)}. To switch in spite of this, add --force")
+        for loss in losses:
             if loss not in self._reported:
                 self._reported.add(loss)
                 self._copier.report(f"warning: {loss}")

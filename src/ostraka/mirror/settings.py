@@ -43,12 +43,12 @@ class SettingsCopier:
             if current is None or target.status.phase not in CLOSED:
                 return
             stored = target.status.source_settings
-            known = json.loads(stored) if stored else self._copied
-            copied = dict(current if known is None else known)
+            recorded = json.loads(stored) if stored else self._copied
+            copied = dict(current if recorded is None else recorded)
             defaults = {name: field.default for name, field in OPTIONAL_SETTINGS.items() if name in copied}
             warnings = []
             # `replicas` comes first: only a placed keyspace can have the others.
-            for name in [each for each in {**current, **defaults} if current.get(each) != copied.get(each)]:
+            for name in [name for name in {**current, **defaults} if current.get(name) != copied.get(name)]:
                 is_done, lost = await target.copy_setting(target.keyspace, name, current.get(name, defaults.get(name)))
                 warnings += lost
                 if is_done:

@@ -58,10 +58,10 @@ class SourceSnapshot:
         """The keys whose history begins with their deletion at the compact revision, if there are many."""
         prefix = self.compact_revision.to_bytes(8, "big")
         rows = [row for row in self._file.rows(b"key") if row[0].startswith(prefix)] if self.compact_revision else []
-        keys = {each.pair.key for each in changes(self._file, iter(rows)) if each.is_deletion}
+        keys = {change.pair.key for change in changes(self._file, iter(rows)) if change.is_deletion}
         if len(keys) <= MAX_LISTED_DELETIONS:
             return set()
-        return keys.difference(each.key for each in self.pairs() if each.mod_revision < self.compact_revision)
+        return keys.difference(pair.key for pair in self.pairs() if pair.mod_revision < self.compact_revision)
 
     def has_objects(self) -> bool:
         return any(self._file.rows(OBJECTS))
@@ -83,16 +83,16 @@ class SourceSnapshot:
 
         Each has its create revision, and the hash of its pair at that time; None if only later versions remain.
         """
-        found: dict[bytes, tuple[int, int | None]] = {}
+        keys: dict[bytes, tuple[int, int | None]] = {}
         for pair in self.pairs():
             if pair.mod_revision > revision:
                 if pair.version and pair.create_revision <= revision:
-                    found.setdefault(pair.key, (pair.create_revision, None))
+                    keys.setdefault(pair.key, (pair.create_revision, None))
             elif pair.version:
-                found[pair.key] = pair.create_revision, hash(pair)
+                keys[pair.key] = pair.create_revision, hash(pair)
             else:
-                found.pop(pair.key, None)
-        return found
+                keys.pop(pair.key, None)
+        return keys
 
 
 async def download(source: Source) -> SourceSnapshot:
@@ -138,7 +138,7 @@ def _with_hidden_changes(
         for index, (key, version) in enumerate(versions.items())
     )
     waiting = set(versions)
-    for pair, is_added in merge(added, zip(pairs, repeat(False)), key=lambda each: each[0].mod_revision):
+    for pair, is_added in merge(added, zip(pairs, repeat(False)), key=lambda item: item[0].mod_revision):
         if not is_added or pair.key in waiting:  # Otherwise a later version has replaced the key already.
             yield pair
         waiting.discard(pair.key)
@@ -152,11 +152,11 @@ async def _deleted_keys(snapshot: SourceSnapshot, target: Target) -> list[bytes]
     deleted = []
     async for _, _, page in target.pages():
         for pair in page.kvs:
-            known = expected.pop(pair.key, None)
+            state = expected.pop(pair.key, None)
             digest = hash(stored_pair(pair, pair.mod_revision, False))
-            if known is None and snapshot.compact_revision > target.revision:
+            if state is None and snapshot.compact_revision > target.revision:
                 deleted.append(pair.key)
-            elif known not in ((pair.create_revision, None), (pair.create_revision, digest)):
+            elif state not in ((pair.create_revision, None), (pair.create_revision, digest)):
                 raise other_history()
     if expected and target.status.phase != Phase.LOADING:
         raise other_history()

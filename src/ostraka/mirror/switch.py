@@ -66,7 +66,7 @@ class Switchover:
     async def _unopened(self) -> list[str]:
         """The keyspaces that an interrupted switch has left closed."""
         mirrors, errors = await self._target.standby_keyspaces()
-        return [*errors, *[each.keyspace for each in mirrors if each.status.phase in CLOSED]]
+        return [*errors, *[mirror.keyspace for mirror in mirrors if mirror.status.phase in CLOSED]]
 
     async def _claim(self, copier: Copier) -> None:
         await copier.claim()
@@ -80,19 +80,21 @@ class Switchover:
             child = self._copier.child(name)
             if await _named(child, child.prepare()):
                 await _named(child, self._claim(child))
-        children = [_named(each, each.copy_during(asyncio.Event().wait)) for each in self._claimed if each.parent]
+        children = [
+            _named(copier, copier.copy_during(asyncio.Event().wait)) for copier in self._claimed if copier.parent
+        ]
         if self._claimed:
             await until_first(self._switch(), *children)
 
     async def _switch(self) -> None:
         copier, claimed = self._copier, self._claimed
         stops_cluster = copier in claimed and not self._target.keyspace
-        comparisons = {each: Comparison(each, self._force) for each in claimed}
+        comparisons = {mirror: Comparison(mirror, self._force) for mirror in claimed}
         await copier.warn_of_unprotected_users("Let only trusted clients reach it, and shut it down after the switch")
         for compare in (Comparison.of_all, Comparison.of_recent):
-            for each in claimed:
-                await _named(each, compare(comparisons[each]))
-                await _named(each, each.settings.copy_changes())
+            for mirror in claimed:
+                await _named(mirror, compare(comparisons[mirror]))
+                await _named(mirror, mirror.settings.copy_changes())
         try:
             async with asyncio.timeout(self._max_pause):
                 if stops_cluster:
@@ -101,13 +103,16 @@ class Switchover:
             copier.report("stopping the source's writes")
             self._stopped_at = time.monotonic()
             async with asyncio.timeout(self._max_pause):
-                for each in claimed:
-                    self._stopped.append(each)
-                    await each.stop_source()
-                    if stops_cluster and each is copier:  # First, since a fence at a silent node could not be cleared.
+                for mirror in claimed:
+                    self._stopped.append(mirror)
+                    await mirror.stop_source()
+                    if (
+                        stops_cluster and mirror is copier
+                    ):  # First, since a fence at a silent node could not be cleared.
                         await self._wait_for_nodes(lambda health: f"{copier.alarm:x}" in health.fenced_by)
                 switches = [
-                    (each.target, Switch(await _named(each, comparisons[each].of_stopped()))) for each in claimed
+                    (mirror.target, Switch(await _named(mirror, comparisons[mirror].of_stopped())))
+                    for mirror in claimed
                 ]
                 if stops_cluster:
                     await self._check_cluster(users)
@@ -130,7 +135,7 @@ class Switchover:
                 nodes = await self._source.nodes()
             except NotSupported:
                 raise _unfenced(["all"]) from None
-            self._awaited = [each.name for each in nodes if each.health is None or not is_ready(each.health)]
+            self._awaited = [node.name for node in nodes if node.health is None or not is_ready(node.health)]
             if not self._awaited:
                 return
             await clocks.sleep(NODES_INTERVAL)
@@ -164,7 +169,7 @@ class Switchover:
                 "answer, repeat the switch, or let `ostraka mirror follow` undo it. If the mirror is lost, shut it "
                 "down, and run `etcdctl alarm disarm` or `ostraka mirror unfence` on the source"
             ) from None
-        closed = [each.target.keyspace for each in self._claimed if each.target.status.phase not in OPEN]
+        closed = [copier.target.keyspace for copier in self._claimed if copier.target.status.phase not in OPEN]
         if closed and self._target.status.phase in OPEN:
             raise OutcomeUnknown(
                 f"the source is stopped for good, but {', '.join(closed)} may still be closed: repeat the switch. "

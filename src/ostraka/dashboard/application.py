@@ -103,8 +103,8 @@ class Dashboard:
             if isinstance(caller, tuple):
                 return PlainTextResponse("the token is invalid: log in\n", status_code=401)
             for_root = access.state.root_error(caller) is None
-        found = find(self._nodes(for_root))
-        return Response(msgspec.json.encode(found), media_type="application/json", headers=headers())
+        findings = find(self._nodes(for_root))
+        return Response(msgspec.json.encode(findings), media_type="application/json", headers=headers())
 
     async def _level(self, request: Request) -> Response:
         """The keys and folders below a prefix: see `tree`. Errors are like those of the JSON gateway."""

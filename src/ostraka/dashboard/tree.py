@@ -113,4 +113,4 @@ class Tree:
         if outcome.status:
             raise Refused(outcome)
         self._is_current = True
-        return [each.key for each in etcd.RangeResponse.FromString(outcome.body).kvs]
+        return [pair.key for pair in etcd.RangeResponse.FromString(outcome.body).kvs]

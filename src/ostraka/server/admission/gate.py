@@ -1,4 +1,4 @@
-"""A gate: the place where calls wait for a seat, which stands for a part of something scarce.
+"""A gate: admission control, where calls wait for a concurrency slot, a share of a scarce resource.
 
 All gates have the order of a `FairQueue`, and refuse a call only at its own deadline. A long queue would begin each
 call just before its deadline, and finish none. So calls that would probably end too late let all others go first.
@@ -23,7 +23,7 @@ from ostraka.node.scheduling.scheduler import TURN_TIME
 from ostraka.server.rpc.calls import Rpc
 from ostraka.transport.http2.server import ServerCall
 
-CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Room can also come with time, so a gate with waiters checks for it.
+CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Capacity can also come with time, so a gate with waiters checks for it.
 LATE_STAYS: Final = 3  # A call is late if it has less time left than this many usual stays, which vary widely.
 MAX_HELD_BYTES = 128 << 20  # The requests of all waiting calls. `LargeRequests` has its own limit.
 CAPPED: Final = "an operator has capped this caller"
@@ -44,10 +44,10 @@ class AdmissionRequest:
         self.flow: Final = flow
         self.begin: Final = begin
         self.refuse: Final = refuse
-        self.size = size  # In the gate's unit. 0: it takes no seat.
+        self.size = size  # In the gate's unit. 0: it takes no slot.
         self.lane = 0  # See `FairQueue`.
         self.held_bytes = 0
-        self.since: Instant = 0  # The start of its wait, and later that of its seat.
+        self.since: Instant = 0  # The start of its wait, and later that of its slot.
         self.timer: Timer | None = None
         self.refused_at: Instant = NO_DEADLINE
         self.shortage = ""  # The reason of that refusal.
@@ -96,7 +96,7 @@ class WaitingCalls:
             self._refuse(admission_request, "its caller has gone")
         elif (
             self.host.clock.now() >= admission_request.refused_at
-        ):  # After a long turn, a seat can come before the timer.
+        ):  # After a long turn, a slot can come before the timer.
             self._refuse(admission_request, admission_request.shortage)
         elif admission_request in self.calls:
             self._remove(admission_request)
@@ -134,18 +134,18 @@ class WaitingCalls:
 
 
 class Gate:
-    """The waiters and the seats of one resource. Subclasses say when there is room."""
+    """The waiters and the slots of one resource. Subclasses say when there is capacity."""
 
     def __init__(self, waiting: WaitingCalls, shortage: str) -> None:
         """`shortage`: the reason of a refusal."""
         self.host: Final = waiting.host
         self.slots: Final[dict[ServerCall, AdmissionRequest]] = {}  # The oldest first.
-        self.used = 0  # The sizes of all seats.
+        self.used = 0  # The sizes of all slots.
         self._waiting: Final = waiting
         self._shortage: Final = shortage
         self._queue: Final[FairQueue[AdmissionRequest]] = FairQueue()
-        self._late: Final[FairQueue[AdmissionRequest]] = FairQueue()  # They get the seats that no other call wants.
-        self._usual_stay: Duration = 0  # The recent time for which calls have kept their seats.
+        self._late: Final[FairQueue[AdmissionRequest]] = FairQueue()  # They get the slots that no other call wants.
+        self._usual_stay: Duration = 0  # The recent time for which calls have kept their slots.
         self._abandoned_by: Account | None = None  # The caller who has just given up a seated call.
         self._check_is_due = False
         self._admission_is_due = False
@@ -161,14 +161,14 @@ class Gate:
         return True
 
     def admitted(self, admission_request: AdmissionRequest, now: Instant) -> None:
-        """Called when an applicant gets its seat."""
+        """Called when an admission request gets its slot."""
 
     def ended(self, call: ServerCall) -> None:
         """Called when a seated call has its answer, or its caller has gone."""
         self.leave(call)
 
     def released(self, admission_request: AdmissionRequest, stay: Duration) -> None:
-        """Called when an applicant has left its seat."""
+        """Called when an admission request has left its slot."""
 
     # The way of a call.
 
@@ -177,7 +177,7 @@ class Gate:
         return self._queue.size + self._late.size
 
     def enter(self, admission_request: AdmissionRequest) -> bool:
-        """True if the call has its seat at once, without `begin`. Otherwise it waits."""
+        """True if the call has its slot at once, without `begin`. Otherwise it waits."""
         if admission_request.call in self.slots:
             return True
         now = self.host.clock.now()
@@ -199,7 +199,7 @@ class Gate:
         self._late.discard(admission_request)
 
     def leave(self, call: ServerCall) -> None:
-        """Free a call's seat, if it has one. The end of the call does this, too."""
+        """Free a call's slot, if it has one. The end of the call does this, too."""
         admission_request = self.slots.pop(call, None)
         if admission_request is None:
             return

@@ -1,4 +1,4 @@
-"""The places where a node's calls can wait before they begin. Renewals and probes pass none of them."""
+"""The gates at which a node's calls can wait before they begin. Renewals and probes pass none of them."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Gates:
         if not group:
             return self.window
         has_memory = self.large_requests.set_aside(rpc.call)
-        # If the group is only slow, the write will succeed. Then it keeps its seat, which holds back its client.
+        # If the group is only slow, the write will succeed. Then it keeps its slot, which holds back its client.
         if not has_memory and rpc.keyspace.name and rpc.sharded.routes.times.is_failing(group):
             reason = f"writes that wait for the group {group} fill their memory"
             raise CallRefused(SHORTAGE, f"nothing was done: {reason}; see `ostraka doctor`", Overloaded.__name__)
@@ -50,7 +50,7 @@ class Gates:
         """Call `passed` when the caller's cap allows it."""
         admission_request = RpcAdmissionRequest(rpc, passed)
         pending = [admission_request]
-        # The piece of a refused call stays in the scheduler until its turn. It must not keep the request in memory.
+        # The slice of a refused call stays in the scheduler until its turn. It must not keep the request in memory.
         rpc.call.open_inbox().on_answered[self] = pending.clear
         self.waiting.add(admission_request, None, CAPPED)
         self._host.scheduler.run(rpc.flow, partial(self._pass, pending))

@@ -22,7 +22,7 @@ MAX_LARGE_REQUEST_BYTES = 8 << 20
 MAX_WAITING_BYTES = 3 * MAX_LARGE_REQUEST_BYTES
 """The waiting large requests of one caller. Up to this size, the node still reads the renewals behind them."""
 MAX_SET_ASIDE_BYTES = 4 * MAX_LARGE_REQUEST_BYTES
-"""The large writes that need a slow group, and have given up their seats. Their window limits those in the log."""
+"""The large writes that need a slow group, and have given up their slots. Their window limits those in the log."""
 assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader also gets the other members' requests"
 
 
@@ -60,7 +60,7 @@ class LargeRequests(Gate):
         call.handle(message)
 
     def set_aside(self, call: ServerCall) -> bool:
-        """Free the seat of a call that will take long, if it has one. Returns False if such calls fill their memory."""
+        """Free the slot of a call that will take long, if it has one. Returns False if such calls fill their memory."""
         holder = self.slots.get(call)
         if holder is None:
             return True
@@ -93,7 +93,7 @@ class LargeRequests(Gate):
         limit = MAX_LARGE_REQUEST_BYTES * self.scale
         if self.used < limit:
             return True
-        # The requests with seats may wait for their caller's cap, which must not stop other callers.
+        # The requests with slots may wait for their caller's cap, which must not stop other callers.
         account = admission_request.flow.account
         if self.used < 1.5 * limit and all(holder.flow.account is not account for holder in self.slots.values()):
             return True

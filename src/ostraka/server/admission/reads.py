@@ -1,7 +1,7 @@
-"""Seats for reads of more than one slice, in any keyspace.
+"""Concurrency slots for reads of more than one slice, in any keyspace.
 
 If many long reads shared the time, all would end as late as the last, and hold their keys until then. So only a few run
-at a time. The others drop their keys, and begin again when they have a seat.
+at a time. The others drop their keys, and begin again when they have a slot.
 
 A read's length is not known in advance. But equal reads are equally long, and a read is short as long as it has used a
 small part of the time of the long ones.
@@ -23,9 +23,9 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.read_memory import ReadMemory
 from ostraka.transport.http2.server import ServerCall
 
-MAX_LONG_READS: Final = 8  # The seats of a node. A caller's equal reads share one of them.
-IDLE_SLOT_FACTOR: Final = 4  # An idle node has this many times the seats, since its reads wait for other nodes.
-SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this part of a long one's time.
+MAX_LONG_READS: Final = 8  # The slots of a node. A caller's equal reads share one of them.
+IDLE_SLOT_FACTOR: Final = 4  # An idle node has this many times the slots, since its reads wait for other nodes.
+SHORT_READ_DIVISOR: Final = 16  # A read needs no slot before it has used this part of a long one's time.
 _STREAMS: Final = 1000  # A lane of their own, since they may wait for their client while other reads don't.
 
 
@@ -40,11 +40,11 @@ class _Read(RpcAdmissionRequest):
 
 
 class _Slots(Gate):
-    """A number of seats."""
+    """A number of slots."""
 
     def __init__(self, waiting: WaitingCalls, count: int, on_empty: Callable[[], object] | None = None) -> None:
         super().__init__(waiting, "this node has more long reads than it can finish in time")
-        self.borrowed = 0  # Seats of replies that the JSON gateway is converting.
+        self.borrowed = 0  # Slots of replies that the JSON gateway is converting.
         self._count: Final = count
         self._on_empty: Final = on_empty
         self._last_admitted: Instant = 0
@@ -104,7 +104,7 @@ class LongReads:
         self.node: Final = _Slots(waiting, MAX_LONG_READS)
         self._slow: Final = _Slots(waiting, MAX_LONG_READS)  # For the reads that need a slow group.
         self._waiting: Final = waiting
-        self._single: Final[dict[object, _Slots]] = {}  # One seat for each `_key`, and for each capped account.
+        self._single: Final[dict[object, _Slots]] = {}  # One slot for each `_key`, and for each capped account.
         self._unread: Final = _Memory(waiting, "earlier replies still fill this connection", must_read_first)
         self._scarce: Final = _Memory(waiting, "other reads fill this node's memory", lambda _: memory.is_scarce)
 
@@ -134,7 +134,7 @@ class LongReads:
         rpc.is_long_read = True
         if not self._single_slot(_key(rpc, query)).enter(_Read(rpc, query, begin)):
             return False
-        # A cap makes reads slow, so they must not hold the seats of other callers.
+        # A cap makes reads slow, so they must not hold the slots of other callers.
         account = rpc.flow.account
         slots = self._single_slot(account) if account.cap else shared
         return SHORT_READ_DIVISOR * rpc.cost < slots.longest() or slots.enter(_Read(rpc, query, begin))
@@ -145,14 +145,14 @@ class LongReads:
         return self._single[key]
 
     def leave(self, rpc: Rpc, query: object) -> None:
-        """Free the seats of a read that waits for something else."""
+        """Free the slots of a read that waits for something else."""
         single = [self._single.get(_key(rpc, query)), self._single.get(rpc.flow.account)]
         for gate in [self.node, self._slow, self._scarce, *single]:
             if gate is not None:
                 gate.leave(rpc.call)
 
     def wait_for_memory(self, rpc: Rpc, begin: Callable[[], None]) -> None:
-        """Let a read wait until other large ones have ended. It keeps its seat, so that no new one takes the memory."""
+        """Let a read wait until other large ones have ended. It keeps its slot, so that no new one takes the memory."""
         self._scarce.leave(rpc.call)
         self._scarce.wait(_Read(rpc, None, begin))
 

@@ -1,6 +1,6 @@
-"""Finding the calls that need a slow group. They have seats of their own, so that they delay no other group's calls.
+"""Finding the calls that need a slow group. They have slots of their own, so that they delay no other group's calls.
 
-All slow groups share these seats. A full link or an overloaded node makes every group look slow, and with a window for
+All slow groups share these slots. A full link or an overloaded node makes every group look slow, and with a window for
 each group, the queue on that link would grow with their number.
 
 Evidence: tests/server/keyspaces/test_slow_groups.py.

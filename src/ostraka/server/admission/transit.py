@@ -1,4 +1,4 @@
-"""The bytes of a node's writes that are in transit: on their way to the leader, to a quorum, and back.
+"""A limit on a node's writes in transit (to the leader, to a quorum, and back), against head-of-line blocking.
 
 A write that is quick to apply can still take long to cross a thin link, and renewals would queue behind it there. So
 the window of writes is also full when more bytes would only add delay.
@@ -23,7 +23,7 @@ With syncs of 0.5 s, a single write takes 1.6 to 2.5 s. A fixed delay would take
 window would never hold a second large write. On a full link, a second write adds 100 percent, so the window shrinks.
 """
 MAX_TAKEOVER_BYTES: Final = 2 << 20
-"""The room that a slow group gets without a measurement of its own.
+"""The capacity that a slow group gets without a measurement of its own.
 
 Its log may take only one large entry for each sync. Steps that time out there are repeated, and lengthen the queue.
 """
@@ -48,7 +48,7 @@ class Transit:
         self._unmeasured_bytes = 0  # `Window` ignores small sizes, so they are added up.
 
     def take_over_from(self, other: Transit) -> None:
-        """Get the room that writes had before they changed to this window.
+        """Get the capacity that writes had before they changed to this window.
 
         A window doubles once for each round trip. If it began small for a slow group, its waiters would time out.
         Only a newer measurement counts, and only while no write is here. Otherwise a full link could never shrink it.

@@ -32,7 +32,7 @@ UNKNOWN_ESTIMATE: Final[Duration] = WINDOW // 8  # The least estimate without a 
 ESTIMATE_LIFETIME: Final[Duration] = SECOND
 MAX_STAY: Final[Duration] = 250 * MILLISECOND  # After this time, a write waits for something else, such as a lock.
 MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests before their wait would make a refusal costly.
-SIZE_LANES: Final = 64  # One for each bit length of a size. Each slow group has as many further lanes.
+SIZE_LANES: Final = 64  # One for each bit length of a size. Each slow group has as many additional lanes.
 
 
 class _Write(RpcAdmissionRequest):
@@ -73,7 +73,7 @@ class _Write(RpcAdmissionRequest):
 
 
 class WriteWindow(Gate):
-    """The size of a seat is the estimated time of its write."""
+    """The size of a slot is the estimated time of its write."""
 
     def __init__(self, waiting: WaitingCalls, is_for_slow_groups: bool = False) -> None:
         if is_for_slow_groups:
@@ -93,7 +93,7 @@ class WriteWindow(Gate):
         return self.enter(_Write(rpc, begin))
 
     def passes(self, rpc: Rpc) -> bool:
-        """True if a write that is quick to apply may go on without a seat. Otherwise it needs `admit`."""
+        """True if a write that is quick to apply may go on without a slot. Otherwise it needs `admit`."""
         now = self.host.clock.now()
         if self.waiters or not self.transit.has_capacity(rpc.size, now):
             return False
@@ -121,7 +121,7 @@ class WriteWindow(Gate):
     def is_ready(self, admission_request: AdmissionRequest) -> bool:
         assert isinstance(admission_request, _Write)
         # A group is known to be slow only after a while. The writes that have queued for it until then must leave, or
-        # each of them would still hold up this window. So they pass without a seat, and the pipeline chooses again.
+        # each of them would still hold up this window. So they pass without a slot, and the pipeline chooses again.
         admission_request.is_misplaced = bool(admission_request.slow_group()) != self._is_for_slow_groups
         if admission_request.is_misplaced:
             return True
@@ -138,7 +138,7 @@ class WriteWindow(Gate):
             return True
         admission_request.size = min(admission_request.estimate(now), self._limit)
         self._release_blocked(now)
-        # A lock would wait for a whole window before the log, and for another in it. So it has extra room.
+        # A lock would wait for a whole window before the log, and for another in it. So it has extra capacity.
         is_small = admission_request.similar.in_window + admission_request.size <= UNKNOWN_ESTIMATE
         return self.used < self._limit * (2 if is_small else 1) or admission_request.lacks_leader
 

@@ -199,7 +199,7 @@ class ServerNode:
         return (is_known and self._directory.address_of(node)) or ""
 
     def _tell_roster(self, tell: Callable[[wire.Roster | None], None]) -> None:
-        """Send the present list of members to a new member, after a read index."""
+        """Send the current list of members to a new member, after a read index."""
 
         def ready(error: OstrakaError | None) -> None:
             infos = known_members(self.member) if error is None else None

@@ -58,8 +58,8 @@ class Platform:
         self.log_scale = 1.0  # The factor for the size of the log on a small volume.
         self.page_cache_bytes = 0  # See `Member`.
         self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
-        self.backup_saver: BackupSaver | None = None  # None: no regular backups.
-        self.backup_pruner: BackupPruner | None = None  # None: no regular backups in a directory.
+        self.backup_saver: BackupSaver | None = None  # None: no scheduled backups.
+        self.backup_pruner: BackupPruner | None = None  # None: no scheduled backups in a directory.
         self.restorer: Restorer | None = None
         self.lost_backup: PendingRestore | None = (
             None  # See `AutoRestore`. None: this node does not wait for a restore.

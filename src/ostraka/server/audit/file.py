@@ -43,7 +43,7 @@ class AuditFile:
     def __init__(self, path: Path, gap_line: Callable[[int], bytes]) -> None:
         """Open the file. `gap_line` makes the line for a number of dropped ones, in the thread."""
         self.dropped = 0  # Lines since the start.
-        self.finished_batches = 0  # It stands still while the disk hangs.
+        self.finished_batches = 0  # It stops growing while the disk hangs.
         self.error: OSError | None = None  # That of the last attempt.
         self._output: Final = _Output(path)
         self._gap_line: Final = gap_line
@@ -230,13 +230,13 @@ def _open(path: Path) -> int:
                     return os.dup(output)
         if stat.S_ISSOCK(status.st_mode):  # `open` gives this error too, but with the text "No such device or address".
             raise OSError(errno.ENXIO, "it is a socket")
-    # O_APPEND: the further processes share the file, and logrotate may truncate it.
+    # O_APPEND: the additional processes share the file, and logrotate may truncate it.
     # O_NONBLOCK: a FIFO without a reader is an error, and does not hang.
     return open_checked(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)
 
 
 def _atomic_chunks(lines: list[bytes]) -> Iterator[bytes]:
-    """The lines in pieces that a pipe never mixes with the output of other writers."""
+    """The lines in chunks that a pipe never mixes with the output of other writers."""
     chunk = b""
     for line in lines:
         if len(chunk) + len(line) > MAX_LINE_BYTES:

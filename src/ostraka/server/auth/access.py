@@ -72,7 +72,7 @@ class AccessControl:
         self.is_required = False  # True with `--require-users`.
         self.revoked: revocations.Minimums = {}  # All revocations that this node has met.
         self.save_revoked: Callable[[revocations.Minimums], None] = lambda minimums: None
-        self.backup_token = ""  # The secret of this member's own process, while that saves a regular backup.
+        self.backup_token = ""  # The secret of this member's own process, while that saves a scheduled backup.
         self.signed: SignedCalls | None = None  # With PBFT, it replaces passwords, tokens and certificates.
         self.passwords: Final = Passwords(host.clock)
         self.on_change: Final[list[Callable[[], None]]] = []  # Called after users, roles or permissions have changed.

@@ -76,7 +76,7 @@ class PasswordThread:
         self._executor.submit(lambda: self._call_soon(partial(done, job())))
 
     def close(self) -> None:
-        """End the thread after its present job."""
+        """End the thread after its current job."""
         self._executor.shutdown(wait=False, cancel_futures=True)
 
 

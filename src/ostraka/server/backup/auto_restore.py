@@ -1,6 +1,6 @@
-"""The founders of a lost cluster serve no client until a backup is restored, or an operator chooses to begin empty.
+"""A lost cluster's initial members serve no client until a backup is restored, or an operator lets them begin empty.
 
-Each founder has looked for backups before its first start, and reports the time of its newest one. They may have
+Each initial member has looked for backups before its first start, and reports the time of its newest one. They may have
 separate directories, so each waits for the reports of all. The one with the newest backup runs the ordinary restore,
 by an operator's order or by `--auto-restore`.
 
@@ -47,11 +47,11 @@ _ASKING: Final = Problem(
 
 
 class PendingRestore(NamedTuple):
-    """The result of a founder's search for backups."""
+    """The result of an initial member's search for backups."""
 
     saved_at: float  # The time of its newest backup; 0: it has no reason to keep the cluster closed.
     is_automatic: bool  # True if it restores without an order.
-    warning: str = ""  # Names newer, incomplete backups of any founder.
+    warning: str = ""  # Names newer, incomplete backups of any initial member.
 
 
 class Restorer(Protocol):
@@ -68,7 +68,7 @@ class Restorer(Protocol):
 
 
 class AutoRestore:
-    """The wait of one founder. It begins with the construction."""
+    """The wait of one initial member. It begins with the construction."""
 
     def __init__(self, member: Member, pending: PendingRestore) -> None:
         self._member: Final = member
@@ -83,7 +83,7 @@ class AutoRestore:
             member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", pending.warning))
 
     def hear_initial_members(self) -> Waits[None]:
-        """Wait until all founders have told what they have found."""
+        """Wait until all initial members have told what they have found."""
         while not self._is_filled() and None in self._reports().values():
             yield Pause(CHECK_INTERVAL)
 
@@ -105,7 +105,7 @@ class AutoRestore:
             restorer.stop()
             yield Pause(CHECK_INTERVAL)
             self._next_attempt = 0
-        while self._next_attempt is None:  # The first regular backup needs the same socket.
+        while self._next_attempt is None:  # The first scheduled backup needs the same socket.
             yield Pause(CHECK_INTERVAL)
         restorer.end_bootstrap()
         host.report(_KEY, None)

@@ -35,7 +35,7 @@ class ChangeDetector:
         self._keyspaces: dict[int, _KeyspaceState] | None = None  # At the mark. None: they are not known.
 
     def mark(self) -> Waits[None]:
-        """Note the present state. Call it before a save reads anything, so that later changes can't be missed."""
+        """Note the current state. Call it before a save reads anything, so that later changes can't be missed."""
         group = self._member.group
         if self._applied not in group.observers:
             group.observers.append(self._applied)

@@ -18,7 +18,7 @@ class ForeignBackupFindings:
 
     def __init__(self, host: HostCore) -> None:
         self._host: Final = host
-        self._live_until: dict[str, Instant] | None = None  # By the rivals' manifests. None: before the first look.
+        self._live_until: dict[str, Instant] | None = None  # By the foreign manifests. None: before the first look.
 
     def clear(self) -> None:
         self._live_until = None

@@ -76,7 +76,7 @@ class BackupPages:
         return encode(max([saved_compaction(history.compacted, history.retained, self._timestamp) for history in held]))
 
     def _versions(self) -> Work[VersionPage | None]:
-        """Read from the present owner, since a range moves with its history. None: it has not adopted the range yet."""
+        """Read from the current owner, since a range moves with its history. None: it has not adopted the range yet."""
         ranges, position = self._unread[-1]
         snapshot = yield from fresh_snapshot(self._ledger)
         (group, owned, _), *others = parts_by_owner(snapshot.ranges, ranges, (), bytes)

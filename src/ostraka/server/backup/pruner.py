@@ -1,4 +1,4 @@
-"""Deletes backups for the member's room in a thread, so that a slow directory delays no request."""
+"""Deletes backups to free space for the member in a thread, so that a slow directory delays no request."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A member thins the regular backups on its disk if history or puts need their room, or a shortage persists.
+"""A member prunes the scheduled backups on its disk if history or puts need their space, or a shortage persists.
 
-Thinning only at a save would come too late: the next one may be an hour away, or the job of another member.
+Pruning only at a save would come too late: the next one may be an hour away, or the job of another member.
 
 Evidence: tests/clusters/test_shared_space.py, tests/backup/test_pruning.py.
 """
@@ -51,7 +51,7 @@ class BackupPruner(Protocol):
 
 
 class BackupPruning:
-    """Decides when a member thins backups. `backup.keeping.space` decides how many go."""
+    """Decides when a member prunes backups. `backup.keeping.space` decides how many go."""
 
     def __init__(self, member: Member, disk: DiskSpaceMonitor, series: SeriesWriter, pruner: BackupPruner) -> None:
         self._member: Final = member
@@ -79,7 +79,7 @@ class BackupPruning:
             self._task.start()
 
     def prune_now(self, for_history: int) -> Waits[None]:
-        """Return once the backups have given the room that they can. An earlier attempt may have aimed at less."""
+        """Return once the backups have freed the space that they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
         if self._disk.headroom_beyond_puts() < needed_space(self._member, for_history):
             self._for_history = for_history

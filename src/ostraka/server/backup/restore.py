@@ -155,7 +155,7 @@ def convert_etcd_member(config: ServerConfig, file: BboltFile, restored: Restore
 def _new_member(config: ServerConfig, cluster: bytes, restored: RestoredMember | None = None) -> tuple[Identity, Birth]:
     """The restored member.
 
-    `cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags.
+    `cluster`: the new id, unless a founding file fixes it. `restored`: the members, in place of those of the flags.
     """
     bootstrap_cluster, own_id, birth = as_initial_member(config, read_keys(config)[1])
     if restored is not None:

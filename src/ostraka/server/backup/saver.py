@@ -1,4 +1,4 @@
-"""Starts the process of each regular backup, `admin.backup.regular`, which is a client of this member.
+"""Starts the process of each scheduled backup, `admin.backup.regular`, which is a client of this member.
 
 It has no certificate or password. It gets a socket that only the member's user can reach, and a token for `root`.
 """
@@ -55,7 +55,7 @@ SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the
 
 
 class ScheduledBackups:
-    """Starts the processes of regular backups. Implements `BackupSaver` and `Restorer`."""
+    """Starts the processes of scheduled backups. Implements `BackupSaver` and `Restorer`."""
 
     def __init__(self, listener: Listener, config: ServerConfig, birth: Birth) -> None:
         began_empty = birth.voters and not birth.index

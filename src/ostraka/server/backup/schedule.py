@@ -1,4 +1,4 @@
-"""The schedule of regular backups: one member saves each, while its data is current.
+"""The schedule of scheduled backups: one member saves each, while its data is current.
 
 The members with `--backup-dir` tell each other their `BackupState` in their reports. The one with the lowest id saves,
 and after a failure it goes to the end of the line. This needs no agreement: at worst, two members save a backup each.
@@ -83,7 +83,7 @@ class BackupSchedule:
         self._changes: Final = ChangeDetector(member)
         self._next_review: Instant = 0
         self._reviewed_shortfall = ""
-        self._may_skip_until: Instant = 0  # 0 unless this member's last attempt has saved a whole backup.
+        self._may_skip_until: Instant = 0  # 0 unless this member's last attempt has saved a complete backup.
 
     @property
     def _interval(self) -> Duration:

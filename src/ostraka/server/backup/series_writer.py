@@ -1,4 +1,4 @@
-"""A member's part in the series of regular backups: it records each save, and looks for other writers.
+"""A member's part in the series of scheduled backups: it records each save, and looks for other writers.
 
 The member that is first in line watches the location. A drill that is restored from the newest backup looks like
 this cluster's successor until this cluster saves again, so it then saves at once.
@@ -43,7 +43,7 @@ SURVEY_TIMEOUT: Final[Duration] = 120 * SECOND
 
 
 class BackupSaver(Protocol):
-    """The part of a platform that saves regular backups."""
+    """The part of a platform that saves scheduled backups."""
 
     def record(self) -> BackupRecord: ...
     def writer(self) -> Writer: ...
@@ -90,7 +90,7 @@ class SeriesWriter:
         return stored is not None and (not stored.newest or self._hidden_by not in ([], self._answered))
 
     def has_last_backup(self) -> Waits[bool]:
-        """True if the location still has this member's last whole backup, with its files. Raises OstrakaError."""
+        """True if the location still has this member's last complete backup, with its files. Raises OstrakaError."""
         survey = yield from self._survey()
         last = survey.manifests.get(self.record.series.newest + COMPLETE)
         return last is not None and survey.has_files(last)
@@ -128,7 +128,7 @@ class SeriesWriter:
         return self._next_save(self._past(survey), survey), survey
 
     def finish(self, series: Series) -> Waits[None]:
-        """Record that a save has made a whole backup. If this fails, the backup still belongs to the series."""
+        """Record that a save has made a complete backup. If this fails, the backup still belongs to the series."""
         self._answered = self._hidden_by
         self._settles_at = self._settles_at or self._member.host.clock.now() + self._slowdown * SETTLING_TIME
         yield from self._store(series.number, replace(series, newest=self.record.series.newest))

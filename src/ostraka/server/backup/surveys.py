@@ -1,4 +1,4 @@
-"""Reads the location of regular backups in a thread. If it hangs, it delays no request, and not the member's exit."""
+"""Reads the location of scheduled backups in a thread. If it hangs, it delays no request, and not the member's exit."""
 
 from __future__ import annotations
 

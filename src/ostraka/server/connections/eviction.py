@@ -1,7 +1,7 @@
-"""The clients' connections by address, and the choice of one to close when a node has no room for another.
+"""The clients' connections by address, and the choice of one to close when a node has no capacity for another.
 
-One address may use all room, so a proxy needs no setting. But it loses connections to any address that has fewer, so a
-program that leaks them locks nobody else out. Users play no part: a new connection has not named one yet.
+One address may use all capacity, so a proxy needs no setting. But it loses connections to any address that has fewer,
+so a program that leaks them locks nobody else out. Users play no part: a new connection has not named one yet.
 
 Evidence: tests/server/connections/test_many_connections.py.
 """

@@ -285,7 +285,7 @@ class Http1Server:
             protocol.idle_ticks += ticks
 
     def shutdown(self) -> None:
-        """Close all connections, each after its present reply."""
+        """Close all connections, each after its current reply."""
         for protocol in self._protocols():
             protocol.shutdown()
 

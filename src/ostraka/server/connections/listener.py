@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("ostraka.clients")
 
 MAX_OPEN_CALLS = 1 << 14  # Open calls on all connections, roughly: each takes one to two kilobytes.
-MEAN_CALLS_PER_CONNECTION: Final = 4  # Raises `MAX_OPEN_CALLS` on a machine with room for many connections.
+MEAN_CALLS_PER_CONNECTION: Final = 4  # Raises `MAX_OPEN_CALLS` on a machine with capacity for many connections.
 SWEPT_PER_TICK: Final = 500  # With more connections, the checks of all of them are less frequent than ticks.
 MIN_CALLS_PER_CONNECTION: Final = 16  # The number of open calls that every connection may have.
 PROBLEM_LOG_INTERVAL: Final = 60.0  # Seconds before the same problem of an address is logged again.
@@ -94,7 +94,7 @@ class Listener:
         member.access.on_change.append(self._disconnect_revoked)
         member.unread.measure = self._unread_by_connection
         self._to_write: list[GrpcProtocol] = []
-        self.pipes: Final[set[Pipe]] = set()  # The pipes to this server's further processes.
+        self.pipes: Final[set[Pipe]] = set()  # The pipes to this server's additional processes.
         self._servers: list[asyncio.AbstractServer] = []
         self._tls_servers: list[TlsAcceptor] = []
         self._credentials: Credentials | None = None  # The certificates for connections with TLS.

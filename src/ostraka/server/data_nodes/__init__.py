@@ -1,1 +1,1 @@
-"""Data nodes as servers: their joining, the calls that they forward, and further processes on one machine."""
+"""Data nodes as servers: their joining, the calls that they forward, and additional processes on one machine."""

@@ -1,4 +1,4 @@
-"""The program of a further process of `ostraka serve --processes`: see `processes`."""
+"""The program of an additional process of `ostraka serve --processes`: see `processes`."""
 
 from __future__ import annotations
 

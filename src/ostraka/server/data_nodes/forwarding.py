@@ -4,7 +4,7 @@ Each client connection gets its own tunnel to the member. The tunnel tells the m
 certificate. The member serves the tunnel like any other client, so it checks revocations, permissions and limits
 itself. A call is never repeated here: only the client knows if that is safe.
 
-A tunnel is a connection to the member's peer port. The member's own further processes use their `Pipe` instead.
+A tunnel is a connection to the member's peer port. The member's own additional processes use their `Pipe` instead.
 
 Evidence: tests/server/data_nodes/test_data_nodes.py.
 """
@@ -112,7 +112,7 @@ class Forwarder:
 
 
 def pass_on(network: PeerNetwork, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
-    """Let another node answer a unary call, with this further metadata. The connection ends when it is idle."""
+    """Let another node answer a unary call, with this additional metadata. The connection ends when it is idle."""
     member = rpc.member
     member.host.links.need(node)
     upstream = _Upstream(member, network, node, rpc.call, lambda: None)
@@ -126,7 +126,7 @@ def _needs_no_member(call: ServerCall) -> bool:
 
 
 def _trailers_for_client(rpc: Rpc, outcome: Outcome) -> list[tuple[str, str]]:
-    """The member's trailers. A reply to `MemberList` also gets the `DEGRADED` trailer if this data node is sick.
+    """The member's trailers. A reply to `MemberList` also gets the `DEGRADED` trailer if this data node is degraded.
 
     The Python client probes its endpoints with `MemberList`. A healthy member answers the forwarded probe quickly, even
     if this node's disk is slow. Without `DEGRADED`, the client would keep returning to this node, and would wait for
@@ -231,7 +231,7 @@ class _Relay:
     """A forwarded call. It passes the client's messages to the member. Implements `Receiver`."""
 
     def __init__(self, rpc: Rpc, upstream: _Upstream, request: bytes | None, *added: tuple[str, str]) -> None:
-        """`request`: the message of a unary call; None for a stream. `added`: further metadata."""
+        """`request`: the message of a unary call; None for a stream. `added`: additional metadata."""
         call = rpc.call
         self.rpc: Final = rpc
         self.upstream: Final = upstream

@@ -1,7 +1,7 @@
-"""`--processes`: a server starts further data nodes on its machine, and shares its ports for clients with them.
+"""`--processes`: a server starts additional data nodes on its machine, and shares its ports for clients with them.
 
 Process 2 of the node `a` is the node `a.2`, with its data in the folder `process-2`. The first process adds the others
-to the cluster itself, so they need no credentials. Each further process inherits two Unix sockets:
+to the cluster itself, so they need no credentials. Each additional process inherits two Unix sockets:
 
 - The *lifeline* carries its configuration. The process exits as soon as this socket closes, so it never outlives the
   first process.
@@ -67,7 +67,7 @@ log = logging.getLogger("ostraka.server")
 
 
 def process_config(first: ServerConfig, number: int) -> ServerConfig:
-    """The configuration of a further process. Raises ConfigurationError."""
+    """The configuration of an additional process. Raises ConfigurationError."""
     if not first.listen_peer_urls:  # Only an embedded member may have none.
         raise ConfigurationError("further processes call the member at its peer port: give Node an address, or peers")
 
@@ -99,7 +99,7 @@ def process_config(first: ServerConfig, number: int) -> ServerConfig:
 
 
 class Processes:
-    """Starts, restarts and stops the further processes of a server."""
+    """Starts, restarts and stops the additional processes of a server."""
 
     def __init__(self, listener: Listener, network: TcpNetwork, config: ServerConfig, dashboard: object) -> None:
         """`dashboard`: the server's `MakeDashboard`. Raises ConfigurationError."""
@@ -141,7 +141,7 @@ class Processes:
         return f"these processes hang: {', '.join(sorted(self.hung))}" if self.hung else ""
 
     async def readiness(self, keyspace: str = "") -> str:
-        """The check of /readyz: all further processes are ready."""
+        """The check of /readyz: all additional processes are ready."""
         try:
             for config in self._configs:
                 if not (config.data_dir / REMOVED_FILE).exists() and not is_new(config):  # A new one has no replicas.
@@ -260,7 +260,7 @@ async def open_pipe(listener: Listener, config: ServerConfig, sock: socket.socke
 
 
 async def open_pipe_to_first_process(listener: Listener, config: ServerConfig) -> Pipe:
-    """Open the pipe that this further process has inherited."""
+    """Open the pipe that this additional process has inherited."""
     return await open_pipe(listener, config, socket.socket(fileno=os.dup(sys.stdin.fileno())))
 
 

@@ -68,7 +68,7 @@ class AwaitedCopies:
         return next(self._awaited_replicas(opened.keyspace, self._nodes()), "")
 
     def _nodes(self) -> dict[NodeId, Node]:
-        """The nodes whose copies count. The further processes of a removed member have ended with it."""
+        """The nodes whose copies count. The additional processes of a removed member have ended with it."""
         current = {node.id: node for node in current_nodes(self._catalog.query(ListNodes()))}
         return {node: info for node, info in current.items() if info.machine in current}
 
@@ -104,7 +104,8 @@ class AwaitedCopies:
     def _awaited_buckets(self, nodes: dict[NodeId, Node]) -> str:
         known = self._buckets.known()
         ring = known.ring
-        server = nodes[nodes[self._id].machine]  # A further process owns no bucket, but answers its server's probes.
+        # An additional process owns no bucket, but answers its server's probes.
+        server = nodes[nodes[self._id].machine]
         if ring is None or not known.buckets or server.id in ring.left:
             return ""
         owners = {owner.member for owner in ring.before or ring.members}  # A new one counts only after the handover.

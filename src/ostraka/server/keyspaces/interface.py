@@ -162,7 +162,7 @@ class ServedKeyspace(ABC):
 
     @abstractmethod
     def hold_history(self, rpc: Rpc, hold: int, revision: int | None) -> Steps[int]:
-        """Keep a revision for a backup, and return it. 0: the present one. None: end the hold."""
+        """Keep a revision for a backup, and return it. 0: the current one. None: end the hold."""
 
     @abstractmethod
     def replicas(self) -> list[Group]:
@@ -181,7 +181,7 @@ class ServedKeyspace(ABC):
 
     @abstractmethod
     def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
-        """Hash the keys at a revision, 0 being the present one. None: hash the whole state."""
+        """Hash the keys at a revision, 0 being the current one. None: hash the whole state."""
 
     @abstractmethod
     def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:

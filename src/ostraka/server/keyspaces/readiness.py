@@ -50,6 +50,6 @@ def confirm_node(member: Member, done: Callable[[str], None]) -> None:
 
 
 def _has_data_port(member: Member) -> bool:
-    """False for a member, and for the further processes that share its port."""
+    """False for a member, and for the additional processes that share its port."""
     own: Node | None = member.query(FindNode(member.id))
     return own is not None and not own.is_member and own.machine not in member.group.meta.members.everyone()

@@ -137,7 +137,7 @@ class Levels:
         return _encoded_trailers(self.member.cluster_id, self._revision(), None)
 
     def current_trailers(self) -> bytes:
-        """Token and age, for a reply with the present state. Encoded once per entry and `TRAILERS_LIFETIME`."""
+        """Token and age, for a reply with the current state. Encoded once per entry and `TRAILERS_LIFETIME`."""
         now, applied = self.member.host.clock.now(), self.member.group.meta
         if applied is not self._encoded_for or now >= self._encoded_until:
             self._encoded_for, self._encoded_until = applied, now + TRAILERS_LIFETIME

@@ -1,6 +1,6 @@
 """The mapped keys of a range in the default keyspace: see `api.mapped_ranges`.
 
-They are read in the range's last piece. A key that would need a wait, an error or an old revision is left out.
+They are read in the range's last slice. A key that would need a wait, an error or an old revision is left out.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The default keyspace's range reads, in small pieces so that other requests don't have to wait.
+"""The default keyspace's range reads, in small slices so that other requests don't have to wait.
 
-The node's scheduler runs the pieces. Each reads the next page at the same revision. A read with more than one piece
-may need a seat: see `admission.reads`.
+The node's scheduler runs the slices. Each reads the next page at the same revision. A read with more than one slice
+may need a slot: see `admission.reads`.
 
 A client gets no further long reply until it has read the previous one. So further requests cost almost nothing until
 the client reads. All reads share one `ReadMemory`, until their replies are sent.
@@ -128,7 +128,7 @@ class _RangeRead:
     """One range read."""
 
     def __init__(self, rpc: Rpc, query: Range, is_stream: bool) -> None:
-        self.cost = 0  # The cost of the last piece, in rows.
+        self.cost = 0  # The cost of the last slice, in rows.
         self.sent = 0  # Bytes of the parts that were sent since the read started or resumed.
         self.succeeded: bool | None = None  # None until the read has a result.
         self.call: Final = rpc.call
@@ -138,16 +138,16 @@ class _RangeRead:
         self._query: Final = query
         self._is_stream: Final = is_stream
         self._has_sent = False  # True after the first part of a stream.
-        self._until: Instant = 0  # The time at which the present piece ends.
-        self._page_rows = 0  # The rows that the present page may still read.
-        self._load: PageLoad | None = None  # The next piece waits for it.
-        self._is_long = False  # True once a piece has not finished it.
+        self._until: Instant = 0  # The time at which the current slice ends.
+        self._page_rows = 0  # The rows that the current page may still read.
+        self._load: PageLoad | None = None  # The next slice waits for it.
+        self._is_long = False  # True once a slice has not finished it.
         self._subject: object = query  # Reads with equal subjects take equally long.
         # None while it waits at its gate: the generator refers to this object, so a refused read would not be freed.
         self._slices: Generator[None, None, bytes | Refusal] | None = None
 
     def schedule(self) -> None:
-        """Do the next piece, now or in a later turn. Threads first load its large values, if they are on the disk."""
+        """Do the next slice, now or in a later turn. Threads first load its large values, if they are on the disk."""
         host, load = self._member.host, self._load
         if load is None or host.stopped:
             host.scheduler.run(self._rpc.flow, self._take_turn, self._rpc.cost)
@@ -190,7 +190,7 @@ class _RangeRead:
         return False
 
     def _continue(self) -> None:
-        """Go on after a piece, as soon as the client has read the sent parts, and this read has a seat."""
+        """Go on after a slice, as soon as the client has read the sent parts, and this read has a slot."""
         call = self.call
         self._is_long = True
         # If parts can be very large, a stream waits after each.
@@ -207,7 +207,7 @@ class _RangeRead:
         self._member.host.clock.call_soon(self._continue)
 
     def _do_slice(self) -> bool:
-        """Do one piece of the read. Returns False if the read is finished. Raises as `Share.add`."""
+        """Do one slice of the read. Returns False if the read is finished. Raises as `Share.add`."""
         self.cost = ROWS_PER_CALL
         if self.call.over:
             self.cancel()
@@ -240,7 +240,7 @@ class _RangeRead:
         return True
 
     def _permission_refusal(self, access: AccessControl) -> Refusal | None:
-        """Check the permission again before each piece, since it may change while the read lasts."""
+        """Check the permission again before each slice, since it may change while the read lasts."""
         return access.read_refusal(self.call, self._query.key, self._query.range_end)
 
     def cancel(self) -> None:
@@ -252,7 +252,7 @@ class _RangeRead:
         self.share.clear()
 
     def restart(self) -> None:
-        """Drop the keys, so that the next piece is the first one again. A stream continues after its sent parts."""
+        """Drop the keys, so that the next slice is the first one again. A stream continues after its sent parts."""
         self.sent = 0
         if not self._has_sent:
             self.cancel()
@@ -295,7 +295,7 @@ class _RangeRead:
         return listing
 
     def _complete(self, listing: Listing, status: DatabaseStatus, pinned: TableView | None) -> Iterator[None]:
-        """Read all pages, from the changing table or from a view of the present one. Raises CallRefused."""
+        """Read all pages, from the changing table or from a view of the current one. Raises CallRefused."""
         sends_parts = self._is_stream and listing.packs
         while not listing.is_complete:
             load = self._plan_load(listing)
@@ -321,7 +321,7 @@ class _RangeRead:
                 status = self._status() if pinned is None else status
 
     def _plan_load(self, listing: Listing) -> PageLoad | None:
-        """A read's first piece has no load, so that short lists don't pay for a second scan."""
+        """A read's first slice has no load, so that short lists don't pay for a second scan."""
         host, prefetcher = self._member.host, self._member.host.store.prefetcher
         if not self._is_long or prefetcher is None or not prefetcher.is_cold(host.clock.now()):
             return None
@@ -370,7 +370,7 @@ class _RangeRead:
 
 
 class _TxnRead(_RangeRead):
-    """A read-only transaction. It is done in one piece, except for the ranges in its branches."""
+    """A read-only transaction. It is done in one slice, except for the ranges in its branches."""
 
     def __init__(self, rpc: Rpc, txn: Txn) -> None:
         super().__init__(rpc, Range(b""), False)
@@ -408,7 +408,7 @@ class _TxnRead(_RangeRead):
                         if self.share.used > results.MAX_RESULT_BYTES:
                             break
                         yield
-                except CallRefused:  # Probably after a compaction. One piece has the result, or the proper error.
+                except CallRefused:  # Probably after a compaction. One slice has the result, or the proper error.
                     return self._member.query(txn)
                 if self.share.used > results.MAX_RESULT_BYTES:
                     return RESULTS_TOO_LARGE

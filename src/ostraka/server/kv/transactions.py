@@ -282,7 +282,7 @@ class _Run:
         self._request.handle_in_turn(request)
 
     def respond(self, response: bytes) -> None:
-        """Send the response to the present request, and allow the next one."""
+        """Send the response to the current request, and allow the next one."""
         self._request = None
         self.call.send(response)
         if self._service.member.is_stopping:

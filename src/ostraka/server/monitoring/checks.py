@@ -22,7 +22,7 @@ from ostraka.server.rpc.member import Member
 
 MIN_FREE_SHARE: Final = 0.2  # The part of a quota that should be free.
 CERTIFICATE_NOTICE: Final = 30 * 86_400
-"""Seconds before a certificate's end to warn; at most a quarter of its life, as tools renew at a third."""
+"""Seconds before a certificate's end to warn; at most a quarter of its lifetime, as tools renew at a third."""
 MAX_NAMED_CLIENTS: Final = 5  # Maximum clients in a warning: those whose certificates end first.
 BACKUP_GRACE: Final = 60  # Seconds beyond two intervals after which a backup is overdue.
 MAX_MIRROR_LAG: Final = 60  # Seconds.

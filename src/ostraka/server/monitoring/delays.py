@@ -17,7 +17,7 @@ MIN_DELAY: Final = MAX_FSYNC_DURATION
 DEGRADED_FACTOR: Final = 5
 """The factor from which a delay counts as much longer than another."""
 BUSY_SHARE: Final = 1 / 6
-"""The part of a core from which a late process counts as busy, not sick.
+"""The part of a core from which a late process counts as busy, not degraded.
 
 Another node would be just as late with its work.
 """

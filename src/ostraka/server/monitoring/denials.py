@@ -1,7 +1,7 @@
-"""Counts the calls that a node denies for lack of a permission, and reports the lasting denials.
+"""Counts the calls that a node denies for lack of a permission, and reports the persistent denials.
 
 A program may ignore such an error for months: kube-apiserver is ready, even if it may never compact. A single denial
-is more likely a typing error, so a denial is *lasting* only once it is repeated after `PERSISTENCE_TIME`.
+is more likely a typing error, so a denial is *persistent* only once it is repeated after `PERSISTENCE_TIME`.
 
 Denials are counted by user, method and keyspace, and not by key: a program may name a new key in each call.
 
@@ -63,7 +63,7 @@ class _Count:
 
 
 class DenialLog:
-    """Logs the lasting denials of one node, and keeps them for its reports."""
+    """Logs the persistent denials of one node, and keeps them for its reports."""
 
     def __init__(self, member: Member, wall_clock: Callable[[], int]) -> None:
         self._member: Final = member
@@ -107,7 +107,7 @@ class DenialLog:
             count.keys = shown_keys(forbidden or ranges, keyspace or getattr(request, "bucket", ""))
 
     def take(self) -> list[Denial]:
-        """The lasting denials. Also logs those that are due."""
+        """The persistent denials. Also logs those that are due."""
         now = self._member.host.clock.now()
         self._counts = {subject: count for subject, count in self._counts.items() if now - count.last_at < KEEP_TIME}
         persistent = {subject: count for subject, count in self._counts.items() if count.is_persistent}
@@ -138,7 +138,7 @@ class DenialLog:
         """Evict a count for a new one of this user, if necessary. Returns False if all must stay.
 
         Always evicting the oldest would let one user hide all others. And if too many users took turns, each would be
-        evicted before its denial is lasting. So the user with the most counts loses one, and among equals only if
+        evicted before its denial is persistent. So the user with the most counts loses one, and among equals only if
         its calls have paused.
         """
         if len(self._counts) < MAX_DENIALS:

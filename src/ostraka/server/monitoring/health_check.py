@@ -1,10 +1,10 @@
-"""The health check: a node measures its delays, compares them with those of its peers, and acts on the result.
+"""Outlier detection: a node measures its delays, compares them with those of its peers, and acts on the result.
 
 Follows:  Huang et al., "Gray Failure" (HotOS '17): a node is judged by its delays, and not by whether it answers.
 Evidence: tests/simulation/faults/test_sustained_faults.py. Reasons: docs/decisions/0061.
 
-A node whose delay lasts asks its peers whether they are much faster. It is sick only if its groups have quorums of such
-peers. Their regular reports would not do: when all disks hang at once, the last report of each peer still looks well.
+A node whose delay lasts asks its peers whether they are much faster. It is degraded only if its groups have quorums of
+such peers. Their regular reports would not do: when all disks hang at once, each peer's last report still looks well.
 Nodes of earlier releases don't answer, so they never count as faster. The safety of the data depends on none of this.
 """
 
@@ -28,7 +28,7 @@ from ostraka.server.monitoring.status import own_health
 from ostraka.server.rpc.member import Member
 
 # These times are in election timeouts, but at least in seconds.
-STALL_TIME: Final = 2.0  # A sick node is stalled once a write to its log has taken this long.
+STALL_TIME: Final = 2.0  # A degraded node is stalled once a write to its log has taken this long.
 RECOVERED_TIME: Final = 0.5  # A write that takes less ends the stall.
 SYNC_MEMORY: Final = 0.5  # A finished sync stands for the disk for this time, unless another one follows.
 STALL_MEMORY: Final = 10  # The same in a stalled node. Without any sync, it becomes healthy before that.
@@ -77,7 +77,7 @@ class HealthCheck:
         peers.on_report.append(self._received)
 
     def tick(self, now: Instant, next_due: Instant) -> None:
-        """Measure, judge and act. A timer calls this about ten times a second."""
+        """Measure, decide and act. A timer calls this about ten times a second."""
         self._measure(now, next_due)
         if self._delays.is_suspect():
             self._compare(now)
@@ -93,7 +93,7 @@ class HealthCheck:
             self._tell_groups()
 
     def _compare(self, now: Instant) -> None:
-        """Judge this node, whose delay lasts, by the answers of its peers."""
+        """Assess this node, whose delay lasts, by the answers of its peers."""
         disk, process = self._delays.of_disk(), self._delays.of_process()
         if now >= self._ask_at:
             self._ask(now, max(disk, process))
@@ -156,7 +156,7 @@ class HealthCheck:
     # Actions.
 
     def stall(self) -> None:
-        """Note a stall that has blocked the event loop, and has just ended. The next tick judges anew."""
+        """Note a stall that has blocked the event loop, and has just ended. The next tick decides anew."""
         self._enter(Condition.STALLED)
 
     def _enter(self, condition: Condition) -> None:

@@ -1,6 +1,6 @@
 """Finds the prefixes that fill a node's quota.
 
-It reads the history of each replica, which also has the present values, and draws keys in proportion to their bytes.
+It reads the history of each replica, which also has the current values, and draws keys in proportion to their bytes.
 """
 
 from __future__ import annotations

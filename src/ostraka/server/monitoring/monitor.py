@@ -159,7 +159,7 @@ class Monitor:
         self._peers.send(replace(report, events=events, findings=self._for_data_nodes() if samples else None))
 
     def _for_data_nodes(self) -> tuple[Finding, ...] | None:
-        """A member's findings, without those of the links, which each node judges itself."""
+        """A member's findings, without those of the links, which each node checks itself."""
         keyspaces = self._member.keyspaces
         if not (keyspaces.is_member and keyspaces.placer.has_data_nodes):
             return None

@@ -22,7 +22,7 @@ from ostraka.transport.peers.peer_network import PeerNetwork
 MAX_SILENT_TICKS: Final = 4  # Ticks and not seconds, so that a node does not blame others for its own pause.
 PAUSE_TICKS: Final = 2  # A connected node that is silent for this many ticks is avoided as a leader.
 
-_CHANGES: Final = {  # By the former and the present state of a link.
+_CHANGES: Final = {  # By the former and the current state of a link.
     (None, False): "{} has no link to {}",
     (True, False): "{} has lost its link to {}",
     (False, True): "{} has a link to {} again",

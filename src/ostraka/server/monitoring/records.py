@@ -48,7 +48,7 @@ T = TypeVar("T")
 
 
 class BackupState(msgspec.Struct, frozen=True):
-    """A member's part in the schedule of regular backups."""
+    """A member's part in the schedule of scheduled backups."""
 
     newest: str  # As in `BackupRecord`, like the next field.
     saved_at: Time
@@ -59,7 +59,7 @@ class BackupState(msgspec.Struct, frozen=True):
 
 
 class Details(msgspec.Struct, frozen=True):
-    """The part of a node's present state that only other nodes see."""
+    """The part of a node's current state that only other nodes see."""
 
     clock: Time
     problems: tuple[Finding, ...]  # From `Host.report`.
@@ -71,7 +71,7 @@ class Details(msgspec.Struct, frozen=True):
 
 
 class Question(msgspec.Struct, frozen=True):
-    """A node with a lasting delay asks if its peer is much faster: see `health_check`."""
+    """A node with a persistent delay asks if its peer is much faster: see `health_check`."""
 
     asked_at: Instant
     delay: Duration
@@ -195,7 +195,7 @@ class Records:
         return nlargest(MAX_LISTED_CALLERS, calls, key=lambda call: call.time)
 
     def denials(self) -> list[Denial]:
-        """The lasting denials of all nodes, the newest first."""
+        """The persistent denials of all nodes, the newest first."""
         denials = [
             replace(denial, node=self._name(node)) for node, record in self.of.items() for denial in record.denials
         ]
@@ -216,7 +216,7 @@ def _total(parts: Sequence[Usage]) -> Usage:
 
 
 def trusted_details(records: Mapping[NodeId, NodeRecord], group: Group) -> dict[NodeId, Details]:
-    """The reports on which a node may act. With PBFT there are none: a liar could slow all writes, or stop backups."""
+    """The reports that a node may act on. None with PBFT: a Byzantine node could slow all writes, or stop backups."""
     return {} if group.byzantine else {node: record.details for node, record in records.items() if record.details}
 
 

@@ -1,4 +1,4 @@
-"""The present status of all nodes, and their problems, as far as one node knows them."""
+"""The current status of all nodes, and their problems, as far as one node knows them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _KIND_OF_KEY: Final = dict.fromkeys(("clone", "fork", "removed", "strangers", "s
 
 
 def own_health(member: Member) -> Health:
-    """The last reported health of this node, with the present state of its groups."""
+    """The last reported health of this node, with the current state of its groups."""
     group, status = member.group, member.query(ReadStatus()) or DatabaseStatus(0, 0, 0)
     replicas = [replica for replica in member.host.groups.values() if replica is not group]
     last = member.records.of[member.id].health or Health()

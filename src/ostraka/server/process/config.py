@@ -30,7 +30,7 @@ DEFAULT_TOKEN = "etcd-cluster"  # etcd's default, so that the ids are etcd's too
 WATCH_PROGRESS_INTERVAL: Duration = 600 * SECOND  # As in etcd.
 MAX_ELECTION_TIMEOUT: Duration = 50_000 * MILLISECOND
 MIN_BACKUP_INTERVAL: Duration = SECOND
-FULL_BACKUP_INTERVAL: Final[Duration] = 3600 * SECOND  # The defaults of regular backups. Both kinds keep a day.
+FULL_BACKUP_INTERVAL: Final[Duration] = 3600 * SECOND  # The defaults of scheduled backups. Both kinds keep a day.
 FULL_BACKUPS: Final = 24
 INCREMENTAL_BACKUP_INTERVAL: Final[Duration] = 60 * SECOND
 DAY = 86_400 * SECOND
@@ -87,9 +87,9 @@ class CorruptionChecks(msgspec.Struct, frozen=True):
 
 
 class BackupSettings(msgspec.Struct, frozen=True):
-    """The settings of regular backups."""
+    """The settings of scheduled backups."""
 
-    directory: str | None = None  # A path, or s3://BUCKET/PREFIX. None: no regular backups.
+    directory: str | None = None  # A path, or s3://BUCKET/PREFIX. None: no scheduled backups.
     interval: Duration = FULL_BACKUP_INTERVAL
     keep: int = FULL_BACKUPS  # Number of backups that are kept, unless there is a period.
     is_incremental: bool = False
@@ -128,7 +128,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     )
     strict_reconfig_check: bool = True  # False: members can be added while too few others are running.
     existing: bool = False  # True for a member that joins a running cluster: it never starts a new one.
-    discovers: bool = False  # True if `discovery` decides whether a member without data founds or joins.
+    discovers: bool = False  # True if `discovery` decides whether a member without data bootstraps or joins.
     rejoin_id: str = ""  # See `rejoining`.
     auto_join: bool = False  # See `auto_join`.
     await_restore: bool = False  # See `waiting.rule`.
@@ -163,7 +163,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     slow_call_time: Duration = 3 * SECOND // 10  # Slower calls are logged.
     has_gateway: bool = True  # Serve the JSON gateway.
     cors: tuple[str, ...] = ()  # Origins whose pages may use the JSON gateway from a browser; `*`: all.
-    host_whitelist: tuple[str, ...] = ()  # Further host names of this member in HTTP requests; `*`: all.
+    host_whitelist: tuple[str, ...] = ()  # Additional host names of this member in HTTP requests; `*`: all.
     extensive_metrics: bool = False  # Show the durations of all gRPC calls.
     log_level: str = "info"
     log_format: str = "console"  # One of `logs.FORMATS`.
@@ -204,7 +204,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def may_rejoin(self) -> bool:
-        """True if `rejoin_id` applies: this node would join by itself if it were empty."""
+        """True if `rejoin_id` applies: this node would join automatically if it were empty."""
         return bool(self.rejoin_id) and self.process == 1 and (self.auto_join or self.is_data_node)
 
     @property

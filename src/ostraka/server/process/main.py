@@ -159,7 +159,7 @@ def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
 
 
 async def find_cluster(config: ServerConfig, join: Join | None = None) -> bootstrap.JoinInfo | None:
-    """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
+    """The running cluster that this member joins; None if it has data, or bootstraps a cluster. Raises OstrakaError."""
     set_aside_if_wanted_back(config)
     if not bootstrap.is_new(config):
         return None

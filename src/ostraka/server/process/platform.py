@@ -109,7 +109,7 @@ class ServerPlatform(Platform):
         if config.audit_log is not None:
             self.audit_file = AuditFile(config.audit_log, lambda count: gap_line(self.wall_clock(), config.name, count))
             closers.append(self.audit_file.close)
-            if config.process == 1:  # A further process may be restarted at any time, and then only reports the error.
+            if config.process == 1:  # An additional process may restart at any time, and then only reports the error.
                 self.audit_file.require_usable()
         self.start_backup = partial(start_export, self._store_path)
         thread = PasswordThread(loop.call_soon_threadsafe)

@@ -256,7 +256,7 @@ class Server:
         self._closers.append(watchdog.close)
 
     async def _open_pipe(self) -> None:
-        """Let this further process forward calls on its pipe to the first one."""
+        """Let this additional process forward calls on its pipe to the first one."""
         from ostraka.server.data_nodes.processes import open_pipe_to_first_process  # Imported late to save memory.
 
         pipe = await open_pipe_to_first_process(self.listener, self.config)
@@ -264,7 +264,7 @@ class Server:
         self._closers.append(pipe.close)
 
     async def _share_ports(self) -> None:
-        """Listen once this further process knows a leader. Until then, the other processes get all clients."""
+        """Listen once this additional process knows a leader. Until then, the other processes get all clients."""
         while not self.group.leader and not self.outcome.done():
             await clocks.sleep(LEADER_CHECK_INTERVAL)
         for sock in (*self.ports.clients, *self.ports.keyspaces):

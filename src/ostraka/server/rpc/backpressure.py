@@ -35,7 +35,7 @@ class UnreadReplies(Generic[Client]):
         self.measure: Callable[[], Mapping[Client, int]] = dict  # Counts the unread bytes of each client.
         # For each client: the bytes that it has read, and the calls of `update` by which its reading is behind.
         self._clients: dict[Client, tuple[int, int]] = {}
-        self._waiting: dict[ServerCall, Callable[[], None]] = {}  # Streams that wait for room.
+        self._waiting: dict[ServerCall, Callable[[], None]] = {}  # Streams that wait for capacity.
 
     def update(self, held: Mapping[Client, int], read: Mapping[Client, int], reads_wait: bool = False) -> list[Client]:
         """Update the counts. `held`: the unread bytes of each client. `read`: the bytes that it has read, if known.
@@ -85,7 +85,7 @@ class UnreadReplies(Generic[Client]):
         return False
 
     def retry_streams(self) -> None:
-        """Let the streams that found no room try again. Call this regularly."""
+        """Let the streams that found no capacity try again. Call this regularly."""
         waiting, self._waiting = self._waiting, {}
         for call, retry in waiting.items():
             if not call.over:

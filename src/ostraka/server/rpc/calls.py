@@ -129,8 +129,8 @@ class Rpc:
         self.is_held = False  # See `Committer`.
         self.request: Any = None  # The parsed request of a unary call, once its handler has it.
         self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
-        self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
-        self.is_long_read = False  # True once it has asked for a seat.
+        self.cost: Duration = 0  # The time that was charged for its slices, and for applying it.
+        self.is_long_read = False  # True once it has asked for a slot.
         self.window: WriteWindow | None = None  # The one that it waits for, or has passed.
         self.sent: SentWrite | None = None  # Its bytes in the window. They stay on their way if the caller leaves.
         self.is_applied = False  # True once a write has its reply, so that `cost` is complete.

@@ -28,7 +28,7 @@ _READS: Final = ("/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn", "/etcdserverp
 
 
 def require_served(rpc: Rpc) -> Steps[None]:
-    """Raise CallRefused unless the mirror serves this call in its present phase."""
+    """Raise CallRefused unless the mirror serves this call in its current phase."""
     head = rpc.call.head
     is_read = head.path.startswith(_READS)
     if head.path.startswith(_ALWAYS) or (is_read and COPIER in head.metadata):

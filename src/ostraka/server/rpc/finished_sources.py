@@ -1,4 +1,4 @@
-"""The calls that a source refuses after `ostraka mirror finish`, since only its mirror has the present keys.
+"""The calls that a source refuses after `ostraka mirror finish`, since only its mirror has the current keys.
 
 Reads at a named revision are still right. Backups and standbys still need the keys, and their cluster stays healthy.
 
@@ -19,7 +19,7 @@ _WAITING: Final = frozenset(path for path, policy in POLICIES.items() if policy.
 
 
 def reads_current(head: RequestHead, query: Range | Txn) -> bool:
-    """True if the caller would take the result for the present state of its keys."""
+    """True if the caller would take the result for the current state of its keys."""
     is_exempt = isinstance(query, Range) and (query.revision > 0 or (query.key in _PROBES and not query.range_end))
     return not is_exempt and COPIER not in head.metadata
 

@@ -182,7 +182,7 @@ class Member:
 
     @property
     def packer(self) -> Packer:
-        """Packs replies with the present term in their headers."""
+        """Packs replies with the current term in their headers."""
         term = self.term
         if self._packer.term != term:
             self._packer = Packer(self.cluster_id, self.id, term)
@@ -256,7 +256,7 @@ class Member:
         return max(self.state_size(), self.size_in_use() if self.quota else 0)
 
     def measure_quota(self) -> int:
-        """Compute the room in the quota, beside the data and the unanswered calls. Returns the size of the data."""
+        """Compute the headroom in the quota, beside the data and the unanswered calls. Returns the size of the data."""
         self.host.flusher.commit_tables()
         used = self.size_in_use()
         self._admitted = [(call, size) for call, size in self._admitted if not call.over]
@@ -274,7 +274,7 @@ class Member:
         return self.may_lack_space() and self.buckets.lack_space(self.full_members)
 
     def exceeds_quota(self, call: ServerCall, size: int) -> bool:
-        """True if the quota has no room for these bytes. Otherwise they count for it."""
+        """True if the quota has no headroom for these bytes. Otherwise they count for it."""
         if self.quota and not self.full_members and self.raises_alarms:
             if size > self._quota_headroom:
                 for measure in self.on_quota_reached:
@@ -286,7 +286,7 @@ class Member:
         return False
 
     def nears_limit(self, size: int) -> bool:
-        """True if these bytes would leave less room than other writes may take meanwhile."""
+        """True if these bytes would leave less headroom than other writes may take meanwhile."""
         if not self.quota:
             return self.disk_headroom < min(_SLOWED_WRITES * size, self.capacity() // 8)
         return self._quota_headroom - size < min(self.quota // 8, self.host.flush_policy.flush_bytes)

@@ -88,7 +88,7 @@ class Methods:
         """Register a method with one request. `served_by` may depend on the call and its parsed request.
 
         `parse` replaces protobuf's parser. It raises DecodeError or CallRefused. `may_be_costly` gets the parsed
-        request, and says if it needs a seat in the `WriteWindow`. False: only its bytes count there. None: it reads.
+        request, and says if it needs a slot in the `WriteWindow`. False: only its bytes count there. None: it reads.
         """
         self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse, recall, may_be_costly)
         self.router.unary(path, self.pipelines[path].serve)

@@ -65,7 +65,7 @@ class _RunningHandler(Resumable):
     def __init__(self, rpc: Rpc, steps: Steps[Result]) -> None:
         super().__init__(steps)
         self._rpc = rpc
-        self._kind: type | None = None  # The class of the present step.
+        self._kind: type | None = None  # The class of the current step.
         self._timeout: _Timeout | None = None
         self._committer: Rpc | None = None
 

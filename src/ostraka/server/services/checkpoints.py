@@ -16,7 +16,7 @@ _RELEASED: Final[Refusal] = (Status.UNAVAILABLE, "ostraka: this member does not 
 
 
 def send_checkpoint(rpc: Rpc, request: etcd.CheckpointRequest) -> Steps[Result]:
-    """Reply with a certificate and the list of pieces, or with rows. An empty reply: the client must ask again."""
+    """Reply with a certificate and the list of chunks, or with rows. An empty reply: the client must ask again."""
     group, reply = rpc.member.group, etcd.CheckpointReply()
     if request.after:
         held = group.snapshots.held_at(request.index)

@@ -213,7 +213,7 @@ class ShardedKV(KeyspaceKV):
     def _reading(self, rpc: Rpc, read: Read, read_at: Callable[[Timestamp], Work[Any]]) -> Callable[[int], Work[Any]]:
         """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable.
 
-        They need a fresh snapshot even at an old revision, because the header shows the present one.
+        They need a fresh snapshot even at an old revision, because the header shows the current one.
         """
         may_be_old = _may_be_old(rpc, read.serializable)
         at = KNOWN if may_be_old else 0
@@ -339,9 +339,9 @@ def coordinate(
 ) -> Steps[T | Result]:
     """Run a work, if the caller has the permissions for the command that `needs` returns.
 
-    `begin` creates the work for the present version of users and roles: see `sharding.permissions`. If the caller lacks
+    `begin` creates the work for the current version of users and roles: see `sharding.permissions`. If the caller lacks
     a permission, or if users or roles change meanwhile, the permissions are checked again after a read index. A
-    long read also begins again after it has waited for a seat.
+    long read also begins again after it has waited for a slot.
     """
     access, is_current = rpc.member.access, False
     may_wait = not rpc.writes and rpc.tally.path.startswith("/etcdserverpb.KV/")

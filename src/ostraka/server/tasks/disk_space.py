@@ -2,10 +2,10 @@
 
 The alarm is an entry in the log. While it is raised, all members refuse requests that need more space, so that
 deletions and compactions can still be written. Each member also keeps a reserve file without contents, in case another
-program fills its disk. A member deletes the file if it starts on a full disk, or if the disk has no room to compact
+program fills its disk. A member deletes the file if it starts on a full disk, or if the disk has no space to compact
 deleted data. It creates the file again when there is space.
 
-Each node also reports its room to the planner. A data node does only that: its alarm would stop all writes.
+Each node also reports its headroom to the planner. A data node does only that: its alarm would stop all writes.
 
 On a volume below 1 GiB, all sizes here are smaller in proportion (`volume_scale`), and so are those of the log and of
 the table's files.
@@ -112,7 +112,7 @@ class DiskSpaceMonitor:
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
         self._rewrites = 0  # The running compactions of the files.
         self._rewrites_since: Instant = 0
-        self._can_rewrite = True  # False if the disk had no room for the last one.
+        self._can_rewrite = True  # False if the disk had no space for the last one.
         self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
@@ -286,13 +286,13 @@ class DiskSpaceMonitor:
         yield proposal(self._member.group, Alarm(self._member.id, False))
 
     def _space(self, headroom: int) -> tuple[int, int]:
-        """The size of this node's data, and its room."""
+        """The size of this node's data, and its headroom."""
         quota = self._member.quota
         size = self._member.capacity_in_use()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
     def _headroom_in_files(self) -> int:
-        """This node's room, as bytes of files. They are compressed, and a quota counts the data without compression."""
+        """This node's headroom, as bytes of files. They are compressed, and a quota counts the uncompressed data."""
         member = self._member
         size, free_bytes = self._space(member.disk_headroom)
         return free_bytes * member.live_size() // size if member.quota and size else free_bytes
@@ -315,7 +315,7 @@ class DiskSpaceMonitor:
     def _return_space(self, compacted: int) -> Waits[None]:
         """Compact the table's files after the history was compacted. RocksDB alone would do it much later.
 
-        If there is too little room, the reserve is released, and the next check tries again.
+        If there is too little space, the reserve is released, and the next check tries again.
         """
         before, self._compacted, self._must_return_space = self._compacted, compacted, False
         if not self._rewrites:
@@ -381,7 +381,7 @@ class DiskSpaceMonitor:
         self._task.wake()
 
     def _measure_quota(self) -> int:
-        """Update the room in the quota. Returns the size of the data."""
+        """Update the headroom in the quota. Returns the size of the data."""
         member, host = self._member, self._member.host
         used = member.measure_quota()
         if host.clock.now() < self._held_until:

@@ -1,14 +1,14 @@
 """Early compaction: a node compacts recent history, too, before that history fills its space.
 
-History goes early only if that frees the room that is missing, and only its oldest part. One node's compaction removes
+History goes early only if that frees the space that is missing, and only its oldest part. One node's compaction removes
 it for the whole cluster, so the node measures first. It makes no guess whether other programs' files will stay.
 Backups on its disk go before any history, except the daily ones: see `needed_space`.
 
-A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
-The thresholds are therefore parts of the room that the last compaction has left.
+A fixed threshold would be wrong: once the current values alone exceed it, all history would be compacted all the time.
+The thresholds are therefore parts of the headroom that the last compaction has left.
 
 Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions fill a
-quota or disk, writers are slowed in proportion to the room that is left. Moves of ranges to the node add history, so
+quota or disk, writers are slowed in proportion to the remaining headroom. Moves of ranges to the node add history, so
 they are slowed too. This also holds if a client or an explicit retention compacts the history.
 """
 
@@ -31,16 +31,16 @@ from ostraka.server.tasks.droppable_history import DroppableHistory, OnDropped, 
 from ostraka.server.tasks.short_history import REPORT_INTERVAL
 from ostraka.server.tasks.snapshot_headroom import SnapshotHeadroom
 
-KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
-COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
+KEEP_FROM: Final = 0.25  # When this part of the headroom is used, the history begins that the next compaction keeps.
+COMPACT_AT: Final = 0.5  # The part of the headroom at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
-MIN_FILL_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
-REWRITE_FACTOR: Final = 4  # The room must also last this many times as long as the running rewrite has taken.
+MIN_FILL_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the remaining headroom.
+REWRITE_FACTOR: Final = 4  # The headroom must also last this many times as long as the running rewrite has taken.
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
 INSTALL_TIME: Final[Duration] = 60 * SECOND  # The files of a state that a snapshot has replaced stay about this long.
-MIN_GAIN: Final = 0.25  # The part by which a compaction must enlarge the room that is left, unless the node is full.
-WANTED_GAIN: Final = 2  # The most by which it enlarges that room, as a multiple of it.
+MIN_GAIN: Final = 0.25  # The part by which a compaction must enlarge the remaining headroom, unless the node is full.
+WANTED_GAIN: Final = 2  # The most by which it enlarges that headroom, as a multiple of it.
 REWRITE_GAIN: Final = 0.1  # The part of the data that it frees if it can, since all files are rewritten for it.
 MEASURE_FACTOR: Final = 10  # A full node pauses this many times as long as its last futile measurement took.
 
@@ -108,7 +108,7 @@ class EarlyCompaction:
         member, headroom, gap = self._member, self._headroom or 0, 0
         if self._headroom is not None and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([node.state is not NodeState.REMOVED for node in member.query(ListNodes()) or ()]) or 1
-            # With a fixed time, the room would be gone after two minutes, and a rewrite may wait for a long backup.
+            # With a fixed time, the headroom would be gone after two minutes, and a rewrite may wait for a long backup.
             fill_time = max(MIN_FILL_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
             gap = min(fill_time * nodes * self._bytes // max(self._revisions * headroom, 1), MAX_WRITE_GAP)
         names = [keyspace.name for keyspace in member.served.all()] if gap >= MIN_WRITE_GAP else []
@@ -135,7 +135,7 @@ class EarlyCompaction:
         member.host.backlogs.space_returns = self._is_tight and self._disk.is_returning_space()
 
     def _has_two_states(self, now: Instant) -> bool:
-        """True while a snapshot takes space beside the old state. That growth is no history, and ends by itself."""
+        """True while a snapshot takes space beside the old state. That growth is no history, and ends automatically."""
         if any(group.snapshots.is_pulling for group in self._member.host.groups.values()):
             self._has_two_states_until = now + INSTALL_TIME
         return self._has_two_states_until is not None and now < self._has_two_states_until
@@ -182,7 +182,7 @@ class EarlyCompaction:
             self._task.start()
 
     def _is_outrun_by_writes(self, used: int, now: Instant) -> bool:
-        """True if writes would fill the room before `FULL_RETENTION` has passed. Other programs' files don't count."""
+        """True if writes would fill the headroom within `FULL_RETENTION`. Other programs' files don't count."""
         age = max(now - self._kept_since, 1)
         expected_growth = (used - self._kept_size) * (FULL_RETENTION - age) / age
         return expected_growth > self._kept_capacity - used
@@ -198,7 +198,7 @@ class EarlyCompaction:
             yield from self._enlarge_headroom(kept, since)
 
     def _enlarge_headroom(self, kept: dict[ServedKeyspace, int], since: Instant) -> Waits[None]:
-        """Compact before the node is full, unless that would gain little room."""
+        """Compact before the node is full, unless that would gain little space."""
         member = self._member
         history = yield from measure_history(member, kept)
         freeable = history.size if member.quota else history.size_in_files()
@@ -208,7 +208,7 @@ class EarlyCompaction:
             yield from self._drop(history, gain / freeable, since)
 
     def _wanted_gain(self, freeable: int) -> float:
-        """The bytes of history that should go. 0: the node has room or is full, or the history would gain it little."""
+        """The bytes of history to drop. 0: the node has headroom or is full, or the history would gain it little."""
         used = self._member.capacity_in_use()
         headroom = max(self._member.capacity() - used, 0)
         if self._is_full or headroom >= used or freeable <= MIN_GAIN * headroom:

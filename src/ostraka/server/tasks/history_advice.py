@@ -1,4 +1,4 @@
-"""The finding `old_history`: it advises --keep-history where old history outweighs the present values by far."""
+"""The finding `old_history`: it advises --keep-history where old history outweighs the current values by far."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.obsolete_history import obsolete_rows
 
-OUTWEIGHS: Final = 10  # The factor by which old history must exceed the present values.
+OUTWEIGHS: Final = 10  # The factor by which old history must exceed the current values.
 MIN_OLD_BYTES: Final = 8 << 20  # Less old history costs too little to mention.
 MEASURE_INTERVAL: Final[Duration] = 6 * 3600 * SECOND
 
@@ -28,7 +28,7 @@ _PROBLEM: Final = Problem(
 
 
 class HistoryAdvice:
-    """Judges the replicas of one node."""
+    """Checks the replicas of one node."""
 
     def __init__(self, member: Member) -> None:
         self._member: Final = member

@@ -181,7 +181,7 @@ def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
 
 
 def has_registered_disk(host: Host, group: Group) -> bool:
-    """True if the local state has this member's registration, with its present disk."""
+    """True if the local state has this member's registration, with its current disk."""
     view = membership_view(host, group)
     registration = None if view is None else view.registrations.get(host.identity.member)
     return registration is not None and registration.disk == host.identity.disk

@@ -139,7 +139,7 @@ class ReplicaComparison:
         return self.group.id == DEFAULT_GROUP and self.group.supports(Feature.CHECKS_WITHOUT_OBJECTS)
 
     def _hash(self) -> Waits[None]:
-        """Hash the rows of the present state, and report the hash."""
+        """Hash the rows of the current state, and report the hash."""
         host, group, index, own = self._host, self.group, self.index, self.group.ids.own
         skipped = CHECKSUM if self._skips_replies() else None
         pinned, crc, count, size = group.pin(), 0, 0, 0

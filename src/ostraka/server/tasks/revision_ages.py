@@ -34,14 +34,14 @@ class RevisionAges:
         return bool(self._marks)
 
     def recall(self, marks: Sequence[TimeMark], current: TimeMark, now: Instant) -> None:
-        """Add the stored marks. `present` has the last entry's stamp, which is past, so no age is overestimated."""
+        """Add the stored marks. `current` has the last entry's stamp, which is past, so no age is overestimated."""
         past = [mark for mark in marks if mark.stamp <= current.stamp]
         self._seen = deque(sorted([*self._seen, *[(now - current.stamp + mark.stamp, mark.revision) for mark in past]]))
         self._marks = [*past, current]
         self._recalled_at = now
 
     def measured(self, revision: int, now: Instant) -> int:
-        """The answer by clocks that never jump. `revision`: the present one."""
+        """The answer by clocks that never jump. `revision`: the current one."""
         seen = self._seen
         if not seen or revision > seen[-1][1]:
             seen.append((now, revision))

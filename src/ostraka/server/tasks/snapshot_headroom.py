@@ -1,11 +1,11 @@
 """With --keep-history, a node compacts early so that a snapshot fits beside its data.
 
 A lagging member keeps its old state until the new one is complete, and both include their history. It can't compact
-while it lags, so the room must be there beforehand. The *limit* is the size of the data up to which it is.
+while it lags, so the headroom must be there beforehand. The *limit* is the size of the data up to which it is.
 
 Near the limit, a node measures its history, and drops the oldest part. It spares the last seconds, as a full node does:
-paged lists and resuming watches need them. If those and the present values exceed the limit, no compaction gains the
-room, so the history stays: `early_compaction` still guards the disk, and `doctor` reports the room.
+paged lists and resuming watches need them. If those and the current values exceed the limit, no compaction gains the
+headroom, so the history stays: `early_compaction` still guards the disk, and `doctor` reports the headroom.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class _Sample(NamedTuple):
 
 
 class SnapshotHeadroom:
-    """Keeps that room on one node. History that is younger than `spared` always stays."""
+    """Keeps that headroom on one node. History that is younger than `spared` always stays."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class SnapshotHeadroom:
         self._lowest = 0  # The lowest size since the last attempt.
         self._retry_at: Instant = 0
         self._tried_revisions = 0  # The sum of `_old_enough` at the last attempt.
-        self._is_futile = False  # True if the last attempt has found that no compaction gains the room.
+        self._is_futile = False  # True if the last attempt has found that no compaction gains the headroom.
 
     def headroom_for_writes(self) -> int | None:
         """The bytes that writers may add until space returns. None: they need not wait for that."""
@@ -90,7 +90,7 @@ class SnapshotHeadroom:
         if not (snapshot := largest_snapshot(member)):
             return
         self._limit = data_limit(member, snapshot)
-        # An attempt reads the history, and may free nothing. If size alone decided, a node with large present values
+        # An attempt reads the history, and may free nothing. If size alone decided, a node with large current values
         # would repeat that without end. So it waits for growth, or for a pause and new revisions, such as deletions.
         has_grown = used > self._lowest + MIN_GROWTH * self._limit
         may_retry = member.host.clock.now() >= self._retry_at and self._revisions() != self._tried_revisions
@@ -98,7 +98,7 @@ class SnapshotHeadroom:
             self._task.start()
 
     def _sample_revisions(self) -> None:
-        """Note the revisions in advance. If an attempt waited for them to age, writers would use up the room."""
+        """Note the revisions in advance. If an attempt waited for them to age, writers would use up the headroom."""
         now = self._member.host.clock.now()
         if self._recent and now - self._recent[-1].time < SAMPLE_INTERVAL:
             return
@@ -119,7 +119,7 @@ class SnapshotHeadroom:
         yield from self._disk.await_space()  # History that is compacted already may be enough.
         try:
             # The next attempt needs a growth of MIN_GROWTH. If this one ended just below SHRINK_AT, the next would
-            # begin well above it, with too little room left for writes.
+            # begin well above it, with too little space left for writes.
             if member.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
                 yield from self._compact()
                 yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
@@ -147,7 +147,7 @@ class SnapshotHeadroom:
         snapshot = largest_snapshot(member)
         yield from self._await_backups(space_for_history(member, snapshot))
         self._limit = data_limit(member, snapshot)
-        if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # The backups have made the room.
+        if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # The backups have freed the space.
             return
         share = min((size - SHRINK_TO * self._limit) / freeable, 1)
         dropped = f"{share:.0%} of the history before the last {self._spared // SECOND} s"

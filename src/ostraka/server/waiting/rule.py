@@ -1,8 +1,8 @@
-"""The rule by which empty members found a cluster. It has no I/O.
+"""The rule by which empty members bootstrap a cluster. It has no I/O.
 
-Each empty member tells the others what it knows, in a `Notice`. The founders are all members that these notices name.
-They found only if all are empty, since a silent member may have the data. If the cluster has run before, they also need
-`--auto-restore` or an operator's consent.
+Each empty member tells the others what it knows, in a `Notice`. The initial members are all that these notices name.
+They bootstrap only if all are empty, since a silent member may have the data. If the cluster has run before, they also
+need `--auto-restore` or an operator's consent.
 
 Evidence: tests/server/process/membership/test_bootstrap_rule.py. Design: docs/decisions/0078.
 """
@@ -93,7 +93,7 @@ class Notice(msgspec.Struct, frozen=True):
     only_joins: bool = False  # True with `--initial-cluster-state existing`.
     search: Search | None = Search()  # None: it has only just begun.
     consent: Consent | None = None
-    proposal: int = 0  # The id of the cluster that it is ready to found.
+    proposal: int = 0  # The id of the cluster that it is ready to bootstrap.
 
     def __post_init__(self) -> None:
         voters = self.search.voters if self.search else ()
@@ -121,11 +121,11 @@ Responses = Mapping[str, Notice | Peer]
 
 
 def expected_members(own: Notice, responses: Responses) -> dict[str, Notice | Peer]:
-    """The members that must answer before this one founds a cluster, itself included, with their answers.
+    """The members that must answer before this one bootstraps a cluster, itself included, with their answers.
 
     Its own list is not enough. Suppose that a cluster has grown from a, b and c to five members, and these three lose
-    their disks. The flags of a name only empty members, so a would found a second cluster beside d and e, which have
-    the data. But b may know of d and e. So we also expect all members that an expected member names.
+    their disks. The flags of a name only empty members, so a would bootstrap a second cluster beside d and e, which
+    have the data. But b may know of d and e. So we also expect all members that an expected member names.
     """
     by_address = {endpoint(url): response for url, response in responses.items()}
     for url in own.peer_urls:
@@ -186,7 +186,7 @@ def decide(own: Notice, responses: Responses, has_begun: bool = False) -> Plan |
 
 
 def _question(empty: list[Notice]) -> Finding | None:
-    """The finding if only an operator may let these members found a cluster."""
+    """The finding if only an operator may let these members bootstrap a cluster."""
     if failed := _failures(empty):
         advice = f"repair the location or its credentials, and the member goes on by itself; {_choices(empty)}"
         return waits_for(f"--backup-dir, which may have backups, and can't be read: {failed[0]}", advice, True)

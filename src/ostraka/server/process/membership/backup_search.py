@@ -1,4 +1,4 @@
-"""A founder's search for the backups of a lost cluster, with `--await-restore` or `--auto-restore`.
+"""An initial member's search for the backups of a lost cluster, with `--await-restore` or `--auto-restore`.
 
 The result is durable before the directory gets an identity, and stays until `backup.auto_restore` has ended. So no
 restart opens the empty cluster. Evidence: tests/clusters/test_empty_nodes.py.

@@ -169,7 +169,7 @@ def bootstrap_file(config: ServerConfig) -> KeyFile | None:
 
 
 def as_initial_member(config: ServerConfig, keys: Mapping[NodeId, bytes] = MappingProxyType({})) -> InitialMember:
-    """This member as a founder. `keys`: see `read_keys`. Raises ConfigurationError."""
+    """This member as an initial member. `keys`: see `read_keys`. Raises ConfigurationError."""
     file, ids, cluster = bootstrap_file(config), config.member_ids(), config.cluster_id
     if file is not None:
         if file.members.keys() != ids.keys() or file.members[config.name] != keys.get(config.member_id):

@@ -1,4 +1,4 @@
-"""`--initial-cluster-state auto`: a member without data finds out whether to found the cluster or to join it.
+"""`--initial-cluster-state auto`: a member without data finds out whether to bootstrap the cluster or to join it.
 
 It joins a running cluster once that has added it: see `auto_join`. Otherwise `waiting.rule` decides. Until then it
 stores no data, so a volume that is mounted late finds the cluster as it has left it.
@@ -153,7 +153,7 @@ class EmptyMember:
         """Store the members of a cluster that this one knows only from calls. Raises OSError.
 
         A replacement first removes the former member, and then nobody calls this address. After a restart at that
-        moment, the sole founder of a grown cluster would hear of no other member, and found a second cluster.
+        moment, the sole initial member of a grown cluster would hear of no other member, and bootstrap a second one.
         """
         config = self._config
         others = [member.peer_urls for member in joined.members if not backup_search.is_among(config, member.peer_urls)]
@@ -267,7 +267,7 @@ class EmptyMember:
             with suppress(OSError):
                 await ask_roster(url, application, self._credentials)
 
-    # Founding.
+    # Bootstrap.
 
     async def _introduce(self) -> None:
         """Call an empty member that has not heard of this one, whose backups may be the newest ones."""
@@ -325,7 +325,7 @@ class EmptyMember:
         return JoinInfo(identity.cluster_id(urls), members, is_founder=True)
 
     def _begin(self, bootstrapped: JoinInfo) -> JoinInfo | Finding | None:
-        """Become a founder, which keeps the cluster closed if it has reason to."""
+        """Become an initial member, which keeps the cluster closed if it has reason to."""
         config = self._config
         if config.engine.signs and config.existing:
             return waits_for("a cluster to join", "start a majority of the members")

@@ -49,7 +49,7 @@ def _steps(first: str, is_embedded: bool) -> str:
 
 
 def warn_beside_default(config: ServerConfig, is_embedded: bool) -> None:
-    """Call this when a member founds a cluster. Its name chooses its directory, so a new name hides the data."""
+    """Call this when a member bootstraps a cluster. Its name chooses its directory, so a new name hides the data."""
     default = ServerConfig()
     other = config.data_dir.absolute().parent / default.data_dir
     if config.data_dir.name != other.name and os.path.exists(other / identity.FILE):

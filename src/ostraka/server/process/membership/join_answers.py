@@ -1,7 +1,7 @@
 """The decision of a member without data: which list of members it believes. The simulator runs this code, too.
 
 With PBFT, f + 1 voters must sign the same list. With a founding file, they must be voters of a configuration that its
-founders' certificates lead to, and that has the new member's key. So retired keys can't offer an earlier one.
+initial members' certificates lead to, and that has the new member's key. So retired keys can't offer an earlier one.
 
 Evidence: tests/server/process/membership/test_bootstrap.py, tests/simulation/workloads/test_membership_of_pbft.py.
 """
@@ -27,7 +27,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     members: tuple[wire.RosterMember, ...]
     first: tuple[tuple[NodeId, bytes], ...] = ()
     node: Node | None = None  # The new data node; None for a member.
-    is_founder: bool = False  # True if `members` found the cluster, in place of those that the flags list.
+    is_founder: bool = False  # True if `members` bootstrap the cluster, in place of those that the flags list.
 
 
 class JoinResponses:

@@ -1,6 +1,6 @@
 """The last known members, in a file beside the configuration file, where it can outlast the data directory.
 
-`--initial-cluster` can't grow with the cluster, since all founders must have the same one. So with `--auto-join`, an
+`--initial-cluster` can't grow with the cluster, since all initial members need the same one. So with `--auto-join`, an
 empty member goes by the members in this file. The running member and `ostraka init --add-member` write it.
 
 Evidence: tests/server/process/membership/test_discovery.py. Design: docs/decisions/0078.

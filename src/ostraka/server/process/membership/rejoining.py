@@ -30,7 +30,7 @@ log = logging.getLogger("ostraka.server")
 
 
 def record_rejoin_id(member: Member, config: ServerConfig, platform: Platform) -> Waits[None]:
-    """Record that this node is in the cluster under its present `--rejoin-id`. Repeat it after an OstrakaError."""
+    """Record that this node is in the cluster under its current `--rejoin-id`. Repeat it after an OstrakaError."""
 
     def write() -> Unavailable | None:
         try:

@@ -21,7 +21,7 @@ from ostraka.server.services.cluster.member_changes import MemberRemove
 
 
 def remove_lost(member: Member, old: NodeId) -> Waits[str]:
-    """Try once to remove this member with its further processes. Returns the refusal of a step, or ""."""
+    """Try once to remove this member with its additional processes. Returns the refusal of a step, or ""."""
     yield Wait(member.group.read_index)
     if not _is_absent(member, old):
         return ""
@@ -91,7 +91,7 @@ def _risk_to_groups(member: Member, old: NodeId) -> Problem | None:
 
 
 def _possible_voters(member: Member, placements: Placements, group: GroupId) -> list[tuple[NodeId, ...]]:
-    """A group's voters before and after its present change. It may need a quorum of both."""
+    """A group's voters before and after its current change. It may need a quorum of both."""
     if (placement := placements.groups.get(group)) is not None:
         return [placement.source, placement.target]
     if (replica := member.host.groups.get(group)) is not None:

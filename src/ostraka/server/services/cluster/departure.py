@@ -61,7 +61,7 @@ class Departures:
             self._send(sender, is_answer=True)
 
     def _serve_again(self) -> Waits[None]:
-        """The removal may fail, and its sender may crash. So the refusal ends by itself."""
+        """The removal may fail, and its sender may crash. So the refusal ends automatically."""
         while (left := self._refuses_until - self._member.host.clock.now()) > 0:
             yield Pause(left)
         self._member.is_departing = False

@@ -1,6 +1,6 @@
 """Hashes of the state, to compare members: HashKV covers the history up to a revision, Hash all replicated rows.
 
-A hash reads all rows in small pieces, over a pinned view of the state. HashKV first waits until the compacted rows are
+A hash reads all rows in small slices, over a pinned view of the state. HashKV first waits until the compacted rows are
 removed. So its result does not depend on a member's progress with the removal.
 
 In a sharded keyspace, both cover the keys at one revision, as the replicas that this node uses have them.
@@ -48,7 +48,7 @@ Add = Callable[[int, Pair, Pinned], int]
 
 class KeyspaceHash(NamedTuple):
     crc: int
-    revision: int  # The present revision.
+    revision: int  # The current revision.
     compact_revision: int
 
 

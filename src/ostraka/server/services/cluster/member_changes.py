@@ -1,7 +1,7 @@
 """Membership changes of etcd's Cluster service: add, remove, promote and update a member.
 
 Each change begins with a linearizable read of the members. If the checks pass, it proposes a new configuration, on
-condition that the present one is still the one that was read. So two concurrent changes can't undo one another, nor
+condition that the current one is still the one that was read. So two concurrent changes can't undo one another, nor
 evade each other's checks. After the proposal, and after each error that leaves the outcome open, the members are read
 again, until the change is done or the caller has left.
 
@@ -138,7 +138,7 @@ class MemberChange:
         raise NotImplementedError
 
     def rejection(self, view: MembershipView) -> Refusal | None:
-        """The reason to refuse the change with the present members, or None."""
+        """The reason to refuse the change with the current members, or None."""
         raise NotImplementedError
 
     def is_done(self, view: MembershipView) -> bool:
@@ -146,7 +146,7 @@ class MemberChange:
         raise NotImplementedError
 
     def target(self, view: MembershipView) -> Members:
-        """The requested configuration, given the present members."""
+        """The requested configuration, given the current members."""
         raise NotImplementedError
 
     def preparation(self) -> Command | None:

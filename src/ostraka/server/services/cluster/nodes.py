@@ -149,7 +149,7 @@ def _can_go(overview: Overview, node: Node) -> bool:
 
 
 def _drain_blocker(overview: Overview, node: Node) -> str:
-    """The reason why this node and its further processes could not give all their replicas away, or ""."""
+    """The reason why this node and its additional processes could not give all their replicas away, or ""."""
     leaving = {node.id, *[other for other, view in overview.nodes.items() if view.node.machine == node.id]}
     others = [view for view in overview.nodes.values() if view.takes_replicas and view.node.id not in leaving]
     machines = len({view.node.machine for view in others})

@@ -86,7 +86,7 @@ class Cluster:
         return refusal or self._response(rpc, known_members(member), change)
 
     def _response(self, rpc: Rpc, members: list[MemberInfo] | None, change: MemberChange | None = None) -> Result:
-        """The response with the present members."""
+        """The response with the current members."""
         if members is None:
             return SERVER_STOPPED
         response = METHODS[rpc.call.path].response(members=[member_message(info) for info in members])

@@ -80,7 +80,7 @@ class Election:
         LockCall(self.queue, rpc, elected).acquire(request.name, request.lease, request.value)
 
     def observe(self, rpc: Rpc) -> Observer:
-        """Serve a stream that sends the present leader, and all later ones."""
+        """Serve a stream that sends the current leader, and all later ones."""
         observer = rpc.keyspace.observer(self, rpc)
         rpc.keyspace.streams[rpc.call] = observer.end
         return observer
@@ -188,7 +188,7 @@ class Observer:
             self.read_leader()
 
     def read_leader(self) -> None:
-        """Read the present leader, and send it. A slow client gets it when it has read the earlier ones."""
+        """Read the current leader, and send it. A slow client gets it when it has read the earlier ones."""
         self._must_read = True
         if self._ended or self._name is None or self.call.unsent > MAX_UNREAD_BYTES:
             return

@@ -33,7 +33,7 @@ PART_BYTES: Final = 1500 << 10
 FIRST_PART_BYTES: Final = 320 << 10  # Size of the first steps, and of all on a thin link.
 QUICK_STEP: Final = 1.0
 """Seconds. After a quicker step the size doubles, and after one that is twice as slow it halves."""
-TIMEOUT_BYTES: Final = 512 << 10  # Size of an action for which its last step gets a further timeout.
+TIMEOUT_BYTES: Final = 512 << 10  # Size of an action for which its last step gets an additional timeout.
 MIN_PART_BYTES: Final = 256
 MAX_PAGE_KEYS: Final = 2000
 PAGE_BYTES: Final = 2 << 20  # A page of keys that is smaller is followed by a longer one.

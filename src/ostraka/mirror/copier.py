@@ -2,7 +2,7 @@
 
 Any error ends the epoch. The next one begins with the mirror's state alone, as after a crash.
 
-A copier copies one keyspace. That of a default keyspace runs a further one for each sharded keyspace of its source.
+A copier copies one keyspace. That of a default keyspace runs an additional one for each sharded keyspace of its source.
 
 Evidence: tests/mirror/test_copier.py, test_keyspaces.py.
 """
@@ -44,7 +44,7 @@ from ostraka.transport import clocks
 
 POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least between two reads of leases and users.
 POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
-TAKEOVER_POLLS = 5  # Polls without a step of the present copier, after which a waiting one takes over.
+TAKEOVER_POLLS = 5  # Polls without a step of the current copier, after which a waiting one takes over.
 RETRY_POLLS = 10  # Polls after which a standby tries again to copy a keyspace that was refused.
 PROGRESS_INTERVAL: Final = 0.02  # Seconds between two requests for the progress of a watch that a switch waits for.
 STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the watch is created again.
@@ -406,7 +406,7 @@ class Copier:
             self._stream.call.send(_PROGRESS)
 
     async def catch_up(self) -> int:
-        """Wait until the mirror has the source's present revision, and return that."""
+        """Wait until the mirror has the source's current revision, and return that."""
         revision = await self.source.read_revision()
         while self._copied < revision:
             self._has_copied.clear()

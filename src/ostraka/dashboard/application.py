@@ -79,7 +79,7 @@ class Dashboard:
         member.on_stop.append(self._stop)
 
     async def _page(self, request: Request) -> Response:
-        """The page with the present state of the cluster."""
+        """The page with the current state of the cluster."""
         if (finding := waiting_finding(self._member)) is not None:
             return Response(page.waiting_page("this node", finding), headers=page.HEADERS)
         updates = self._updates()

@@ -46,7 +46,7 @@ from ostraka.model.requests import SnapshotMeta
 def restore(
     own_id: NodeId,
     settings: Settings,
-    rng: Rng,
+    dice: Rng,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,
@@ -71,7 +71,7 @@ def restore(
                 "was chosen: the entries between are missing"
             )
     hard = HardState(hard.promised, hard.schedule or ((0, applied.members),), chosen, hard.lease)
-    replica = MultiPaxosEngine(own_id, settings, rng, applied, hard, log, now)
+    replica = MultiPaxosEngine(own_id, settings, dice, applied, hard, log, now)
     membership.take_effect(replica)
     if recovering_log:
         log_recovery.begin(replica)

@@ -48,7 +48,7 @@ from ostraka.model.requests import SnapshotMeta
 def restore(
     own_id: NodeId,
     settings: Settings,
-    rng: Rng,
+    dice: Rng,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,
@@ -62,7 +62,7 @@ def restore(
         stable = Stable(applied.index, digest_of(applied), ())
         state = HardState(0, True, None, 0, (Certified(applied, stable),), stable)
     # Two starts from the same copy of a disk must not share an incarnation: their batches would have the same numbers.
-    incarnation = state.life + 1 + (0 if is_first_start else rng.getrandbits(INCARNATION_STEP_BITS))
+    incarnation = state.life + 1 + (0 if is_first_start else dice.getrandbits(INCARNATION_STEP_BITS))
     state = HardState(state.view, state.active, state.change, incarnation, state.states, state.stable)
     log, own = replay(records, min(applied.index, state.stable.index))
     replica = PbftEngine(own_id, settings, sign, applied, state, log, now)

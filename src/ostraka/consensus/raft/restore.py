@@ -53,7 +53,7 @@ from ostraka.model.requests import Entry, SnapshotMeta
 def restore(
     own_id: NodeId,
     settings: Settings,
-    rng: Rng,
+    dice: Rng,
     sign: Sign,
     records: Sequence[Record],
     applied: SnapshotMeta,
@@ -68,7 +68,7 @@ def restore(
         if not (recovering_log or was_recovering_log(records)):
             raise
         log, dropped = Log(applied.position, applied.stamp), True
-    replica = RaftEngine(own_id, settings, rng, applied, log, now)
+    replica = RaftEngine(own_id, settings, dice, applied, log, now)
     replica.term = max(term, log.last.epoch)
     replica.voted_for = voted_for if replica.term == term else None
     replica.leases.longest = next((record.lease for record in reversed(records) if isinstance(record, HardState)), 0)

@@ -85,7 +85,7 @@ class CatalogFollower:
         self,
         own_id: NodeId,
         settings: Settings,
-        rng: Rng,
+        dice: Rng,
         sign: Sign,
         records: Sequence[Record],
         applied: SnapshotMeta,

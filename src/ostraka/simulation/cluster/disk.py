@@ -289,9 +289,9 @@ class SimulatedDisk:
         if self._rng.getrandbits(1):
             self._durable_names = dict(self._names)
             self._cached_operations = []
-        found = [names[name] for names in (self._durable_names, self._names) for name in sorted(names)]
+        inodes = [names[name] for names in (self._durable_names, self._names) for name in sorted(names)]
         # Each inode is visited once, in a deterministic order.
-        for inode in {id(inode): inode for inode in found}.values():
+        for inode in {id(inode): inode for inode in inodes}.values():
             self._crash(inode)
         self._failure = None
 

@@ -132,7 +132,7 @@ class MemberChurn:
 
     def replace(self, node: NodeId) -> None:
         """Request the removal of a member whose disk is lost, and then another member."""
-        others = [each for each in self._world.nodes if each != node]
+        others = [other for other in self._world.nodes if other != node]
         asked = others[roll(self._rng, len(others))]
         if node in self.members.everyone():
             self._request(asked, MemberRemove, node)

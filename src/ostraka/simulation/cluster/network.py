@@ -97,7 +97,9 @@ class SimulatedNetwork:
     def add_rewrite(self, rewrite: Callable[[Link, bytes], Sequence[bytes]]) -> None:
         """Apply this function to all frames, before the functions that were added earlier."""
         before = self.rewrite
-        self.rewrite = lambda link, frame: [last for each in rewrite(link, frame) for last in before(link, each)]
+        self.rewrite = lambda link, frame: [
+            last for rewritten in rewrite(link, frame) for last in before(link, rewritten)
+        ]
 
     def cut(self, links: list[Link], refused: bool = False, noticed: bool = True) -> None:
         """Cut these links: they lose all frames until `heal` is called. The options are those of `break_link`."""
@@ -206,7 +208,7 @@ class SimulatedNetwork:
         """Break the connection of two processes, and let them greet each other again."""
         was_linked = one.handshakes.pop(other, False)
         other.handshakes.pop(one, None)
-        if all(self._endpoints.get(each.node) is each for each in (one, other)):
+        if all(self._endpoints.get(endpoint.node) is endpoint for endpoint in (one, other)):
             for link in ((one.node, other.node), (other.node, one.node)):
                 self.break_link(link, noticed=was_linked)
 
@@ -222,10 +224,10 @@ class SimulatedNetwork:
     def transmit(self, link: Link, frame: bytes, channel: Channel) -> None:
         """Send a frame to all processes with the receiver's id: a Byzantine node's twin has the same id."""
         sender, to = link
-        for each in self.rewrite(link, frame):
-            self._transmit(link, each, channel)
+        for rewritten in self.rewrite(link, frame):
+            self._transmit(link, rewritten, channel)
             if -to in self._endpoints:
-                self._transmit((sender, -to), each, channel)
+                self._transmit((sender, -to), rewritten, channel)
 
     def transmit_unaltered(self, link: Link, frame: bytes) -> None:
         """Send a Byzantine node's own invention, which other faults might not be able to decode."""

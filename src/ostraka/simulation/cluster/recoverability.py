@@ -54,9 +54,9 @@ class DamageLimits:
         """True if all acknowledged entries would survive this damage."""
         if self.only is not None and node not in self.only:
             return False
-        known = self.damaged.get(node)
-        if known is not None:
-            return known is damage and damage is not Damage.COPY
+        existing = self.damaged.get(node)
+        if existing is not None:
+            return existing is damage and damage is not Damage.COPY
         return len(self.damaged) < self._max_damaged
 
     def forbid(self) -> None:

@@ -95,7 +95,7 @@ class Simulation(BaseCluster):
         if member.host is not None and self.oracle.has_one_lineage:
             alarms = ALARMS[1:] if self.byzantine_nodes else ALARMS  # A Byzantine node can call itself a foreign node.
             alarm = member.host.suspension or [
-                each for key, each in member.host.problems.items() if key.startswith(alarms)
+                problem for key, problem in member.host.problems.items() if key.startswith(alarms)
             ]
             assert not alarm, f"n{member.node} raises a false alarm: {alarm}"
         if member.group is not None:
@@ -187,7 +187,7 @@ class Simulation(BaseCluster):
         return node
 
     def _new_data_node(self) -> NodeId:
-        node = next(each for each in DATA_NODE_IDS if each not in self.members)
+        node = next(candidate for candidate in DATA_NODE_IDS if candidate not in self.members)
         self.members[node] = SimulatedMember(self, node, self.scenario.zones)
         self.data_nodes.ids.append(node)
         self.at(self.now, partial(self.data_nodes.join, node))

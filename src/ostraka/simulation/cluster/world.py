@@ -225,7 +225,7 @@ class World(Simulation):
         """End all faults. Check that every node recovers: it serves a client, and knows the leader."""
         self.trace.add(FaultsEnded)
         self.faults_ended = True
-        for fault in sorted(self.faults, key=lambda each: not isinstance(each, LostDisks)):
+        for fault in sorted(self.faults, key=lambda fault: not isinstance(fault, LostDisks)):
             fault.end(self)  # A lost disk returns first, or it would keep the faults that it had.
         for byzantine_node in sorted(self.byzantine_nodes):
             self.crash(byzantine_node)
@@ -304,15 +304,15 @@ class World(Simulation):
 
 def _cluster_size(rng: Rng, consensus: Consensus, scenario: Scenario, fewest: int) -> int:
     """The wanted number of nodes. If that is 0, a drawn number that is at least `fewest`."""
-    wanted = scenario.nodes
+    size = scenario.nodes
     if scenario.workload == "operator":
-        wanted = wanted or OPERATED_CLUSTER_SIZES[roll(rng, len(OPERATED_CLUSTER_SIZES))]
+        size = size or OPERATED_CLUSTER_SIZES[roll(rng, len(OPERATED_CLUSTER_SIZES))]
     if scenario.workload == "membership":
-        wanted = wanted or 4
+        size = size or 4
     drawn = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(rng, 8)]
-    if wanted == 1 and fewest > 1:
+    if size == 1 and fewest > 1:
         raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")
-    return wanted or max(drawn, fewest)
+    return size or max(drawn, fewest)
 
 
 def _name_of(workload: str | Callable[[World, Rng], Workload] | type) -> str:

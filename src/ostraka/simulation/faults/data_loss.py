@@ -133,10 +133,10 @@ class LostDisks(RecurringFault):
     def inject(self, world: Simulation) -> None:
         """Replace the disk of one member by an empty one, after a majority has durably registered the original disk."""
         node = self._pick(world.nodes)
-        known = world.members[node].group
-        if world.damage_limits.allows_none or len(world.nodes) < 2 or known is None or not _is_registered(known, node):
+        group = world.members[node].group
+        if world.damage_limits.allows_none or len(world.nodes) < 2 or group is None or not _is_registered(group, node):
             return
-        index = known.applied  # Members that have flushed this entry have the disk's registration in their tables.
+        index = group.applied  # Members that have flushed this entry have the disk's registration in their tables.
         self._lose_after_registration(world, node, index, 20)
 
     def _lose_after_registration(self, world: Simulation, node: NodeId, index: Index, times: int) -> None:
@@ -182,7 +182,7 @@ class OlderDisks(RecurringFault):
         allowed = [node for node in world.all_nodes if limits.allows(node, Damage.OLDER)]
         if not allowed or any(world.members[node].has_lost_its_disk for node in world.nodes):
             return
-        copied = [] if world.scenario.data_nodes else [each for each in allowed if each in self._images]
+        copied = [] if world.scenario.data_nodes else [candidate for candidate in allowed if candidate in self._images]
         node = copied[0] if copied else self._pick(allowed)
         if node in self._images and roll(self._rng, 3):
             self._restore_when_safe(world, node, 50)
@@ -214,14 +214,14 @@ def _are_level(world: Simulation, node: NodeId) -> bool:
     if own is None or not world.scenario.data_nodes:
         return own is not None and all(_progress(world.members[node].host) == own for node in world.nodes)
     placed = [group for group in world.oracle.placement.newest.groups.values() if node in group.nodes]
-    holders = [(each.group, other) for each in placed for other in each.nodes]
+    holders = [(placement.group, other) for placement in placed for other in placement.nodes]
     holders += [(DEFAULT_GROUP, other) for other in world.nodes if node in world.nodes]
     for number, other in holders:
         host = world.members[other].host
         status = host.groups[number].status() if host is not None and number in host.groups else None
         if status is None or (number, status.epoch, status.applied) not in own:
             return False
-    return not any(each.is_changing for each in placed)
+    return not any(placement.is_changing for placement in placed)
 
 
 def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
@@ -229,10 +229,10 @@ def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
     statuses = {} if host is None else {number: group.status() for number, group in host.groups.items()}
     if not statuses or any(status.applied < status.last or not status.leader for status in statuses.values()):
         return None
-    return sorted((number, each.epoch, each.last) for number, each in statuses.items())
+    return sorted((number, status.epoch, status.last) for number, status in statuses.items())
 
 
 def _is_registered(group: Group, node: NodeId) -> bool:
     """True if the members have registered the disk of this node."""
-    known: Known = group.query(ListMembers())
-    return any(registration.member.id == node for registration in known.registrations)
+    membership: Known = group.query(ListMembers())
+    return any(registration.member.id == node for registration in membership.registrations)

@@ -32,7 +32,7 @@ def answer_falsely(group: Group, rng: Rng, call: ServerCall, message: bytes) -> 
 
 def _false_reply(command: Command | None, rng: Rng) -> bytes:
     if isinstance(command, CommandBatch):
-        return encode(commands.BatchDone(tuple([_false_reply(each, rng) for each in commands_in(command)])))
+        return encode(commands.BatchDone(tuple([_false_reply(inner, rng) for inner in commands_in(command)])))
     return encode(arbitrary(commands.PutDone, rng) if isinstance(command, commands.Put) else USER_EMPTY)
 
 

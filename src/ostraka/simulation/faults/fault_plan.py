@@ -160,9 +160,9 @@ def draw_with_data_nodes(rng: Callable[[str], Rng], kinds: Sequence[type[Fault]]
     return [*[fault for fault in draw_faults(rng, kinds) if roll(source, one_in) == 0], PlannedFault(NodeChanges)]
 
 
-def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
+def as_planned(fault: type[Fault] | PlannedFault) -> PlannedFault:
     """Convert a kind of fault to a planned fault of maximum strength. A planned fault is returned unchanged."""
-    return wanted if isinstance(wanted, PlannedFault) else PlannedFault(wanted)
+    return fault if isinstance(fault, PlannedFault) else PlannedFault(fault)
 
 
 def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:

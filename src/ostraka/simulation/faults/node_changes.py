@@ -49,7 +49,7 @@ class NodeChanges(RecurringFault):
             return
         zones = sorted({member.zone for member in world.members.values()})
         zone = [node for node in world.living_nodes if world.members[node].zone == zones[self._zone_index % len(zones)]]
-        data_nodes = [each for each in zone if each in world.data_nodes.ids]
+        data_nodes = [candidate for candidate in zone if candidate in world.data_nodes.ids]
         if zone and zones[1:] and 0 < self._zone_loss <= self.occurrences:
             self._lose_zone(world, catalog, zone)
         match roll(self._rng, 5):
@@ -89,11 +89,13 @@ class NodeChanges(RecurringFault):
     def _change_state(self, world: Simulation, catalog: Group) -> None:
         """Drain any node. If one drains already, wait for it, remove it, or let it take replicas again."""
         living = world.living_nodes
-        known = catalog.query(ListNodes())
-        draining = [each.id for each in known if each.state is NodeState.DRAINING]
-        active = sum([each.state is NodeState.ACTIVE for each in known])  # Late commands must not drain all nodes.
+        records = catalog.query(ListNodes())
+        draining = [record.id for record in records if record.state is NodeState.DRAINING]
+        active = sum(
+            [record.state is NodeState.ACTIVE for record in records]
+        )  # Late commands must not drain all nodes.
         command = SetNodeState(self._pick(living), NodeState.DRAINING, active)
-        for node in [each for each in draining if each in living][:1]:
+        for node in [candidate for candidate in draining if candidate in living][:1]:
             is_empty = all(node not in holders for holders, _ in _replica_sets(world, catalog))
             if not is_empty and roll(self._rng, 4):
                 return
@@ -133,7 +135,7 @@ class Replacement:
         world, lost, members = self._world, self._lost, self._world.member_churn.members.everyone()
         is_member, catalog = world.members[lost].is_member, _newest_catalog(world)
         is_known = lost in members if is_member else catalog is None or lost in _current_nodes(catalog)
-        rings = [each.known().ring for node in world.nodes if (each := world.members[node].buckets) is not None]
+        rings = [buckets.known().ring for node in world.nodes if (buckets := world.members[node].buckets) is not None]
         is_dropped = any(lost in ring.lost for ring in rings if ring) or (catalog is not None and not any(rings))
         if is_known and not (is_dropped and is_member):
             node = world.nodes[roll(self._rng, len(world.nodes))]
@@ -168,7 +170,7 @@ def _newest_catalog(world: Simulation) -> Group | None:
 
 def _current_nodes(catalog: Group) -> set[NodeId]:
     """The nodes that have been started, and were not removed."""
-    return {each.id for each in catalog.query(ListNodes()) if each.disk and each.state is not NodeState.REMOVED}
+    return {record.id for record in catalog.query(ListNodes()) if record.disk and record.state is not NodeState.REMOVED}
 
 
 def _members_survive(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
@@ -198,10 +200,10 @@ def _replica_sets(world: Simulation, catalog: Group) -> Iterator[tuple[Collectio
     """The nodes of each group and partition, before and after its change, with the number that may be lost."""
     for group in world.oracle.placement.newest.groups.values():
         yield from [(nodes, int(len(nodes) > 2)) for nodes in (group.source, group.target)]
-    known = catalog.query(ListBuckets())
-    if known.ring is None:
+    listing = catalog.query(ListBuckets())
+    if listing.ring is None:
         return
-    placement = Placement(known.ring)
-    for bucket in known.buckets:
+    placement = Placement(listing.ring)
+    for bucket in listing.buckets:
         for owners in placement.layout(bucket):
             yield from [(nodes, bucket.durable_write - 1) for nodes in (owners.now, owners.before)]

@@ -60,12 +60,14 @@ class SustainedFault(Fault):
 
     def _choose(self, world: Simulation) -> NodeId:
         groups = {node: host.groups for node in world.all_nodes if (host := world.members[node].host) is not None}
-        first = min([each for held in groups.values() for each in held if each != DEFAULT_GROUP] or [DEFAULT_GROUP])
+        first = min(
+            [group_id for held in groups.values() for group_id in held if group_id != DEFAULT_GROUP] or [DEFAULT_GROUP]
+        )
         roles = {node: held[first].role for node, held in groups.items() if first in held}
-        wanted = [node for node, role in roles.items() if role == ("leader" if self.strength == 3 else "follower")]
-        if self.strength == 1 or not wanted:
+        candidates = [node for node, role in roles.items() if role == ("leader" if self.strength == 3 else "follower")]
+        if self.strength == 1 or not candidates:
             return self._pick(world.all_nodes)
-        return max(wanted, key=lambda node: sum(each.role == "leader" for each in groups[node].values()))
+        return max(candidates, key=lambda node: sum(group.role == "leader" for group in groups[node].values()))
 
 
 class HungDisk(SustainedFault):

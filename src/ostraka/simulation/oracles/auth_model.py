@@ -39,7 +39,7 @@ class AuthModel:
         """The model after such a command has succeeded. Each changed role raises the auth revision."""
         new = copy.deepcopy(self)
         if not isinstance(command, c.InKeyspace):
-            new._sharded = {each for each in self._sharded if each[0] != command.name}
+            new._sharded = {entry for entry in self._sharded if entry[0] != command.name}
             new.revision += len({role for _, role, _, _ in self._sharded - new._sharded})
             return new
         change = command.command
@@ -114,7 +114,7 @@ class AuthModel:
                     return INVALID, False
                 if roles.pop(role, None) is None:
                     return NO_ROLE, False
-                self._sharded = {each for each in self._sharded if each[1] != role}
+                self._sharded = {entry for entry in self._sharded if entry[1] != role}
                 for granted in users.values():
                     granted.discard(role)
             case c.RoleGrantPermission(role, permission):
@@ -160,17 +160,17 @@ class AuthModel:
 
     def _grants(self, user: str, kind: int) -> list[tuple[bytes, bytes]]:
         roles = [self.roles.get(role, {}) for role in sorted(self.users.get(user, ()))]
-        return [wanted for role in roles for wanted, granted in role.items() if granted in (kind, READWRITE)]
+        return [key_range for role in roles for key_range, granted in role.items() if granted in (kind, READWRITE)]
 
     def _covers(self, grants: Iterable[tuple[bytes, bytes]], key: bytes, end: bytes) -> bool:
         """True if each key of a range is in one of the granted ranges.
 
         The first key without a grant can only be the start of the range, or the end of a grant. Only these are checked.
         """
-        ends = [last if last else each + b"\x00" for each, last in grants if last != b"\0"]
+        ends = [last if last else first + b"\x00" for first, last in grants if last != b"\0"]
         return all(
             any(_within(candidate, *granted) for granted in grants)
-            for candidate in [key, *(each for each in ends if each > key and _within(each, key, end))]
+            for candidate in [key, *(boundary for boundary in ends if boundary > key and _within(boundary, key, end))]
         )
 
 

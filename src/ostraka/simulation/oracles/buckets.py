@@ -17,19 +17,19 @@ def differences(replicas: Mapping[NodeId, BucketReplica], buckets: Iterable[Buck
     epochs = {node: replica.epoch for node, replica in replicas.items()}
     if len(set(epochs.values())) != 1:
         return [f"the members have different rings: {epochs}"]
-    found = [f"{node} keeps durable hints" for node, replica in replicas.items() if replica.durable_hints.counts]
+    mismatches = [f"{node} keeps durable hints" for node, replica in replicas.items() if replica.durable_hints.counts]
     for bucket in buckets:
         rows = {node: _rows(replica, bucket) for node, replica in replicas.items()}
         for partition in range(PARTITIONS):
             owners = [node for node in replicas if node in replicas[node].owners(bucket, partition).everyone]
             if any(rows[node][partition] != rows[owners[0]][partition] for node in owners):
-                found.append(f"{bucket.name}, partition {partition}, at {owners}")
-    return found
+                mismatches.append(f"{bucket.name}, partition {partition}, at {owners}")
+    return mismatches
 
 
 def _rows(replica: BucketReplica, bucket: Bucket) -> dict[int, list[tuple[bytes, bytes]]]:
     """The encoded rows of each partition."""
-    found: defaultdict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
+    by_partition: defaultdict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
     for stored_key, row in replica.data.store.scan(*span(bucket.number, 0, 0)):
-        found[partition_of(key_in(stored_key))].append((stored_key, row))
-    return found
+        by_partition[partition_of(key_in(stored_key))].append((stored_key, row))
+    return by_partition

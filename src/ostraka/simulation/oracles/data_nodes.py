@@ -59,7 +59,9 @@ class DataNodes:
         """Stop the removed data nodes that know no current member, as an operator would. Nobody can tell them."""
         world = self._world
         groups = [group for node in world.nodes if (group := world.members[node].group) is not None]
-        removed = {each.id for group in groups for each in group.query(ListNodes()) if each.state is NodeState.REMOVED}
+        removed = {
+            record.id for group in groups for record in group.query(ListNodes()) if record.state is NodeState.REMOVED
+        }
         for node in sorted(removed.intersection(self.ids)):
             if (peers := world.network.peers_of(node)) and peers.isdisjoint(world.nodes):
                 world.members[node].removed = True
@@ -70,7 +72,7 @@ class DataNodes:
         members = self._world.members
         zones = {node: members[node].zone for node in self._world.all_nodes}
         return not self.ids or all(
-            group is not None and {each.id: each.zone for each in group.query(ListNodes())} == zones
+            group is not None and {record.id: record.zone for record in group.query(ListNodes())} == zones
             for group in [members[node].group for node in zones]
         )
 

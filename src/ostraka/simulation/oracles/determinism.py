@@ -51,13 +51,13 @@ class Determinism:
 
     def compare_other_hashes(self) -> None:
         """Check that all calls have the same effects in processes with other orders of sets."""
-        for found in hash_orders.execute(self._definition.cls, [payload for _, payload, _ in self._executed]):
-            for (text, _, own), other in zip(self._executed, found, strict=True):
+        for results in hash_orders.execute(self._definition.cls, [payload for _, payload, _ in self._executed]):
+            for (text, _, own), other in zip(self._executed, results, strict=True):
                 _require_same(text, own, other, "in a process with other hashes")
 
     def explain(self, replica: ReplicatedObjects) -> str:
         """The attributes in which a member's replica differs after all calls, with the methods that write them."""
-        names = differences(*(checksums(self._definition, each) for each in (self._replicas[0], replica)))
+        names = differences(*(checksums(self._definition, compared) for compared in (self._replicas[0], replica)))
         writers = {name: ", ".join(sorted(self._writers.get(name, ["no call"]))) for name in names}
         return "; ".join(f"{name}, written by {methods}" for name, methods in writers.items())
 

@@ -123,9 +123,9 @@ class KeyspaceHistory:
         if call.revision > min(self.locked_since.values(), default=NEVER):
             return ""  # The keyspace was deleted before its groups had written all versions.
         read = call.old_revision or call.revision - writes
-        for span, found in call.reads.items():
-            if list(found) != self._pairs(span, read):
-                return f"it has read {found} of {span}, but revision {read} has {self._pairs(span, read)}"
+        for span, pairs in call.reads.items():
+            if list(pairs) != self._pairs(span, read):
+                return f"it has read {pairs} of {span}, but revision {read} has {self._pairs(span, read)}"
         expected: dict[bytes, bytes | None] = {
             pair.key: None for span in call.deletions for pair in self._pairs(span, read)
         }
@@ -139,9 +139,9 @@ class KeyspaceHistory:
         if call.may_go_back:
             return None
         earlier = [
-            each
-            for each in self._answered
-            if each.answered < call.called and (call.is_linearizable or each.node == call.node != 0)
+            earlier
+            for earlier in self._answered
+            if earlier.answered < call.called and (call.is_linearizable or earlier.node == call.node != 0)
         ]
         return max(earlier, key=attrgetter("revision"), default=None)
 
@@ -157,7 +157,7 @@ class KeyspaceHistory:
             first, newest = record.responses[0].events[0], self._newest_before(call)
             if newest is not None and first.revision <= newest.revision:
                 return f"it got the old {first}, after {newest} had revision {newest.revision}"
-            later = [each.revision for each in self._answered if each.puts and each.called > call.answered]
+            later = [other.revision for other in self._answered if other.puts and other.called > call.answered]
             record = replace(record, request=replace(record.request, start=min([first.revision, *later])))
         record = replace(record, responses=[watch.Response(0, created=True), *record.responses])
         return str(watch.check(record, self.events, compacted=compacted) or "")
@@ -199,16 +199,22 @@ class KeyspaceOracle:
         if member.group is None or member.keyspaces is None:
             return
         for opened in member.keyspaces.open():
-            known = opened.keyspace
-            if known.number not in self._histories:
-                self._histories[known.number] = KeyspaceHistory(known.name, known.number, self._world.now)
-                self.compactions[known.name].append(member.group.query(ReadFirstRevision(known.name)))
+            keyspace_record = opened.keyspace
+            if keyspace_record.number not in self._histories:
+                self._histories[keyspace_record.number] = KeyspaceHistory(
+                    keyspace_record.name, keyspace_record.number, self._world.now
+                )
+                self.compactions[keyspace_record.name].append(
+                    member.group.query(ReadFirstRevision(keyspace_record.name))
+                )
             for group in [
                 group for group in opened.groups.values() if group is not self._observed.get((node, group.id))
             ]:
                 self._observed[node, group.id] = group
-                history = self._histories[known.number]
-                group.observers.append(partial(self._applied_in_group, history, group, group.id == known.ledger))
+                history = self._histories[keyspace_record.number]
+                group.observers.append(
+                    partial(self._applied_in_group, history, group, group.id == keyspace_record.ledger)
+                )
 
     def _applied_in_group(
         self, history: KeyspaceHistory, group: Group, is_ledger: bool, entry: Entry, outcome: Outcome
@@ -219,7 +225,9 @@ class KeyspaceOracle:
         if entry.index == len(executed) + 1:
             executed.append(changes)
             history.add(changes)
-            history.locked_since[group.id] = min([each.start for each in group.query(ListPrepared())], default=NEVER)
+            history.locked_since[group.id] = min(
+                [prepared.start for prepared in group.query(ListPrepared())], default=NEVER
+            )
             self._note_compaction(history.name, group.query(ListHeldRanges()).compacted)
             if is_ledger and group.query(ReadClock()).permissions == CLOSED:
                 self._closed.add(history.number)
@@ -228,11 +236,11 @@ class KeyspaceOracle:
 
     def _note_compaction(self, keyspace: str, revision: int) -> None:
         """Accept a compaction that no client has asked for, if the flags or a full disk allow it."""
-        known = self.compactions.setdefault(keyspace, [])
+        revisions = self.compactions.setdefault(keyspace, [])
         was_full = any(member.low_space_until for member in self._world.members.values())
-        if (was_full or not self._world.config.flags.retention.only_when_full) and revision > max(known, default=0):
+        if (was_full or not self._world.config.flags.retention.only_when_full) and revision > max(revisions, default=0):
             self._world.counts["an automatic compaction"] += 1
-            known.append(revision)
+            revisions.append(revision)
 
     def replaced(self, keyspace: str, called: Instant) -> None:
         """Record the success of a call that has deleted or created a keyspace. All older ones of this name are gone."""
@@ -250,7 +258,7 @@ class KeyspaceOracle:
         for history in self._histories.values():
             history.replay()
             self._report_effects(history)
-        for call in sorted(self.calls, key=lambda each: (each.watch is not None, each.called)):
+        for call in sorted(self.calls, key=lambda call: (call.watch is not None, call.called)):
             # A watch from revision 1 that has seen nothing yet may resume in a later keyspace, from its beginning.
             latest = NEVER if call.watch is not None and call.watch.request.start == 1 else call.answered
             possible = [
@@ -259,7 +267,7 @@ class KeyspaceOracle:
                 if history.name == call.keyspace and history.opened <= latest
             ]
             compacted = max(self.compactions.get(call.keyspace, ()), default=-1)
-            reasons = {each.number: each.violation(call, compacted) for each in reversed(possible)}
+            reasons = {history.number: history.violation(call, compacted) for history in reversed(possible)}
             right = [number for number, reason in reasons.items() if not reason]
             assert right, f"{call}: " + "; ".join(f"in keyspace {number}, {why}" for number, why in reasons.items())
             if len(right) == 1 and call.watch is None:

@@ -74,7 +74,7 @@ class LogRecorder:
                 if log.pop(index, None) is not None:  # An installed snapshot has replaced an uncommitted entry.
                     entries.append(LogEntry(index, "", "in a snapshot"))
         if entries or before is None or before[3:] != now[3:]:
-            entries.sort(key=lambda each: each.index)
+            entries.sort(key=lambda entry: entry.index)
             self._trace.add(LogChanged, node, now.last, now.committed, now.applied, tuple(entries), now.vote)
 
 
@@ -104,13 +104,13 @@ def _state(replica: RaftReplica | PaxosReplica | PbftReplica) -> _Seen:
             )
 
 
-def _raft_slots(replica: RaftReplica, known: dict[Index, tuple[str, str]]) -> Iterator[_Slot]:
+def _raft_slots(replica: RaftReplica, recorded: dict[Index, tuple[str, str]]) -> Iterator[_Slot]:
     """The entries from the end back to the first one that is known. All entries before it are known, too."""
     log = replica.log
     for index in range(log.last.index, log.base.index, -1):
         position = log.position_at(index)
         assert position is not None, "the log has no gaps"
-        if known.get(index) == (str(position.epoch), ""):
+        if recorded.get(index) == (str(position.epoch), ""):
             return
         entry = log.entries(index, index)[0] if index > log.evicted.index else None
         yield _Slot(index, str(position.epoch), entry)
@@ -148,7 +148,7 @@ def describe(entry: Entry | None) -> str:
 
 def name_both(entry: Entry, other: Entry) -> str:
     """Two different entries in a sentence, such as "1.9 put x a, but 1.9 put x b"."""
-    names = [f"{each.epoch}.{each.index} {describe(each)}" for each in (entry, other)]
+    names = [f"{named.epoch}.{named.index} {describe(named)}" for named in (entry, other)]
     return ", but ".join(names if names[0] != names[1] else map(str, (entry, other)))
 
 

@@ -76,8 +76,8 @@ class MultiPaxosOracle:
         """Do nothing: promises in messages remain valid after a crash."""
 
     def forget_promises(self, node: NodeId) -> None:
-        for known in (self._promised, self._accepted, self._used):
-            known.pop(node, None)
+        for by_node in (self._promised, self._accepted, self._used):
+            by_node.pop(node, None)
         for invariant in self.invariants:
             if isinstance(invariant, OnePromisePerIncarnation):
                 invariant.kept.pop(node, None)

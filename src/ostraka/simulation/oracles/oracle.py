@@ -125,8 +125,8 @@ class Oracle:
         """The name of the check that raised this error. "": the error comes from another assertion."""
         frames = [frame.f_locals.get("self") for frame, _ in traceback.walk_tb(error.__traceback__)]
         for instance in reversed(frames):
-            for name, each in self.checks().items():
-                if instance is each:
+            for name, check in self.checks().items():
+                if instance is check:
                     return name
         return ""
 
@@ -256,7 +256,7 @@ class Oracle:
         ]
         running = [member.keyspaces for member in members if member.keyspaces is not None]
         placed = self.placement.newest.groups
-        groups = [group for each in running for keyspace in each.known() for group in keyspace.groups]
+        groups = [group for keyspaces in running for keyspace in keyspaces.known() for group in keyspace.groups]
         own = [group for group in groups if (node in placed[group].nodes if group in placed else member.is_member)]
         if any(group not in member.host.groups for group in own):
             return False

@@ -78,7 +78,7 @@ class PlacementOracle:
             return "no member leads"
         overview = planner.placer.overview()
         placed = overview.placements.groups
-        if placed and (silent := [node for node, each in overview.nodes.items() if each.contact is Contact.SILENT]):
+        if placed and (silent := [node for node, view in overview.nodes.items() if view.contact is Contact.SILENT]):
             return f"nodes are silent: {silent}"
         if commands := plan(overview):
             return f"the planner wants {commands}"
@@ -88,7 +88,7 @@ class PlacementOracle:
             is_misplaced = missing or not set(usable).issuperset(nodes)
             if placed[group].is_changing or (is_misplaced and not set(nodes).issuperset(usable)):
                 return f"{placed[group]} is not complete"
-            used, zones = ({world.members[node].zone for node in each} for each in (nodes, usable))
+            used, zones = ({world.members[node].zone for node in node_ids} for node_ids in (nodes, usable))
             if len(used) < min(len(nodes), len(zones)):
                 return f"{placed[group]} is only in the zones {sorted(used)}"
         return next(filter(None, [self._unrest_at(node, overview.placements) for node in world.all_nodes]), "")
@@ -97,12 +97,12 @@ class PlacementOracle:
         host = self._world.members[node].host
         if host is None:
             return f"n{node} is down"
-        for each in placements.groups.values():
-            group = host.groups.get(each.group)
-            if (group is not None) != (node in each.nodes):
-                return f"n{node} does not follow {each}"
-            if group is not None and {*group.engine.status().members.voters} != {one.id for one in each.replicas}:
-                return f"n{node} has {group.status()}, and not {each}"
+        for placement in placements.groups.values():
+            group = host.groups.get(placement.group)
+            if (group is not None) != (node in placement.nodes):
+                return f"n{node} does not follow {placement}"
+            if group is not None and {*group.engine.status().members.voters} != {one.id for one in placement.replicas}:
+                return f"n{node} has {group.status()}, and not {placement}"
         unused = host.log.log_ids() - {group.log_id for group in host.groups.values()}
-        left = [each for each in unused if each > ADDED_LOGS or each in placements.groups]
+        left = [group_id for group_id in unused if group_id > ADDED_LOGS or group_id in placements.groups]
         return f"n{node} keeps the logs {left} of deleted replicas" if left else ""

@@ -155,8 +155,8 @@ class Reference:
                     self.leases[lease_id] = (self.leases[lease_id][0], self.now + self.leases[lease_id][0] * SECOND)
                 return ("renewed", self.revision, ttls)
             case LeaseExpire():
-                known = [lease_id for lease_id in dict.fromkeys(command.ids) if lease_id in self.leases]
-                due = [lease_id for lease_id in known if self.leases[lease_id][1] <= self.now]
+                existing = [lease_id for lease_id in dict.fromkeys(command.ids) if lease_id in self.leases]
+                due = [lease_id for lease_id in existing if self.leases[lease_id][1] <= self.now]
                 for lease_id in due:
                     self.end(lease_id)
                 return ("expired", self.revision, tuple(due))
@@ -223,9 +223,11 @@ class Reference:
         if not pairs and compare.target == 3:
             return False
         for pair in pairs or [KeyValue(b"", 0, 0, 0, b"", 0)]:
-            found: Any = (pair.version, pair.create_revision, pair.mod_revision, pair.value, pair.lease)[compare.target]
+            actual: Any = (pair.version, pair.create_revision, pair.mod_revision, pair.value, pair.lease)[
+                compare.target
+            ]
             given: Any = compare.value if compare.target == 3 else compare.number
-            if not (found == given, found > given, found < given, found != given)[compare.relation]:
+            if not (actual == given, actual > given, actual < given, actual != given)[compare.relation]:
                 return False
         return True
 
@@ -241,7 +243,9 @@ class Reference:
                 return self.range(command)
             case _:
                 operations = command.success if branches[0] else command.failure
-                answers = tuple(self.run(each, nested) for each, nested in zip(operations, branches[1], strict=True))
+                answers = tuple(
+                    self.run(operation, nested) for operation, nested in zip(operations, branches[1], strict=True)
+                )
                 return ("txn", self.next, branches[0], answers)
 
     def put(self, command: Put) -> Any:
@@ -263,8 +267,8 @@ class Reference:
 
     def range(self, command: Range) -> Any:
         state = self.states[command.revision] if command.revision > 0 else self.work
-        found = [state[key] for key in sorted(state) if within(key, command.key, command.range_end)]
-        count = len(found)
+        pairs = [state[key] for key in sorted(state) if within(key, command.key, command.range_end)]
+        count = len(pairs)
         if command.count_only:
             return ("range", self.next, (), False, count)
         bounds = (
@@ -274,24 +278,24 @@ class Reference:
             command.max_create_revision,
         )
         if command.sort_order == 0 and not any(bounds) and command.limit > 0:
-            found = found[: command.limit + 1]  # Like etcd, apply the limit before sorting.
+            pairs = pairs[: command.limit + 1]  # Like etcd, apply the limit before sorting.
         if command.min_mod_revision:
-            found = [pair for pair in found if pair.mod_revision >= command.min_mod_revision]
+            pairs = [pair for pair in pairs if pair.mod_revision >= command.min_mod_revision]
         if command.max_mod_revision:
-            found = [pair for pair in found if pair.mod_revision <= command.max_mod_revision]
+            pairs = [pair for pair in pairs if pair.mod_revision <= command.max_mod_revision]
         if command.min_create_revision:
-            found = [pair for pair in found if pair.create_revision >= command.min_create_revision]
+            pairs = [pair for pair in pairs if pair.create_revision >= command.min_create_revision]
         if command.max_create_revision:
-            found = [pair for pair in found if pair.create_revision <= command.max_create_revision]
+            pairs = [pair for pair in pairs if pair.create_revision <= command.max_create_revision]
         names = ("key", "version", "create_revision", "mod_revision", "value")
         if command.sort_order != 0 or command.sort_target != 0:
-            found.sort(key=lambda pair: getattr(pair, names[command.sort_target]), reverse=command.sort_order == 2)
-        more = command.limit > 0 and len(found) > command.limit
+            pairs.sort(key=lambda pair: getattr(pair, names[command.sort_target]), reverse=command.sort_order == 2)
+        more = command.limit > 0 and len(pairs) > command.limit
         if more:
-            found = found[: command.limit]
+            pairs = pairs[: command.limit]
         if command.keys_only:
-            found = [KeyValue(p.key, p.create_revision, p.mod_revision, p.version, b"", p.lease) for p in found]
-        return ("range", self.next, tuple(found), more, count)
+            pairs = [KeyValue(p.key, p.create_revision, p.mod_revision, p.version, b"", p.lease) for p in pairs]
+        return ("range", self.next, tuple(pairs), more, count)
 
 
 def malformed(command: Any) -> str | None:

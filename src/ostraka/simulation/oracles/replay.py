@@ -140,8 +140,8 @@ class Replay:
         assert isinstance(query, commands.Range) or txn.is_read_only(query), f"a query must not write: {query}"
         revision, compacted, _ = self._after[index]
         expected = self._reference.as_of(revision, compacted).execute(query)
-        found = plain(answer)
-        assert found == expected, f"after entry {index}, {query} returned {found}, but the reference model {expected}"
+        actual = plain(answer)
+        assert actual == expected, f"after entry {index}, {query} returned {actual}, but the reference model {expected}"
 
     def read_refusal(self, index: Index, caller: Caller, query: commands.Range | commands.Txn) -> str | None:
         """The error if the caller lacked the permission for this query after entry `index`."""
@@ -194,10 +194,10 @@ class Replay:
             return
         self.executed[name] = reply
         replies = map(commands.decode_reply, done.replies) if isinstance(done, commands.BatchDone) else [done]
-        for command, each in zip(commands_in(decode_signed(request.payload)), replies, strict=False):
-            if isinstance(command, _MODELLED) and each not in _REFUSED_WITH_PBFT:
+        for command, actual in zip(commands_in(decode_signed(request.payload)), replies, strict=False):
+            if isinstance(command, _MODELLED) and actual not in _REFUSED_WITH_PBFT:
                 expected = self._reference.execute(command)
-                assert plain(each) == expected, f"{command} returned {each}, but the reference model {expected}"
+                assert plain(actual) == expected, f"{command} returned {actual}, but the reference model {expected}"
 
     @property
     def _needs_consent(self) -> bool:
@@ -243,8 +243,8 @@ class Replay:
             return
         if self._needs_consent and isinstance(done, commands.LeaseExpired):
             # Cluster time says nothing here. The workloads check by real time that no lease ends early.
-            for each in done.expired:
-                self._reference.end(each)
+            for lease_id in done.expired:
+                self._reference.end(lease_id)
             return
         if isinstance(command, commands.Alarm):
             self._lacks_space[command.member] = command.raised
@@ -269,8 +269,8 @@ class Replay:
             expected = error or commands.AuthDone(self._reference.revision)
             assert plain(done) == expected, f"{command} returned {done}, but the model {expected}"
         elif isinstance(command, _MODELLED):
-            expected, found = self._reference.execute(command), plain(done)
-            assert found == expected, f"{command} returned {found}, but the reference model {expected}"
+            expected, actual = self._reference.execute(command), plain(done)
+            assert actual == expected, f"{command} returned {actual}, but the reference model {expected}"
         elif isinstance(command, _IN_KEYSPACES) and not isinstance(done, commands.Failure):
             self._auth = self._auth.after_keyspace_change(command)
         elif isinstance(done, commands.SessionBegun):
@@ -282,22 +282,23 @@ class Replay:
             )
 
 
-def is_same_outcome(found: Outcome, complete: Outcome) -> bool:
+def is_same_outcome(actual: Outcome, complete: Outcome) -> bool:
     """True if the outcomes are equal, except that `found` may lack previous values, and large results.
 
     See `model.machine.Change` and `Machine.apply`. The workloads check the replies that clients get.
     """
-    return found == complete or (
-        replace(found, replies=complete.replies, changes=complete.changes) == complete
-        and _are_same_replies(found.replies, complete.replies)
-        and _are_same_changes(found.changes, complete.changes)
+    return actual == complete or (
+        replace(actual, replies=complete.replies, changes=complete.changes) == complete
+        and _are_same_replies(actual.replies, complete.replies)
+        and _are_same_changes(actual.changes, complete.changes)
     )
 
 
-def _are_same_replies(found: Sequence[Sequence[bytes]], complete: Sequence[Sequence[bytes]]) -> bool:
-    return list(map(len, found)) == list(map(len, complete)) and all(
-        each == reply or (each == _OMITTED and _result_bytes(commands.decode_reply(reply)) > SMALL_RESULT_BYTES)
-        for each, reply in zip(chain(*found), chain(*complete), strict=True)
+def _are_same_replies(actual: Sequence[Sequence[bytes]], complete: Sequence[Sequence[bytes]]) -> bool:
+    return list(map(len, actual)) == list(map(len, complete)) and all(
+        actual_reply == reply
+        or (actual_reply == _OMITTED and _result_bytes(commands.decode_reply(reply)) > SMALL_RESULT_BYTES)
+        for actual_reply, reply in zip(chain(*actual), chain(*complete), strict=True)
     )
 
 
@@ -316,9 +317,9 @@ def _result_bytes(result: object) -> int:
     return 0
 
 
-def _are_same_changes(found: Sequence[Change], complete: Sequence[Change]) -> bool:
-    return len(found) == len(complete) and all(
-        each in (change, _summarized(change)) for each, change in zip(found, complete, strict=True)
+def _are_same_changes(actual: Sequence[Change], complete: Sequence[Change]) -> bool:
+    return len(actual) == len(complete) and all(
+        actual_change in (change, _summarized(change)) for actual_change, change in zip(actual, complete, strict=True)
     )
 
 

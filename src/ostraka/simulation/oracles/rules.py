@@ -53,7 +53,7 @@ def violated_rule(error: BaseException) -> ViolatedRule:
     if not frames:
         return ViolatedRule()
     frame, line = frames[-1]
-    docs = [_doc(each) for each, _ in reversed(frames)]
+    docs = [_doc(frame) for frame, _ in reversed(frames)]
     checked = any(path in frame.f_code.co_filename for path in _CHECKS)  # False: the production code failed itself.
     doc = next((doc for doc in docs if _sentence(doc)), "") if checked else ""
     match = _SECTION.search(doc)

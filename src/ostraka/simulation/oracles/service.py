@@ -83,9 +83,9 @@ class ServiceOracle:
         """Check that each healthy member tells the operator of a stalled node."""
         for node in self._world.nodes:
             if node not in fault.victims and (server := self._world.members[node].server) is not None:
-                found = find(node_statuses(server.member, for_root=True))
-                named = {name for each in found if each.what.startswith("stalled") for name in each.where}
-                assert named == {f"n{victim}" for victim in fault.victims}, f"the findings of n{node} are {found}"
+                findings = find(node_statuses(server.member, for_root=True))
+                named = {name for finding in findings if finding.what.startswith("stalled") for name in finding.where}
+                assert named == {f"n{victim}" for victim in fault.victims}, f"the findings of n{node} are {findings}"
 
     def check_transfer(self, fault: CheckedFault, revision: int) -> None:
         """Check that the victims have the burst, which ends with this revision. Call this at `transfer_deadline`."""
@@ -120,7 +120,7 @@ class ServiceOracle:
         It also means that a change counts if the planner prefers another leader because of the fault.
         """
         count = 0
-        for before, after in pairwise(sorted(epoch for each, epoch in self._leaders if each == group)):
+        for before, after in pairwise(sorted(epoch for group_id, epoch in self._leaders if group_id == group)):
             old, new = self._leading_nodes.get((group, before), 0), self._leading_nodes.get((group, after), 0)
             is_healthy = fault.hits_all or new not in fault.victims
             climbs = self._first_priorities.get((group, new), 0) > self._first_priorities.get((group, old), 0)
@@ -146,7 +146,7 @@ class ServiceOracle:
                 judged[call.kind].append(call)
         for kind in sorted(usual):
             assert judged[kind], f"no {kind} has ended during the fault"
-            failed = [each for each in judged[kind] if each.error]
+            failed = [call for call in judged[kind] if call.error]
             assert not failed, f"{len(failed)} of {len(judged[kind])} calls have failed, first {failed[0]}"
             before, during = _percentile(usual[kind]), _percentile(judged[kind])
             assert during <= LATENCY_FACTOR * before + fault.added_latency, (

@@ -40,21 +40,23 @@ class SignedUsersOracle:
                 self._guests.discard(notice.user)
         for change in outcome.changes:
             key, value = change.key.decode(errors="replace"), None if change.new is None else change.new.value
-            user, wanted = self.sent.pop(value or b"", ("", ""))
+            user, signed_key = self.sent.pop(value or b"", ("", ""))
             self._versions.setdefault(key, []).append((change.revision, value))
             if not was_enabled:
                 self._open_until = change.revision
                 continue
-            assert wanted == key, f"no user has signed {value!r} for {key}, or it was refused, or executed before"
+            assert signed_key == key, f"no user has signed {value!r} for {key}, or it was refused, or executed before"
             assert key == user or (key == SHARED and user in guests), f"{user} has written {key} without a permission"
 
     def refused(self, value: bytes) -> None:
         assert self.sent.pop(value, None), f"{value!r} was written, but its client was told that it was not"
 
-    def answered(self, user: str, key: str, value: bytes | None, revision: int, known: int) -> None:
+    def answered(self, user: str, key: str, value: bytes | None, revision: int, known_revision: int) -> None:
         """Check that a key had this value at this revision. `known`: `self.revision` when the call began."""
         assert key in (user, SHARED) or revision <= self._open_until, f"{user} has seen {key} without a permission"
-        assert revision >= known, f"{user} got an answer of revision {revision}, after another one of {known}"
-        true = next((found for at, found in reversed(self._versions.get(key, [])) if at <= revision), None)
+        assert revision >= known_revision, (
+            f"{user} got an answer of revision {revision}, after another one of {known_revision}"
+        )
+        true = next((written for at, written in reversed(self._versions.get(key, [])) if at <= revision), None)
         assert value == true, f"{user} was told that {key} has {value!r} at revision {revision}, but it has {true!r}"
         self.revision = max(self.revision, revision)

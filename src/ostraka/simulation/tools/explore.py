@@ -125,7 +125,7 @@ def _trace_to(
         path.append(previous)
     path.reverse()
     labels = []
-    state = next(each for each in specification.initial() if alike(each) == path[0])
+    state = next(initial for initial in specification.initial() if alike(initial) == path[0])
     for representative in path[1:]:
         label, state = next(
             (label, next_state)

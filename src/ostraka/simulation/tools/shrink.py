@@ -74,7 +74,7 @@ class Shrinker:
     def _try_seeds(self, seeds: int, **changes: object) -> bool:
         """Try these changes with the current seed and the following ones."""
         seed = self.best.scenario.seed
-        return any(self._try(seed=each, **changes) for each in range(seed, seed + seeds))
+        return any(self._try(seed=candidate, **changes) for candidate in range(seed, seed + seeds))
 
     def _leave_out_faults(self, seeds: int = 1) -> None:
         for fault in self.best.faults:

@@ -141,7 +141,7 @@ class SmallMember:
             case do.Save():
                 self.saving += (effect,)
             case do.Send(to, message, after):
-                for envelope in [Envelope(self.id, each, message) for each in to]:
+                for envelope in [Envelope(self.id, receiver, message) for receiver in to]:
                     if after <= self.saved:
                         self.sent.append(envelope)
                     elif (after, envelope) not in self.outbox:
@@ -203,12 +203,12 @@ def comparable(value: Any, now: Instant, names: Mapping[NodeId, NodeId]) -> Hash
     if isinstance(value, msgspec.Struct):
         return kind, comparable(msgspec.structs.astuple(value), now, names)
     if isinstance(value, tuple | list | deque):
-        found = tuple([comparable(each, now, names) for each in value])
-        return tuple(sorted(found)) if names and _are_members(value) else found  # type: ignore[type-var]
+        items = tuple([comparable(item, now, names) for item in value])
+        return tuple(sorted(items)) if names and _are_members(value) else items  # type: ignore[type-var]
     if isinstance(value, set | frozenset):
-        return frozenset([comparable(each, now, names) for each in value])
+        return frozenset([comparable(item, now, names) for item in value])
     if isinstance(value, dict):
-        pairs = [(comparable(key, now, names), comparable(each, now, names)) for key, each in value.items()]
+        pairs = [(comparable(key, now, names), comparable(item, now, names)) for key, item in value.items()]
         return tuple(sorted(pairs, key=itemgetter(0)) if names and _are_members(value) else pairs)
     if isinstance(value, FunctionType | partial):
         return None  # The members determine all functions for quorums and signatures, so these are not compared.

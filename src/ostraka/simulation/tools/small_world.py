@@ -220,7 +220,7 @@ class SmallWorld:
             violation = ""
             try:
                 engines = [self.replicas.values[replica].engine for replica in replicas]
-                self._check_invariants(engines, [self.entries.values[each] for each in decided])
+                self._check_invariants(engines, [self.entries.values[number] for number in decided])
             except AssertionError as error:
                 violation = readable(error)
             self._violations[replicas, decided] = violation
@@ -345,7 +345,7 @@ Invariants = Callable[[Sequence[Any], Sequence[Decided]], None]
 def _check_raft(replicas: Sequence[RaftReplica], decided: Sequence[Decided]) -> None:
     """Check Raft's invariants on a single state. `raft.Invariants` checks them on a history."""
     committed = raft.Committed()
-    committed.entries += [(each.entry.position, each.epoch) for each in decided]
+    committed.entries += [(decision.entry.position, decision.epoch) for decision in decided]
     for replica in replicas:
         committed.learn(replica)
     quorum_log = raft.QuorumLog(committed)

@@ -425,10 +425,10 @@ class Trace:
             return [call for call, _ in self._proposed.pop(name, ())]  # All are attempts of one operation.
         # Without a session, calls can have equal requests. An answered call has probably lost its request in a crash.
         waiting = self._proposed.get(name, [])
-        own = [each for each in waiting if each[1] in (0, origin)]
+        own = [call for call in waiting if call[1] in (0, origin)]
         if not own:
             return []
-        first = min(own, key=lambda each: each[0] not in self._open)
+        first = min(own, key=lambda call: call[0] not in self._open)
         waiting.remove(first)
         return [first[0]]
 

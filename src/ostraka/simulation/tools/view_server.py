@@ -83,17 +83,17 @@ class ViewServer(LocalServer):
         """Run the scenario with these interventions. Returns the result and the page."""
         scenario = self.fork(interventions)
         with self._running:
-            known = self._pages.get(interventions)
-            if known is None:
+            cached = self._pages.get(interventions)
+            if cached is None:
                 events: list[Event] = []
                 result = sweep.run(scenario, events.append)
                 doubt = f"A check was not completed: {result.why}" if result.holds is None else ""
-                known = (result, html(events, {"command": scenario.command(), "doubt": doubt}).encode())
-                self._pages[interventions] = known
+                cached = (result, html(events, {"command": scenario.command(), "doubt": doubt}).encode())
+                self._pages[interventions] = cached
                 if len(self._pages) > MAX_PAGES:
                     self._pages.popitem(last=False)
             self._pages.move_to_end(interventions)
-            return known
+            return cached
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -107,8 +107,8 @@ class _Handler(BaseHTTPRequestHandler):
             return
         url = urlsplit(self.path)
         try:
-            if found := self.server.answer(url.path, dict(parse_qsl(url.query, keep_blank_values=True))):
-                self._answer(HTTPStatus.OK, *found)
+            if response := self.server.answer(url.path, dict(parse_qsl(url.query, keep_blank_values=True))):
+                self._answer(HTTPStatus.OK, *response)
             else:
                 self._answer(HTTPStatus.NOT_FOUND, b"There is no such page.\n")
         except ValueError as error:

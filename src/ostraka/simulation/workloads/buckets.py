@@ -184,20 +184,20 @@ class BucketClients(RecordedWorkload):
         if choice < 6 and memory.read is not None and memory.read[1]:
             key, elements, seen = memory.read
             removed = elements[: 1 + roll(self._rng, len(elements))]
-            operation = ChangeSet(remove=tuple([b"%d" % each for each in removed]))
+            operation = ChangeSet(remove=tuple([b"%d" % element for element in removed]))
             return "remove", (key, removed), self._change(key, memory, operation, removed, seen)
         element = self._element()
         return "add", (key, element), self._change(key, memory, ChangeSet((b"%d" % element,)), element)
 
     def _read(self, key: str, memory: Memory) -> Program:
-        found: BucketReply = yield Get(0, key.encode(), session=memory.session)
-        assert isinstance(found, Found)
+        reply: BucketReply = yield Get(0, key.encode(), session=memory.session)
+        assert isinstance(reply, Found)
         if memory.session is not None:
-            memory.session = found.session
+            memory.session = reply.session
         if TYPES[bucket_of(key)] is not ValueType.ADD_WINS_SET:
-            return found.value or 0
-        elements = tuple(sorted(map(int, found.value or ())))
-        memory.read = key, elements, found.seen
+            return reply.value or 0
+        elements = tuple(sorted(map(int, reply.value or ())))
+        memory.read = key, elements, reply.seen
         return elements
 
     def _change(
@@ -233,10 +233,10 @@ class BucketClients(RecordedWorkload):
             if isinstance(task, Writing) and task.number not in self._traced:
                 self._traced.add(task.number)
                 made = msgspec.structs.replace(task.request, request=b"", age=0)  # Members add these fields.
-                found = next((change for change in self._changes if change[1] == made), None)
-                if found is not None:
-                    self._changes.remove(found)
-                    self._world.trace.took_effect(found[0].trace_id, f"on {node_name(node)}")
+                traced = next((change for change in self._changes if change[1] == made), None)
+                if traced is not None:
+                    self._changes.remove(traced)
+                    self._world.trace.took_effect(traced[0].trace_id, f"on {node_name(node)}")
 
     def _replied(self, call: Call, reply: BucketReply | None, error: OstrakaError | None) -> None:
         # If a change was made and answered in the same turn, `_trace_changes` has not seen it.
@@ -267,13 +267,13 @@ class BucketClients(RecordedWorkload):
         """Divide the nodes. With sloppy quorums, each one must accept each write, and read it back."""
         world, buckets = self._world, self._buckets(self._world.nodes[0])
         assert buckets is not None, "all nodes are running"
-        known = buckets.known()
-        keys = [key for key in KEYS for bucket in known.buckets if bucket.available and bucket.name == bucket_of(key)]
-        if not keys or known.ring is None:
+        listing = buckets.known()
+        keys = [key for key in KEYS for bucket in listing.buckets if bucket.available and bucket.name == bucket_of(key)]
+        if not keys or listing.ring is None:
             return
-        sides = {node: roll(self._rng, 3) for node in sorted(known.ring.holders)}
+        sides = {node: roll(self._rng, 3) for node in sorted(listing.ring.holders)}
         for node in world.all_nodes:  # A node outside the ring needs one inside.
-            sides.setdefault(node, sides[min(known.ring.holders)])
+            sides.setdefault(node, sides[min(listing.ring.holders)])
         links = [(a, b) for a in sides for b in sides if sides[a] != sides[b]]
         world.network.cut(links, noticed=bool(roll(self._rng, 2)))
         lasts_at = world.now + PEER_TIMEOUT
@@ -285,7 +285,7 @@ class BucketClients(RecordedWorkload):
                 program: Any = self._write_and_read(key, element)
                 self._begin(Call(self._new_client(), node, "add", (key, element), program))
         world.wait_until(lambda: not self.under_way(), "writes during a partition were answered")
-        failed = [each for each in self.history[first:] if each.type not in (Type.INVOKE, Type.OK)]
+        failed = [operation for operation in self.history[first:] if operation.type not in (Type.INVOKE, Type.OK)]
         assert not failed, f"with sloppy quorums, these writes have failed during a partition: {failed}"
         world.counts["writes on all sides of a lasting partition"] += 1
         world.network.heal()
@@ -294,8 +294,8 @@ class BucketClients(RecordedWorkload):
     def _write_and_read(self, key: str, element: int) -> Program:
         is_set = TYPES[bucket_of(key)] is ValueType.ADD_WINS_SET
         yield from self._change(key, Memory(None), ChangeSet((b"%d" % element,)) if is_set else Add(element), element)
-        found: Any = yield from self._read(key, Memory(None))
-        assert not is_set or element in found, f"a node does not read back its own write of {element} to {key}"
+        elements: Any = yield from self._read(key, Memory(None))
+        assert not is_set or element in elements, f"a node does not read back its own write of {element} to {key}"
         return key, element
 
     def wait_until_equal(self) -> None:
@@ -304,11 +304,19 @@ class BucketClients(RecordedWorkload):
     def _are_equal(self) -> bool:
         """True if the ring has settled on living nodes, and all owners of each partition have the same rows."""
         opened = {node: self._buckets(node) for node in self._world.all_nodes}
-        drivers = {node: each.driver for node, each in opened.items() if each is not None and each.driver is not None}
-        settled = [each for each in opened.values() if each is not None and _is_settled(each, self._world.destroyed)]
+        drivers = {
+            node: buckets.driver
+            for node, buckets in opened.items()
+            if buckets is not None and buckets.driver is not None
+        }
+        settled = [
+            buckets
+            for buckets in opened.values()
+            if buckets is not None and _is_settled(buckets, self._world.destroyed)
+        ]
         if len(drivers) < len(opened) or len(settled) < len(opened):
             return False
-        return not differences({node: each.replica for node, each in drivers.items()}, settled[0].known().buckets)
+        return not differences({node: driver.replica for node, driver in drivers.items()}, settled[0].known().buckets)
 
     def check_history(self, history: Sequence[Operation]) -> None:
         last = [operation for operation in history if operation.f == "final"]
@@ -330,8 +338,8 @@ def bucket_of(key: str) -> str:
 
 def operations_of(history: Sequence[Operation], *buckets: str) -> list[Operation]:
     """The operations of these buckets."""
-    keys: list[tuple[Any, Operation]] = [(each.argument, each) for each in history]
-    return [each for key, each in keys if bucket_of(key if isinstance(key, str) else key[0]) in buckets]
+    keys: list[tuple[Any, Operation]] = [(operation.argument, operation) for operation in history]
+    return [operation for key, operation in keys if bucket_of(key if isinstance(key, str) else key[0]) in buckets]
 
 
 def assert_none(failures: Iterable[Failure]) -> None:

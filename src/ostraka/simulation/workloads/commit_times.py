@@ -41,9 +41,9 @@ class CommitTimes:
         if keyspace is None or not self._trace.is_kept:
             return
         ledger = keyspace.groups.get(keyspace.keyspace.ledger)
-        known = self._observed.setdefault(keyspace.keyspace.ledger, [])
-        if ledger is not None and ledger not in known:
-            known.append(ledger)
+        ledgers = self._observed.setdefault(keyspace.keyspace.ledger, [])
+        if ledger is not None and ledger not in ledgers:
+            ledgers.append(ledger)
             ledger.observers.append(self._executed)
 
     def began(self, request: bytes, call: int) -> None:

@@ -242,7 +242,7 @@ class RecordedWorkload:
 
 def _only_reads(command: commands.Command) -> bool:
     if isinstance(command, Txn):
-        return all(isinstance(each, Range) for each in command.success + command.failure)
+        return all(isinstance(operation, Range) for operation in command.success + command.failure)
     return isinstance(command, Range)
 
 
@@ -278,25 +278,25 @@ class Bank(RecordedWorkload):
     def _read(self) -> Program:
         reply: TxnDone = yield Txn(success=tuple(Range(account) for account in self.ACCOUNTS))
         return FrozenMap(
-            (a.decode(), self._balance(each)) for a, each in zip(self.ACCOUNTS, _reads_of(reply), strict=True)
+            (a.decode(), self._balance(read)) for a, read in zip(self.ACCOUNTS, _reads_of(reply), strict=True)
         )
 
     def _transfer(self, source: bytes, to: bytes, amount: int) -> Program:
         reply: TxnDone = yield Txn(success=(Range(source), Range(to)))
-        here, there = (self._balance(each) for each in _reads_of(reply))
+        here, there = (self._balance(read) for read in _reads_of(reply))
         if here < amount:
             raise OperationFailed
         unchanged = tuple(
-            Compare(account, target=CompareTarget.MOD, number=each.kvs[0].mod_revision if each.kvs else 0)
-            for account, each in zip((source, to), _reads_of(reply), strict=True)
+            Compare(account, target=CompareTarget.MOD, number=read.kvs[0].mod_revision if read.kvs else 0)
+            for account, read in zip((source, to), _reads_of(reply), strict=True)
         )
         done: TxnDone = yield Txn(unchanged, (Put(source, b"%d" % (here - amount)), Put(to, b"%d" % (there + amount))))
         if not done.succeeded:
             raise OperationFailed
         return (source.decode(), to.decode(), amount)
 
-    def _balance(self, found: commands.RangeDone) -> int:
-        return int(found.kvs[0].value) if found.kvs else self.INITIAL_BALANCE
+    def _balance(self, read: commands.RangeDone) -> int:
+        return int(read.kvs[0].value) if read.kvs else self.INITIAL_BALANCE
 
 
 class GrowingSet(RecordedWorkload):
@@ -434,8 +434,8 @@ class AppendedLists(RecordedWorkload):
         return tuple(
             step
             if step[0] == "append"
-            else ("r", step[1], tuple(int(each.key.partition(b"/")[2]) for each in found.kvs))
-            for step, found in zip(steps, _reads_of(done), strict=True)
+            else ("r", step[1], tuple(int(pair.key.partition(b"/")[2]) for pair in read.kvs))
+            for step, read in zip(steps, _reads_of(done), strict=True)
         )
 
 

@@ -89,9 +89,9 @@ class Levels(RecordedWorkload):
     def violation(self, history: Sequence[Operation], reads: Consistency, level: Consistency) -> str:
         """The reason why the reads that were made at the level `reads` do not have `level`, or ""."""
         part = [
-            msgspec.structs.replace(each, f="write" if each.f == "write" else "read")
-            for each in history
-            if each.f in ("write", reads)
+            msgspec.structs.replace(operation, f="write" if operation.f == "write" else "read")
+            for operation in history
+            if operation.f in ("write", reads)
         ]
         if level is Consistency.SESSION:
             breaches = check_sessions(part, keyed=True).breaches

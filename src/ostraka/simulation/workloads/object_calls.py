@@ -150,8 +150,8 @@ class ObjectCalls:
         for node in self._world.nodes:
             group = self._world.members[node].group
             assert group is not None, "all nodes are running"
-            found = self._definition.snapshot(self._state(group).objects[self._definition.name].value)
-            assert encode(found) == encode(expected), (
+            actual = self._definition.snapshot(self._state(group).objects[self._definition.name].value)
+            assert encode(actual) == encode(expected), (
                 f"the object of n{node} differs from a second execution: a method is not deterministic, or a read "
                 f"changes the object. {self._determinism.explain(self._state(group))}"
             )
@@ -206,7 +206,7 @@ class ObjectCalls:
             calls = unpack(calls).calls
         self._reference.awaited.add(originals := LocalResults(calls))
         expected = decode_replies(encoded_replies := self._reference.execute(calls))
-        found = decode_replies(payload or encoded_replies)
+        actual = decode_replies(payload or encoded_replies)
         sent = self._sent[request.client, request.number]
         for index, executed in enumerate(msgpack.decode(calls.removeprefix(EXACT), type=list[Raw])):
             definition, method, encoded, promise = sent[index]
@@ -218,8 +218,8 @@ class ObjectCalls:
             assert self._position > call.known, f"{call} was executed before a call that was answered earlier"
             call.positions.append(self._position)
             self._world.trace.took_effect(call.trace_id)
-            results = [bytes(replies.results[index]) for replies in (found, expected)]
-            failures = [replies.failures.get(index) for replies in (found, expected)]
+            results = [bytes(replies.results[index]) for replies in (actual, expected)]
+            failures = [replies.failures.get(index) for replies in (actual, expected)]
             assert results[0] == results[1] and encode(failures[0]) == encode(failures[1]), (
                 f"{call} returned {results[0]!r}, {failures[0]}, but {results[1]!r}, {failures[1]} in a second "
                 "execution: the method is not deterministic"
@@ -245,10 +245,10 @@ class ObjectCalls:
         if not isinstance(error, OutcomeUnknown):
             position = call.positions[0] if call.positions else self._read_position(call)
             if call.positions:
-                found = call.result if error is None else error
-                is_original = error is None and not any(differences(call.original, found, (Any,)))
-                assert is_original or repr(found) == repr(call.expected), (
-                    f"{call} returned {found!r}, but {call.expected!r} was executed"
+                actual = call.result if error is None else error
+                is_original = error is None and not any(differences(call.original, actual, (Any,)))
+                assert is_original or repr(actual) == repr(call.expected), (
+                    f"{call} returned {actual!r}, but {call.expected!r} was executed"
                 )
             self._known = max(self._known, position)
             self.served[call.node] = self.served.get(call.node, 0) + 1
@@ -283,7 +283,7 @@ def draw_value(kind: inspect.Type, rng: Rng) -> Any:
         case inspect.ListType() | inspect.SetType() | inspect.FrozenSetType() | inspect.VarTupleType():
             return [draw_value(kind.item_type, rng) for _ in range(roll(rng, 3))]
         case inspect.TupleType():
-            return tuple([draw_value(each, rng) for each in kind.item_types])
+            return tuple([draw_value(item_type, rng) for item_type in kind.item_types])
         case inspect.DictType():
             return {draw_value(kind.key_type, rng): draw_value(kind.value_type, rng) for _ in range(roll(rng, 3))}
         case inspect.UnionType():

@@ -190,18 +190,18 @@ class Overload(Programs):
         if self.world.faults or self.world.scenario.calls:
             return
         beside = f"beside careless {self.kind.name}"
-        failed = [each for each in self._careful if each.error]
+        failed = [call for call in self._careful if call.error]
         assert not failed, f"{beside}, {len(failed)} careful calls have failed, first {failed[0]}"
         assert self.world.counts["a held lock"] == len(self.world.nodes), "not all owners have got their locks"
         assert not self._lost_locks, f"{beside}, locks were lost: {self._lost_locks}"
         for kind, node in product(("put", "get"), self.world.nodes):
-            calls = [each for each in self._careful if (each.kind, each.node) == (kind, node)]
+            calls = [call for call in self._careful if (call.kind, call.node) == (kind, node)]
             usual = median([call.lasted for call in calls if call.called < self._checked_from - ONSET_TIME])
             slowed = median([call.lasted for call in calls if self._is_checked(call.called)])
             text = f"a {kind} at n{node} takes {slowed / MILLISECOND:.1f} ms, and usually {usual / MILLISECOND:.1f} ms"
             self.world.note(text)
             assert slowed <= usual + self.kind.max_delay, f"{beside}, {text}"
-        done = len([each for each in self._careless if each.replies and self._is_checked(each.replies[0])])
+        done = len([call for call in self._careless if call.replies and self._is_checked(call.replies[0])])
         needed = int(self.kind.min_throughput * CHECKED_TIME / SCAN_TIME)
         self.world.note(f"{done} careless {self.kind.name} have succeeded, of {needed} that are needed")
         assert done >= needed, f"only {done} careless {self.kind.name} have succeeded, and not {needed}"

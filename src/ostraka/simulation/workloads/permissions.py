@@ -89,6 +89,6 @@ class Permissions(Transactions):
         if refusal is None:
             super()._query(attempt, command)
         expected = self._world.oracle.replay.read_refusal(group.applied, caller, command)
-        found = None if refusal is None else refusal.message
-        assert found == expected, f"{attempt}: {command} of {caller} was answered {found}, but the model {expected}"
+        actual = None if refusal is None else refusal.message
+        assert actual == expected, f"{attempt}: {command} of {caller} was answered {actual}, but the model {expected}"
         self._world.counts["a permitted read" if refusal is None else "a refused read"] += auth.enabled

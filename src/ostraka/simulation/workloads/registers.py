@@ -161,7 +161,7 @@ class Registers:
         if retry is None:
             self._called += 1
             if self._world.is_left_out(self._called):
-                self.operations[:] = [each for each in self.operations if each is not operation]
+                self.operations[:] = [other for other in self.operations if other is not operation]
                 self._schedule_next(client)
                 return
         attempt = Attempt(operation, node)

@@ -138,13 +138,13 @@ class ShardedBank(ShardedWorkload):
     def check_history(self, history: Sequence[Operation]) -> None:
         failures = domain.bank(history)
         assert not failures, str(failures[0])
-        reads = [each.result for each in history if isinstance(each.result, FrozenMap)]
+        reads = [operation.result for operation in history if isinstance(operation.result, FrozenMap)]
         totals = {sum([int(str(balance)) for _, balance in read]) for read in reads}
         assert totals == {self.INITIAL_BALANCE * len(self.KEYS)}, f"the reads show the totals {totals}"
 
     def _read(self, transaction: Transaction) -> Program:
-        found = yield from transaction.range(self.KEYS[0], b"accounts")
-        return FrozenMap((key.decode(), int(found.get(key, self.INITIAL_BALANCE))) for key in self.KEYS)
+        balances = yield from transaction.range(self.KEYS[0], b"accounts")
+        return FrozenMap((key.decode(), int(balances.get(key, self.INITIAL_BALANCE))) for key in self.KEYS)
 
     def _transfer(self, source: int, to: int, amount: int, transaction: Transaction) -> Program:
         balances = []
@@ -174,9 +174,9 @@ class ShardedBookings(ShardedWorkload):
 
     def check_history(self, history: Sequence[Operation]) -> None:
         for read in history:
-            found = read.result if read.f == "read" and isinstance(read.result, tuple) else ()
+            keys = read.result if read.f == "read" and isinstance(read.result, tuple) else ()
             for room in ("room0/", "room1/"):
-                bookings = [each for each in found if str(each).startswith(room)]
+                bookings = [key for key in keys if str(key).startswith(room)]
                 assert len(bookings) <= 1, f"{room} is booked twice: {read}"
 
     def _read(self, transaction: Transaction) -> Program:

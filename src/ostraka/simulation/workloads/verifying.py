@@ -82,7 +82,7 @@ class Verifying(Programs):
 
     def applied(self, outcome: Outcome) -> None:
         self.oracle.applied(outcome)
-        self._plan[:] = [each for each in self._plan if each not in outcome.notices]
+        self._plan[:] = [notice for notice in self._plan if notice not in outcome.notices]
 
     def check(self) -> None:
         assert self.served, "no user was served after the faults"
@@ -135,7 +135,7 @@ class Verifying(Programs):
         return min(self.world.byzantine_nodes, default=self.world.nodes[0])
 
     def _remember(self, entry: Entry, outcome: Outcome) -> None:
-        self._seen.extend(each for batch in entry.batches for each in unpack(batch.requests) if each.signature)
+        self._seen.extend(request for batch in entry.batches for request in unpack(batch.requests) if request.signature)
 
     def _intrude(self, node: NodeId) -> None:
         group = self.world.members[node].group
@@ -143,7 +143,7 @@ class Verifying(Programs):
         put = commands.Put(SHARED.encode(), b"forged")
         forged = (put, commands.ForServer(put), commands.ForUser(ROOT, 1 << 40, put), commands.AuthDisable())
         replayed = [pick(self.rng, self._seen) for _ in range(4) if self._seen]
-        for request in (*[Request(commands.encode(each)) for each in forged], *replayed):
+        for request in (*[Request(commands.encode(command)) for command in forged], *replayed):
             self.world.counts["a forged or replayed request"] += 1
             group.propose(request, lambda reply, error: None)
 
@@ -152,23 +152,25 @@ class Verifying(Programs):
     async def _call(self, client: AsyncClient, user: str) -> None:
         for _ in range(1 + roll(self.rng, 12)):
             await asyncio.sleep(roll(self.rng, 2) * roll(self.rng, 400) / 1000)
-            key, known = pick(self.rng, (user, SHARED, *USERS)), self.oracle.revision
+            key, known_revision = pick(self.rng, (user, SHARED, *USERS)), self.oracle.revision
             try:
                 if roll(self.rng, 2):
                     await self._put(client, user, key)
                 else:
-                    found = await client.range(key)
-                    self.oracle.answered(user, key, found.kvs[0].value if found.kvs else None, found.revision, known)
+                    response = await client.range(key)
+                    self.oracle.answered(
+                        user, key, response.kvs[0].value if response.kvs else None, response.revision, known_revision
+                    )
                 self.world.counts["a verified answer"] += 1
             except OstrakaError as error:
                 self.world.counts[f"an error of a verifying client: {type(error).__name__}"] += 1
 
     async def _put(self, client: AsyncClient, user: str, key: str) -> None:
         self._values += 1
-        value, known = b"%d" % self._values, self.oracle.revision
+        value, known_revision = b"%d" % self._values, self.oracle.revision
         self.oracle.sent[value] = user, key
         try:
-            self.oracle.answered(user, key, value, (await client.put(key, value)).revision, known)
+            self.oracle.answered(user, key, value, (await client.put(key, value)).revision, known_revision)
         except NotExecuted:
             self.oracle.refused(value)
             raise

@@ -94,7 +94,7 @@ class BucketCalls(BucketClients):
 
     def draw_actions(self, rng: Rng) -> list[Action]:
         """The calls of a run."""
-        rare = [each for each in (self.change_ring, self.use_short_lived) if roll(rng, 2)]
+        rare = [action for action in (self.change_ring, self.use_short_lived) if roll(rng, 2)]
         return [*[self.change] * 6, *draw_weights(rng, (self.change, self.read)), *rare]
 
     # The history.
@@ -152,8 +152,8 @@ class BucketCalls(BucketClients):
     async def _read_key(self, caller: Caller, key: str, f: str = "read") -> Any:
         value = self._value(caller, key)
         with self._calling(caller, f, key) as result:
-            found = await (value.siblings() if isinstance(value, AsyncRegister) else value.value())
-            result.append(found if isinstance(found, int) else tuple(sorted(map(int, found))))
+            content = await (value.siblings() if isinstance(value, AsyncRegister) else value.value())
+            result.append(content if isinstance(content, int) else tuple(sorted(map(int, content))))
         self._memory(caller).seen[key] = result[-1]
         return result[-1]
 
@@ -247,7 +247,9 @@ class BucketCalls(BucketClients):
                 await self._change_stock(caller, key, -amount)
 
     def check_history(self, history: Sequence[Operation]) -> None:
-        sums: dict[Value, Any] = {each.argument: each.result for each in history if each.f == "final" and each.result}
+        sums: dict[Value, Any] = {
+            operation.argument: operation.result for operation in history if operation.f == "final" and operation.result
+        }
         for index, name in enumerate(self._additions):
             number, digit = divmod(index, DIGITS)
             for _ in range(sums.get(f"hits {number}", 0) // BASE**digit % BASE):
@@ -261,7 +263,7 @@ class BucketCalls(BucketClients):
 def _may_be_overwritten(history: Sequence[Operation]) -> Iterator[Operation]:
     """The history of last-writer-wins registers. Each value may be lost to another one, if the register has one."""
     yield from history
-    filled = {each.argument for each in history if each.f == "final" and each.result}
+    filled = {operation.argument for operation in history if operation.f == "final" and operation.result}
     for add in history:
         added: Any = add.argument
         if add.f == "add" and added[0] in filled:

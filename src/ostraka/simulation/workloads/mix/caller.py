@@ -30,7 +30,7 @@ def draw_weights(rng: Rng, actions: Sequence[T]) -> list[T]:
     """A random subset of the actions, in which some are repeated, so that they are picked more often."""
     one_in = pick(rng, (1, 2, 2, 4))
     chosen = [action for action in actions if roll(rng, one_in) == 0] or [pick(rng, actions)]
-    return [each for each in chosen for _ in range(pick(rng, (1, 1, 4)))]
+    return [action for action in chosen for _ in range(pick(rng, (1, 1, 4)))]
 
 
 class Clients(AsyncExitStack):

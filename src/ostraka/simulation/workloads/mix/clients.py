@@ -85,11 +85,11 @@ class Mix(Programs):
         """Draw the faults. Most runs have only a few, since features can only meet while the cluster works."""
         rng = self.world.rng("faults of the mix")
         one_in = pick(rng, (1, 3, 3, 3, 8, 8, 8, 8))
-        drawn = draw_faults(self.world.rng, [each for each in tolerated if each is not Upgrades])
+        drawn = draw_faults(self.world.rng, [fault for fault in tolerated if fault is not Upgrades])
         own = draw_faults(self.world.rng, MIX_FAULTS)
         if self._sharded and len(self.world.all_nodes) > DEFAULT_REPLICAS:
             own.append(PlannedFault(ReplicaMoves))
-        return [*[each for each in drawn if roll(rng, one_in) == 0], *own]
+        return [*[fault for fault in drawn if roll(rng, one_in) == 0], *own]
 
     def begin(self) -> None:
         self.world.oracle.on_turn.append(self._oracle.observe)
@@ -150,7 +150,7 @@ class Mix(Programs):
     async def _call(self, caller: Caller) -> Caller:
         """Make a few calls to one feature without a pause."""
         rng, world = self.rng, self.world
-        actions = [each for each in pick(rng, self._actions) if self._set_up_at + self._begins[each] <= world.now]
+        actions = [action for action in pick(rng, self._actions) if self._set_up_at + self._begins[action] <= world.now]
         for _ in range(pick(rng, (1, 1, 2, 3))):
             if world.allows_call(self._called):
                 self._next_call(caller)

@@ -57,7 +57,7 @@ class KeyspaceCalls:
         """The calls of a run. Each run has puts."""
         reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.watch_briefly)
         drawn = draw_weights(rng, (self.put, self.delete, self.txn, self.compact, *reads))
-        return [self.put, *drawn, *[each for each in (self.keep_compacting, self.poll) if roll(rng, 3) == 0]]
+        return [self.put, *drawn, *[action for action in (self.keep_compacting, self.poll) if roll(rng, 3) == 0]]
 
     @contextmanager
     def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
@@ -110,10 +110,10 @@ class KeyspaceCalls:
             writes += [Delete(*deletion) for deletion in deletions]
             txn = Txn().when(ModRevision(compared) < old).then(*reads, *writes).otherwise(*reads, writes[0])
             done: Any = await self._writer(caller).commit(txn)
-            found, compared_found = (_pairs(response.kvs) for response in done.responses[:2])
-            call.revision, call.reads = done.revision, {span: found, _only(compared): compared_found}
+            pairs, compared_found = (_pairs(response.kvs) for response in done.responses[:2])
+            call.revision, call.reads = done.revision, {span: pairs, _only(compared): compared_found}
             call.puts, call.deletions = (puts, deletions) if done.succeeded else (puts[:1], [])
-        assert done.succeeded == all(each.mod_revision < old for each in compared_found), (
+        assert done.succeeded == all(pair.mod_revision < old for pair in compared_found), (
             f"{call} has compared {compared_found} with revision {old}, with the result {done.succeeded}"
         )
 
@@ -164,8 +164,8 @@ class KeyspaceCalls:
 
     async def _read(self, caller: Caller, kind: str, span: Span, options: dict[str, Any]) -> None:
         with self._calling(caller, kind, (span, options)) as call:
-            found = await caller.client(self.name).range(*_as_arguments(span), **options)
-            call.revision, call.reads[span] = found.revision, _pairs(found.kvs)
+            response = await caller.client(self.name).range(*_as_arguments(span), **options)
+            call.revision, call.reads[span] = response.revision, _pairs(response.kvs)
             call.old_revision = options.get("revision", 0)
             call.is_linearizable = kind in ("read", "last read")
             call.may_go_back = kind == "eventual read"
@@ -209,8 +209,8 @@ class KeyspaceCalls:
                 items = [first, *iter(events.pop, None)]  # The client has taken all of them from one response.
                 if not isinstance(first, Bookmark):
                     self._world.counts["an event received"] += len(items)
-                    in_order = sorted(map(_event, items), key=lambda each: (each.revision, each.key))
-                    assert [each.revision for each in items] == [each.revision for each in in_order], (
+                    in_order = sorted(map(_event, items), key=lambda event: (event.revision, event.key))
+                    assert [event.revision for event in items] == [event.revision for event in in_order], (
                         f"a watch got the events {items} in this order"
                     )
                     record.responses.append(watch.Response(events.revision, tuple(in_order)))
@@ -341,9 +341,9 @@ class ShardedCalls(KeyspaceCalls):
     async def change_ranges(self, caller: Caller) -> None:
         """Split, merge or move any range."""
         client, rng, name = caller.client(), caller.rng, self.name
-        known = await client.call(f"{_SERVICE}/Describe", etcd.KeyspaceDescribeRequest(name=name))
-        owned = pick(rng, known.ranges)
-        key, group = owned.key, pick(rng, [group.id for group in known.groups if group.id != owned.group] or [0])
+        description = await client.call(f"{_SERVICE}/Describe", etcd.KeyspaceDescribeRequest(name=name))
+        owned = pick(rng, description.ranges)
+        key, group = owned.key, pick(rng, [group.id for group in description.groups if group.id != owned.group] or [0])
         request: Any
         method, request = pick(
             rng,
@@ -377,12 +377,12 @@ def _any_writes(rng: Rng) -> tuple[list[bytes], list[Span]]:
     return puts, [] if roll(rng, 2) or any(deleted[0] <= key < deleted[1] for key in puts) else [deleted]
 
 
-def _pair(found: KeyValue) -> watch.Pair:
-    return watch.Pair(found.key, found.value, found.create_revision, found.mod_revision, found.version)
+def _pair(pair: KeyValue) -> watch.Pair:
+    return watch.Pair(pair.key, pair.value, pair.create_revision, pair.mod_revision, pair.version)
 
 
-def _pairs(found: Iterable[KeyValue]) -> list[watch.Pair]:
-    return [*map(_pair, found)]
+def _pairs(pairs: Iterable[KeyValue]) -> list[watch.Pair]:
+    return [*map(_pair, pairs)]
 
 
 def _event(event: Event) -> watch.Event:

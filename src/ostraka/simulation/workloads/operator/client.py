@@ -46,7 +46,7 @@ class MarkingClient:
         for node, name in asked:
             members[node].post(partial(self._serve, node, name, _ALL_KEYS, partial(done, (node, name))))
         self._world.run_until(lambda: len(replies) == len(asked), CALL_TIMEOUT)
-        return [each for each in asked if replies.get(each) is not None]
+        return [target for target in asked if replies.get(target) is not None]
 
     def targets(self) -> list[tuple[NodeId, str]]:
         """Each node and clone, with each keyspace that it serves itself."""
@@ -55,22 +55,22 @@ class MarkingClient:
 
     def read(self, node: NodeId, keyspace: str) -> RangeDone | None:
         """Read all keys. None: the node does not serve them."""
-        found: RangeDone | None = self.call(node, keyspace, _ALL_KEYS)
-        if found is not None and self.oracles:
+        reply: RangeDone | None = self.call(node, keyspace, _ALL_KEYS)
+        if reply is not None and self.oracles:
             self._world.counts["a judged read"] += 1
-            self.oracles[keyspace].read(node, values_of(found))
-        return found
+            self.oracles[keyspace].read(node, values_of(reply))
+        return reply
 
     def append(self, node: NodeId, keyspace: str) -> bool:
         """Append a new mark to two keys in one transaction. Returns True if that was acknowledged."""
-        found = self.read(node, keyspace)
-        if found is None:
+        reply = self.read(node, keyspace)
+        if reply is None:
             return False
         self._marks += 1
-        mark, values, others = b"<%d>" % self._marks, values_of(found), list(KEYS)
+        mark, values, others = b"<%d>" % self._marks, values_of(reply), list(KEYS)
         keys = [others.pop(roll(self._rng, len(others))) for _ in range(2)]
         unchanged = tuple(
-            [Compare(key, b"", CompareTarget.MOD, CompareResult.LESS, found.revision + 1) for key in keys]
+            [Compare(key, b"", CompareTarget.MOD, CompareResult.LESS, reply.revision + 1) for key in keys]
         )
         done = self.call(node, keyspace, Txn(unchanged, tuple([Put(key, values.get(key, b"") + mark) for key in keys])))
         if done is None or not done.succeeded:
@@ -112,5 +112,5 @@ class MarkingClient:
             keyspace.run(keyspace.coordinator.execute(command), done)
 
 
-def values_of(found: RangeDone) -> Values:
-    return {pair.key: pair.value for pair in found.kvs}
+def values_of(reply: RangeDone) -> Values:
+    return {pair.key: pair.value for pair in reply.kvs}

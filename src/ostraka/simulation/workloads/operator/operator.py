@@ -116,8 +116,8 @@ class Operator:
         self._client.begin_checking()
         self._create(SHARDED)
         world.wait_until(self._call_all, "nodes have served a client")
-        found = self._client.read(world.nodes[0], DEFAULT)
-        self._backup = {} if found is None else values_of(found)
+        reply = self._client.read(world.nodes[0], DEFAULT)
+        self._backup = {} if reply is None else values_of(reply)
 
     def _is_upgraded(self) -> bool:
         groups = [member.group for member in self._world.members.values()]
@@ -127,7 +127,7 @@ class Operator:
 
     def _call_all(self) -> bool:
         """Write at each node and each clone. Returns True if all nodes have served."""
-        served = [each for each in self._client.find_serving() if self._client.append(*each)]
+        served = [target for target in self._client.find_serving() if self._client.append(*target)]
         return all(target in served for target in self._client.targets() if target[0] > 0)
 
     # Ordinary work.
@@ -136,7 +136,7 @@ class Operator:
         """Write, copy all disks, and change the catalog or a range. A keyspace that is missing is created again."""
         world = self._world
         self._create(SHARDED)
-        serving = [each for each in self._client.find_serving() if each[0] > 0]
+        serving = [target for target in self._client.find_serving() if target[0] > 0]
         for _ in range(2 + roll(self._rng, 6) if serving else 0):
             self._client.append(*self._any(serving))
         world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
@@ -180,7 +180,7 @@ class Operator:
             member.post(partial(keyspace.run, change, lambda _result, _error: None))
 
     def _any_replicas(self, catalog: Group) -> tuple[NodeId, ...]:
-        nodes = [each.id for each in catalog.query(ListNodes())]
+        nodes = [record.id for record in catalog.query(ListNodes())]
         return tuple([nodes.pop(roll(self._rng, len(nodes))) for _ in nodes[: self._replicas]])
 
     def _any(self, choices: Sequence[T]) -> T:

@@ -145,7 +145,7 @@ def _removed(removal: Operation) -> list[Element]:
 def check_counters(history: Sequence[Operation], bounded: bool = False) -> Iterator[Failure]:
     """Check that the last values contain all acknowledged amounts, and no refused ones.
 
-    An amount without an answer may be missing. `bounded`: no read may show a value below zero.
+    An amount without a response may be missing. `bounded`: no read may show a value below zero.
     """
     for read in history:
         if read.f not in ("read", "final") or read.type is not Type.OK:

@@ -120,13 +120,13 @@ class OperationError(PicklableError, ValueError):
 
 
 NEVER: Final = 1 << 200
-"""The instant of an answer that never came."""
+"""The instant of a response that never came."""
 AFTER_ALL: Final = NEVER + 1
 BEFORE_ALL: Final = -AFTER_ALL
 
 
 def ends(operation: Operation) -> int:
-    """The instant of the answer. For an operation without an answer: an instant after all others."""
+    """The instant of the response. For an operation without a response: an instant after all others."""
     return NEVER if operation.answered is None else operation.answered
 
 

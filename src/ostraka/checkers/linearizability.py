@@ -1,12 +1,12 @@
 """Linearizability checker for concurrent histories.
 
 A history is linearizable if each operation can have taken effect at one instant, its linearization point, between its
-call and its answer.
+call and its response.
 
 Follows:  Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with the cache of configurations and the
           division by objects of Lowe, "Testing for linearizability" (2017): the WGL search.
 Words:    a *configuration* is the set of operations that are done, and the state of the object.
-Departs:  an operation without an answer may take effect at any time after its call, or never. Such operations are tried
+Departs:  an operation without a response may take effect at any time after its call, or never. Such ones are tried
           last. The objects of a history are searched in rounds, and each round allows more steps for each object. So
           an object that needs a long search does not hide a violation in another object. `written_once` has faster
           checks for some models and histories.

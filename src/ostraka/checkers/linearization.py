@@ -1,7 +1,7 @@
 """The longest order that explains a history, for people who want to see why a history is linearizable, or why not.
 
-An order that explains a history also explains each earlier part of it. So there is a first answer that no order
-explains, and the part before this answer has an order.
+An order that explains a history also explains each earlier part of it. So there is a first response that no order
+explains, and the part before this response has an order.
 
 Evidence: tests/checkers/test_linearization.py.
 """
@@ -32,7 +32,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Explanation(msgspec.Struct, frozen=True):
-    """The order, and for each object the first operation whose answer no order explains."""
+    """The order, and for each object the first operation whose response no order explains."""
 
     steps: tuple[Step, ...]
     unexplained: tuple[Operation, ...]
@@ -59,7 +59,7 @@ def explain(history: Sequence[Operation], model: Model, go_on: Callable[[], bool
 
 
 def _before(history: Sequence[Operation], instant: int, model: Model) -> list[Operation]:
-    """The history before this instant. Operations that were open then have no answer."""
+    """The history before this instant. Operations that were open then have no response."""
     begun = [
         operation
         for operation in history
@@ -73,14 +73,14 @@ def _before(history: Sequence[Operation], instant: int, model: Model) -> list[Op
 
 
 def _first_unexplained(part: Sequence[Operation], model: Model, go_on: Callable[[], bool]) -> Operation | None:
-    """The operation with the first answer that no order explains; None if all have an order. Raises OutOfTime."""
+    """The operation with the first response that no order explains; None if all have an order. Raises OutOfTime."""
     answered = sorted([operation for operation in part if operation.answered is not None], key=ends)
     search = _refute(part, model, go_on)
     if search is None:
         return None
     if isinstance(search, GeneralSearch):
         return answered[search.explained()]
-    low, high = 0, len(answered) - 1  # The answer is among these.
+    low, high = 0, len(answered) - 1  # The response is among these.
     while low < high:
         middle = (low + high) // 2
         if _refute(_before(part, ends(answered[middle]) + 1, model), model, go_on) is None:
@@ -111,7 +111,7 @@ def _order(part: Sequence[Operation], model: Model, key: Value, go_on: Callable[
     search = GeneralSearch(part, model)
     _run(search.run(), go_on)
     if not search.found:
-        raise OutOfTime  # A user's own model may treat a call without an answer otherwise.
+        raise OutOfTime  # A user's own model may treat a call without a response otherwise.
     moment = 0
     for operation, state in search.order():
         moment = max(moment, operation.called)

@@ -38,7 +38,7 @@ class Model(Protocol):
     def initial(self) -> State: ...
 
     def step(self, state: State, operation: Operation) -> State | Impossible:
-        """The state after this operation, or IMPOSSIBLE if the object can't give this answer. A pure function."""
+        """The state after this operation, or IMPOSSIBLE if the object can't give this response. A pure function."""
 
     def relevant(self, history: Sequence[Operation]) -> list[Operation]:
         """The history without the operations that did not happen, or that can't change the verdict."""
@@ -70,7 +70,7 @@ class _Single:
     tells_processes = False
 
     def relevant(self, history: Sequence[Operation]) -> list[Operation]:
-        """The history without failed operations, and without reads that have no answer."""
+        """The history without failed operations, and without reads that have no response."""
         failed = Type.FAIL  # Read once, because enumerations are slow to read.
         return [
             operation

@@ -1,6 +1,6 @@
 """Checker for bounded staleness: reads may be old, but only by a given time.
 
-Each read must show a state that was the newest at some instant between its answer and a given time before its call. All
+Each read must show a state that was current at some instant between its response and a given time before its call. All
 other operations must be linearizable. So a history is correct if it is linearizable after the calls of its reads are
 moved back by this time.
 

@@ -24,12 +24,12 @@ _CALLED: Final = attrgetter("called")
 class GeneralSearch:
     """The WGL search, for any model.
 
-    The search is depth first, and goes through the answers in the order of time. If an answered operation has not been
-    done yet, the search does it at its answer, perhaps after other open operations. The search need not try all orders:
+    The search is depth first, and goes through the responses in time order. If an answered operation has not been
+    done yet, the search does it at its response, perhaps after other open operations. It need not try all orders:
     - A read is done as soon as the state allows it.
     - When a write is done, other writes may be open. Each of them may have taken effect just before, without a read of
       its value. Such a write becomes *hidden*: it may still be done later, but need not be.
-    - A write is done before its answer only if an open operation can read its value.
+    - A write is done before its response only if an open operation can read its value.
     - Of equal operations, the one that is answered first is done first.
 
     States and operations have numbers. A set of open operations is a number with a bit for each operation. Two
@@ -56,11 +56,11 @@ class GeneralSearch:
         self._kinds: Final[list[int]] = []
         self._classify()
         self._ends: Final = [operation.answered or 0 for operation in closed]  # The time of each operation's answer.
-        # These are the numbers of the answered operations, in the order of their answers.
+        # These are the numbers of the answered operations, in the order of their responses.
         self._answers: Final = sorted(range(len(closed)), key=self._ends.__getitem__)
-        # The next three lists have one item for each answer, in the same order. Let n and m be the items of the first
-        # two lists. The operations that were called before this answer are `operations[:n]`, which have an answer, and
-        # `operations[len(closed):m]`, which have none. The item of `_under_way` has the index of this answer or of a
+        # The next three lists have one item for each response, in the same order. Let n and m be the items of the first
+        # two lists. The operations called before this response are `operations[:n]`, which have a response, and
+        # `operations[len(closed):m]`, which have none. The item of `_under_way` has the index of this response or of a
         # recent one, and the operations that were open there.
         self._calls: Final[list[int]] = []
         self._open_calls: Final[list[int]] = []
@@ -264,7 +264,7 @@ class GeneralSearch:
         return None
 
     def _around(self, index: int) -> list[int]:
-        """The operations that are open before this answer. Operations without an answer come last."""
+        """The operations that are open before this response. Operations without a response come last."""
         since, numbers = self._under_way[index]
         around = [*numbers, *range(self._calls[since], self._calls[index])]
         if since < index:
@@ -326,7 +326,7 @@ class GeneralSearch:
         return f"{done} of {len(self.operations)} operations, {len(self.seen)} configurations"
 
     def explained(self) -> int:
-        """The number of answers that an order explains, after a violation was found."""
+        """The number of responses that an order explains, after a violation was found."""
         return self._stuck[0]
 
     def order(self) -> list[tuple[Operation, Value]]:
@@ -336,7 +336,7 @@ class GeneralSearch:
         state = begun = latest_write = 0
         for index, _, _, _, choice in [*self._path, (len(self._answers) - 1, 0, 0, 0, 0)]:
             if index < 0:
-                break  # No operation has an answer.
+                break  # No operation has a response.
             called, begun = range(begun, self._calls[index]), self._calls[index]
             reads.update(dict.fromkeys([number for number in called if self._kinds[number] == _READ]))
             if choice:

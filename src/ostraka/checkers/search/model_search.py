@@ -99,16 +99,16 @@ class _CounterSearch(ModelSearch):
     x be answered before y, and take any order that explains the history and has y first. Then x and y can be exchanged:
     the state stays the same, x can come next, and y can take the later position, because it is answered later.
 
-    Additions have numbers in the order of their answers. A configuration has two parts: the index of the current value
-    among the values that were read, and the remaining additions that were called before the answer of a read of a later
-    value.
+    Additions have numbers in the order of their responses. A configuration has two parts: the index of the current
+    value among the values that were read, and the remaining additions that were called before the response of a read of
+    a later value.
     """
 
     def __init__(self, history: Sequence[Operation], initial: int) -> None:
         super().__init__(history)
         self._initial: Final = initial
         adds = []
-        first_answers = {initial: AFTER_ALL}  # The first answer of a read of each value.
+        first_answers = {initial: AFTER_ALL}  # The first response of a read of each value.
         last_calls = {initial: BEFORE_ALL}  # The last call of a read of each value.
         for operation in self.operations:
             if operation.f == "add":
@@ -124,7 +124,7 @@ class _CounterSearch(ModelSearch):
         self._amounts: Final[list[Any]] = [add.argument for add in adds]
         self._values: Final = sorted(first_answers)
         # Both lists have an item for each value, in ascending order. `_last_calls` has the last call of a read of this
-        # or a smaller value. `_first_answers` has the first answer of a read of this or a larger value.
+        # or a smaller value. `_first_answers` has the first response of a read of this or a larger value.
         self._last_calls: Final = list(accumulate([last_calls[value] for value in self._values], max))
         answers = [AFTER_ALL, *[first_answers[value] for value in reversed(self._values)]]
         self._first_answers: Final = list(accumulate(answers, min))[::-1]
@@ -214,7 +214,7 @@ class _QueueSearch(ModelSearch):
     exception. Let dequeue x be answered before y, but called after y. If a remaining enqueue was answered before the
     call of x, both x and y are tried, because the queue may have to be empty at an instant between them.
 
-    Enqueues and dequeues have numbers, each in the order of their answers.
+    Enqueues and dequeues have numbers, each in the order of their responses.
     """
 
     def __init__(self, history: Sequence[Operation]) -> None:
@@ -228,7 +228,7 @@ class _QueueSearch(ModelSearch):
                 empty_answers.append(operation.answered)
             else:
                 takes.append(operation)
-        # This list has an item for each dequeue that returned nil, in the order of their calls: the first answer of
+        # This list has an item for each dequeue that returned nil, in the order of their calls: the first response of
         # this or a later one.
         self._empty_answers: Final = list(accumulate([AFTER_ALL, *reversed(empty_answers)], min))[::-1]
         self._empty_calls.append(AFTER_ALL + 1)
@@ -312,12 +312,12 @@ class _QueueSearch(ModelSearch):
         return f"no order of the enqueues explains more than {self._most} dequeues"
 
 
-_ANY: Final = -1  # The element of a dequeue without an answer.
+_ANY: Final = -1  # The element of a dequeue without a response.
 _UNKNOWN: Final = -2  # An element that was never enqueued.
 
 
 class _QueueOperations:
-    """The enqueues of a history, or its dequeues, numbered in the order of their answers."""
+    """The enqueues of a history, or its dequeues, numbered in the order of their responses."""
 
     def __init__(self, operations: Sequence[Operation], elements: Sequence[int]) -> None:
         order = sorted(range(len(operations)), key=lambda position: ends(operations[position]))
@@ -327,7 +327,7 @@ class _QueueOperations:
         self._by_call: Final = sorted(range(len(order)), key=order.__getitem__)
 
     def open(self, done: int, undone: tuple[int, ...]) -> tuple[int, ...]:
-        """The remaining operations that were called before the first answer of a remaining operation."""
+        """The remaining operations that were called before the first response of a remaining operation."""
         begun = done + len(undone)
         while begun < len(self.calls):
             number = self._by_call[begun]
@@ -344,7 +344,7 @@ LOOK_AHEAD: Final = 64  # Maximum number of later transactions that are searched
 _IMPOSSIBLE: Final = 1  # A bit that is always missing. A transaction that contradicts itself requires it.
 
 _Transaction = tuple[int, int, int, int]
-"""The time of the answer, and three sets of bits: the values that are read, the bits to clear, and the bits to set."""
+"""The response's time, and three sets of bits: the values that are read, the bits to clear, and the bits to set."""
 
 
 class _TransactionSearch(ModelSearch):
@@ -354,8 +354,8 @@ class _TransactionSearch(ModelSearch):
     values the registers do not have, because then a transaction can come next if `read & missing` is 0. A transaction
     that changes nothing is done as soon as possible, because this has no effect on other transactions.
 
-    A configuration is given up if an open transaction has read a missing value that can't be written before the answer
-    of this transaction. A write without an answer is tried only where it is useful: see `_is_useful`.
+    A configuration is given up if an open transaction has read a missing value that can't be written before its
+    response. A write without a response is tried only where it is useful: see `_is_useful`.
     """
 
     def __init__(self, history: Sequence[Operation], initial: Iterable[tuple[Value, Value]]) -> None:
@@ -419,8 +419,8 @@ class _TransactionSearch(ModelSearch):
     ) -> dict[tuple[Value, Value], int]:
         """Assign a bit to each of many values. Some values of a register share a bit, to keep the state short.
 
-        After the last answer of a transaction with a value, nothing can read or write this value any more. Then its bit
-        can be used for another value of the same register.
+        After the last response of a transaction with a value, nothing can read or write this value any more. Then its
+        bit can be used for another value of the same register.
         """
         first_calls: dict[tuple[Value, Value], int] = {}
         last_answers: dict[tuple[Value, Value], int] = {}
@@ -507,7 +507,7 @@ class _TransactionSearch(ModelSearch):
         yield steps
 
     def _is_useful(self, write: _Transaction, missing: int, undone: Sequence[_Transaction]) -> bool:
-        """False if a write without an answer need not come next.
+        """False if a write without a response need not come next.
 
         It is useful if it adds a value to the state that another open transaction reads, or that is still there after
         another one has overwritten a part of the write. Otherwise, the next transaction is also possible without the
@@ -521,7 +521,7 @@ class _TransactionSearch(ModelSearch):
         return False
 
     def _is_possible(self, wanted: int, begun: int, undone: Sequence[_Transaction]) -> bool:
-        """False if an open transaction has read a missing value that can't be written before its answer."""
+        """False if an open transaction has read a missing value that can't be written before its response."""
         for _, _, _, new in undone:
             wanted &= ~new
         for answered_at, read, _, _ in undone if wanted else ():

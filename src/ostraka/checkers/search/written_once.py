@@ -65,7 +65,7 @@ class _Zone:
         self.last_call = max(self.last_call, operation.called)
 
     def culprits(self) -> tuple[Operation, ...]:
-        """The operations with the first answer and the last call, and the write of the value."""
+        """The operations with the first response and the last call, and the write of the value."""
         first = min(self.operations, key=ends, default=None)
         last = max(self.operations, key=lambda operation: operation.called, default=None)
         write = next((operation for operation in self.operations if operation.f in ("write", "put")), None)
@@ -78,7 +78,7 @@ _UNANSWERED: Final = Operation(0, "write", None, None, 0, None)
 def _register(history: Sequence[Operation], model: Register) -> Reason | None:
     """Check a register by the zones of its values.
 
-    The zone of a value lasts from the first answer of an operation on this value to the last call of such an operation.
+    The zone of a value lasts from the first response of an operation on this value to the last call of one.
     Value x must come before y if an operation on x is answered before an operation on y is called. The history is a
     violation if two values must come before each other. Longer cycles need no check, because each of them contains such
     a pair: the value with the last call, and the next value in the cycle.
@@ -114,7 +114,7 @@ def _register(history: Sequence[Operation], model: Register) -> Reason | None:
 def _find_clash(zones: Iterable[_Zone]) -> tuple[_Zone, _Zone] | None:
     """Find two zones that must come before each other.
 
-    Such zones clash. The zones are taken in the order of their first answers. Each zone z is compared only with zone m,
+    Such zones clash. The zones are sorted by their first responses. Each zone z is compared only with zone m,
     which has the last call of all earlier zones. This is enough: if z clashes with another earlier zone, and not with
     m, then m and that other zone clash as well.
     """
@@ -260,12 +260,12 @@ def _mutex(history: Sequence[Operation]) -> Reason | None:
     """Check a mutex by zones, like a register: each acquire is a zone, together with the next release of its process.
 
     This requires that no process has two open operations at the same time. Otherwise the history needs a search. An
-    acquire without an answer is left out. Its process does nothing more, so it would never release the mutex, and the
-    acquire would not make more orders possible. A release without an answer may come after all other operations.
+    acquire without a response is left out. Its process does nothing more, so it would never release the mutex, and the
+    acquire would not make more orders possible. A release without a response may come after all other operations.
     """
     held: dict[Value, _Zone] = {}
     zones: list[_Zone] = []
-    latest: dict[Value, int] = {}  # The answer of each process's latest operation.
+    latest: dict[Value, int] = {}  # The response of each process's latest operation.
     reason: Reason | None = None
     for operation in sorted(history, key=_CALLED):
         process = operation.process

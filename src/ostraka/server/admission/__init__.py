@@ -1,1 +1,1 @@
-"""Admission control: calls wait, before anything of them is done, while their node is short of something."""
+"""Admission control and load shedding: while a node lacks a resource, calls wait before they begin, or are refused."""

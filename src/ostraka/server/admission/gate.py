@@ -1,4 +1,4 @@
-"""A gate: admission control, where calls wait for a concurrency slot, a share of a scarce resource.
+"""Admission control at one gate: calls wait for a concurrency slot, which is a share of a scarce resource.
 
 All gates have the order of a `FairQueue`, and refuse a call only at its own deadline. A long queue would begin each
 call just before its deadline, and finish none. So calls that would probably end too late let all others go first.
@@ -146,7 +146,7 @@ class Gate:
         self._queue: Final[FairQueue[AdmissionRequest]] = FairQueue()
         self._late: Final[FairQueue[AdmissionRequest]] = FairQueue()  # They get the slots that no other call wants.
         self._usual_stay: Duration = 0  # The recent time for which calls have kept their slots.
-        self._abandoned_by: Account | None = None  # The caller who has just given up a seated call.
+        self._abandoned_by: Account | None = None  # The caller who has just given up an admitted call.
         self._check_is_due = False
         self._admission_is_due = False
 
@@ -164,7 +164,7 @@ class Gate:
         """Called when an admission request gets its slot."""
 
     def ended(self, call: ServerCall) -> None:
-        """Called when a seated call has its answer, or its caller has gone."""
+        """Called when an admitted call has its reply, or its caller has gone."""
         self.leave(call)
 
     def released(self, admission_request: AdmissionRequest, stay: Duration) -> None:

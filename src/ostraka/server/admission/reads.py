@@ -51,7 +51,7 @@ class _Slots(Gate):
         self._last_cost: Duration = 0
 
     def longest(self) -> Duration:
-        """The most time that a seated read has used, or the last one that has left."""
+        """The most time that a read with a slot has used, or the last one that has left."""
         return max([self._last_cost, *[holder.rpc.cost for holder in self.slots.values() if isinstance(holder, _Read)]])
 
     def has_capacity(self, admission_request: AdmissionRequest, now: Instant) -> bool:

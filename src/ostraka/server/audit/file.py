@@ -1,6 +1,6 @@
 """The file of the audit log. A thread of its own writes it, so a full or hung disk never blocks the event loop.
 
-Lines that can't be written are dropped and counted. The count is written at their place, as soon as that is possible.
+Lines that can't be written are dropped and counted. The count is written at their position, as soon as possible.
 
 The handlers of `logging` don't fit: they ignore errors, leave partly written lines, and cost more than a line may.
 

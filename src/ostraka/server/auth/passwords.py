@@ -4,7 +4,7 @@ Follows:  etcd stores the bcrypt hash of each password. The member that receives
           never contains the password.
 Departs:  a hash takes about 60 ms of CPU time. In etcd each login takes that long, so clients that log in often can
           overload the server. Here bcrypt runs in a separate thread, and a fast keyed hash of each correct password is
-          cached. The answer to a wrong password is delayed, and the delay doubles with each further one for the same
+          cached. The reply to a wrong password is delayed, and the delay doubles with each further one for the same
           user and address.
 Evidence: tests/server/auth/test_passwords.py.
 """
@@ -42,7 +42,7 @@ This limits parallel guessing. Clients with the same password share one check.
 """
 
 FIRST_DELAY: Final[Duration] = 100 * MILLISECOND
-"""The delay of the answer to a wrong password. Each further wrong one doubles it."""
+"""The delay of the reply to a wrong password. Each further wrong one doubles it."""
 
 MAX_DELAY: Final[Duration] = 2 * SECOND
 """The longest delay, which is shorter than the timeouts of common clients."""

@@ -1,4 +1,4 @@
-"""Deletes backups to free space for the member in a thread, so that a slow directory delays no request."""
+"""Prunes backups to free space for the member. It uses a thread, so that a slow directory delays no request."""
 
 from __future__ import annotations
 

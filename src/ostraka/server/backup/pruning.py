@@ -79,7 +79,7 @@ class BackupPruning:
             self._task.start()
 
     def prune_now(self, for_history: int) -> Waits[None]:
-        """Return once the backups have freed the space that they can. An earlier attempt may have aimed at less."""
+        """Return once the backups have freed as much space as they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
         if self._disk.headroom_beyond_puts() < needed_space(self._member, for_history):
             self._for_history = for_history

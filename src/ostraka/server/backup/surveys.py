@@ -61,7 +61,7 @@ class Surveyor:
         try:
             self._location = self._location or location_of(self._text)
             self._last = survey(self._location, self._last)
-        except Exception as error:  # noqa: BLE001 - Without an answer, this member would never save again.
+        except Exception as error:  # noqa: BLE001 - Without a reply, this member would never save again.
             self._location = None  # The next attempt reads the credentials again.
             return NotExecuted(str(error))
         return self._last

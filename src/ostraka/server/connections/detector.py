@@ -114,7 +114,7 @@ class ProtocolDetector(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self not in self._listener.undecided:
-            return  # The client already has its answer, and the connection will be closed soon.
+            return  # The client already has its response, and the connection will be closed soon.
         self._data += data
         if self.is_http1:
             return

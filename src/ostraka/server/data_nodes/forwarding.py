@@ -178,7 +178,7 @@ class _Upstream(asyncio.Protocol):
         now = self._clock.now()
         silence = now - self._heard
         # A pipe checks for all its tunnels that the member is alive, so they send no pings. Such a tunnel must not wait
-        # for an answer after a cancelled call, because none may ever come.
+        # for a response after a cancelled call, because none may ever come.
         is_piped = isinstance(self.transport, PipedTunnel)
         waits = bool(self.relays) or (self._awaits_response and not is_piped)
         if self._client.closed or (not waits and silence > IDLE_TIMEOUT):

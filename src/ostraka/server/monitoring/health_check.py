@@ -93,7 +93,7 @@ class HealthCheck:
             self._tell_groups()
 
     def _compare(self, now: Instant) -> None:
-        """Assess this node, whose delay lasts, by the answers of its peers."""
+        """Assess this node, whose delay lasts, by the responses of its peers."""
         disk, process = self._delays.of_disk(), self._delays.of_process()
         if now >= self._ask_at:
             self._ask(now, max(disk, process))

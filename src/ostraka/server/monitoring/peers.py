@@ -111,7 +111,7 @@ class Peers:
     def send(self, news: Report) -> None:
         """Send the news to the members, or the whole record to those that may have missed a report.
 
-        Data nodes get only the present, and from each other without the links, whose number grows with the cluster.
+        Data nodes get only the current state, and from each other without links, whose number grows with the cluster.
         """
         member, network = self._member, self._network
         members, own = member.group.meta.members.everyone(), member.records.of[member.id]

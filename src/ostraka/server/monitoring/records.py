@@ -203,7 +203,7 @@ class Records:
 
 
 def heaviest(callers: Sequence[Usage], limit: int) -> list[Usage]:
-    """The callers with the most time. A quarter of the places is for those with the most connections."""
+    """The callers with the most time. A quarter of the list is for those with the most connections."""
     by_time = sorted(callers, key=lambda usage: (usage.time, usage.calls), reverse=True)
     first = limit - limit // 4
     return by_time[:first] + nlargest(limit - first, by_time[first:], key=lambda usage: usage.connections)

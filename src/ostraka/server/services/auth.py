@@ -109,7 +109,7 @@ class Auth:
     # Users and roles.
 
     def _change(self, command_of: Callable[[Any], Command | Refusal], rpc: Rpc, request: Any) -> Steps[Result]:
-        """Change users or roles. The client gets the answer when no sharded keyspace accepts older permissions."""
+        """Change users or roles. The client gets the response when no sharded keyspace accepts older permissions."""
         if self.member.group.byzantine:
             return error_messages.NEEDS_MEMBER_KEY
         yield from wait_for_version(rpc, self._is_too_early)

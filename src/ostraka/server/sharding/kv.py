@@ -178,7 +178,7 @@ class ShardedKV(KeyspaceKV):
         return by_owner
 
     def _reply(self, points: _Points, revision: int, result: FoundKeys | None, error: OstrakaError | None) -> None:
-        """End point reads. Each one that has no answer yet gets a coordinator of its own."""
+        """End point reads. Each one that has no response yet gets a coordinator of its own."""
         packer = points[0][0].keyspace.packer
         for index, (rpc, read) in enumerate(points):
             pairs = None if result is None else result[index]

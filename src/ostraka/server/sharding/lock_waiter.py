@@ -1,4 +1,4 @@
-"""A caller's place in the queue of a lock or election in a sharded keyspace.
+"""A caller's position in the queue of a lock or election in a sharded keyspace.
 
 This node may have no replica of the queue. So the caller reads the key before its own, and watches this key.
 """

@@ -41,7 +41,7 @@ class DroppableHistory:
             revision = _revision_that_frees(share, portions)
             history = keyspace.history() if keyspace in member.served.all() else None
             if history is not None and revision > history.compacted:
-                on_dropped(keyspace, revision)  # It may happen although no answer comes.
+                on_dropped(keyspace, revision)  # It may happen although no reply comes.
                 compaction = Wait(partial(keyspace.auto_compact, revision))
                 try:
                     yield within(member.host.clock, member.request_timeout, compaction)

@@ -231,7 +231,7 @@ class EarlyCompaction:
             before = _Shortage(on_disk, member.state_size())
             yield from self._drop(history, share + extra, since)
             self._last_drop = before if self._is_full else None
-            yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
+            yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its reply.
         else:
             yield Pause(MEASURE_FACTOR * (clock.now() - began))
 

@@ -122,7 +122,7 @@ class SnapshotHeadroom:
             # begin well above it, with too little space left for writes.
             if member.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
                 yield from self._compact()
-                yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its answer.
+                yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its reply.
                 yield from self._disk.await_space()
         except StorageError:  # The runner stops the node.
             raise
@@ -147,7 +147,7 @@ class SnapshotHeadroom:
         snapshot = largest_snapshot(member)
         yield from self._await_backups(space_for_history(member, snapshot))
         self._limit = data_limit(member, snapshot)
-        if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # The backups have freed the space.
+        if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # Pruning backups has freed the space.
             return
         share = min((size - SHRINK_TO * self._limit) / freeable, 1)
         dropped = f"{share:.0%} of the history before the last {self._spared // SECOND} s"

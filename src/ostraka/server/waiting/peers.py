@@ -18,7 +18,7 @@ MAX_ASKED_URLS: Final = 64  # Further members count as silent.
 
 
 class Peers:
-    """The last answers of the other members."""
+    """The last responses of the other members."""
 
     def __init__(self, config: ServerConfig, inquiry: bootstrap.Inquiry) -> None:
         """This member joins only at `inquiry.urls`. Other URLs may be those of a cluster whose files it has copied."""

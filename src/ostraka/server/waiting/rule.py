@@ -117,11 +117,11 @@ class Plan(NamedTuple):
 
 
 Responses = Mapping[str, Notice | Peer]
-"""The last answers, by peer URL."""
+"""The last responses, by peer URL."""
 
 
 def expected_members(own: Notice, responses: Responses) -> dict[str, Notice | Peer]:
-    """The members that must answer before this one bootstraps a cluster, itself included, with their answers.
+    """The members that must answer before this one bootstraps a cluster, itself included, with their responses.
 
     Its own list is not enough. Suppose that a cluster has grown from a, b and c to five members, and these three lose
     their disks. The flags of a name only empty members, so a would bootstrap a second cluster beside d and e, which

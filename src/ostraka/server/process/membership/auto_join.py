@@ -82,7 +82,7 @@ class AutoJoin:
         listed = [info for info in known_members(self._member) or () if same_endpoints(info.peer_urls, urls)]
         if listed and not listed[0].name:  # It is added, and has not started.
             return
-        # A copy of the flags on another machine must not evict a member, so the answer must come from its address.
+        # A copy of the flags on another machine must not evict a member, so the reply must come from its address.
         if await self._lacks_data(urls[0]):
             steps = self._remove(urls, listed[0].id) if listed else self._add(urls)
             spawn(self._member.host, steps, key=(self, urls))

@@ -104,7 +104,7 @@ class Inquiry:
         self._answers: Final = _signed_responses(config)
 
     async def ask(self) -> JoinInfo | None:
-        """Ask each other member once. Returns the first answer that can be trusted; None if there is none."""
+        """Ask each other member once. Returns the first response that can be trusted; None if there is none."""
         for url in self.urls:
             if isinstance(response := await self.ask_one(url), JoinInfo):
                 return response

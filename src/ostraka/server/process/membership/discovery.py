@@ -198,7 +198,7 @@ class EmptyMember:
         self._network.notice = msgspec.msgpack.encode(notice)
 
     async def decide(self) -> JoinInfo | Finding | None:
-        """The result of `discover` by the last answers, or the reason to wait."""
+        """The result of `discover` by the last responses, or the reason to wait."""
         if not bootstrap.is_new(self._config):
             return self._use_late_data()
         self._peers.ask(self._inquiry.urls)

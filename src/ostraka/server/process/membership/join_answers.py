@@ -40,7 +40,7 @@ class JoinResponses:
         self._signers: Final[dict[tuple[Voters, JoinInfo], set[bytes]]] = {}
 
     def add(self, cluster: int, roster: wire.Roster) -> JoinInfo | str:
-        """Count an answer. Returns it if it can be trusted now, and otherwise the reason why not."""
+        """Count a response. Returns it if it can be trusted now, and otherwise the reason why not."""
         voters = self._current_voters(cluster, roster)
         if isinstance(voters, str):
             return voters

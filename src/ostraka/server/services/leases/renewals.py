@@ -41,9 +41,9 @@ COMMAND_INTERVAL: Final[Duration] = 100 * MILLISECOND
 
 
 def can_wait(age: Duration, ttl: int) -> bool:
-    """True for a regular keep-alive, which comes this long after the last answer for its lease.
+    """True for a regular keep-alive, which comes this long after the last reply for its lease.
 
-    A client that renews at once may be waiting for each answer. One that is late has no time to lose.
+    A client that renews at once may be waiting for each reply. One that is late has no time to lose.
     """
     return 5 * COMMAND_INTERVAL <= age <= ttl * SECOND // 2
 

@@ -71,7 +71,7 @@ class Lease:
 class KeepAlives:
     """One client's stream of keep-alives. Implements `Receiver`.
 
-    The answers for different leases may have another order than the requests.
+    The responses for different leases may have another order than the requests.
     """
 
     def __init__(self, rpc: Rpc) -> None:

@@ -700,7 +700,7 @@ AsyncMethod = Callable[Concatenate[Any, AsyncTransaction, Arguments], Coroutine[
 def with_own_writes(
     query: etcd.RangeRequest, found: Any, own: Mapping[bytes, bytes | None], before: Mapping[bytes, Any]
 ) -> Any:
-    """The response to a query, as a RangeResponse: the pairs `found` in the snapshot, changed by the own writes.
+    """The result of a query, as a RangeResponse: the pairs `found` in the snapshot, changed by the own writes.
 
     `before`: the written keys as they are in the snapshot.
     """

@@ -1,4 +1,4 @@
-"""Pending requests: the callers at this replica that wait for a response. Each caller gets exactly one answer.
+"""Pending requests: the callers at this replica that wait for a response. Each caller gets exactly one.
 
 Follows:  Ongaro's thesis §6.3, §6.4 (requests and reads), whose argument holds for any log.
 Departs:  clients send requests to any member, and a follower forwards them. The leader of one epoch accepts a forwarded

@@ -2,7 +2,7 @@
 
 Follows:  Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", §5.2, §5.3, and §6 (joint).
 Words:    a quorum is a set of members that can decide; any two quorums of one predicate share a member.
-Departs:  members are counted, not their responses, so a duplicated answer counts once.
+Departs:  members are counted, not their responses, so a duplicated one counts once.
 Evidence: tests/consensus/test_quorum.py.
 """
 
@@ -25,15 +25,15 @@ _value: Final = itemgetter(1)
 
 def majority(voters: Iterable[NodeId]) -> Quorum:
     """The quorum of more than half of the voters. Without voters there is no quorum."""
-    other_voters = frozenset(voters)
-    enough = len(other_voters) // 2 + 1
-    return lambda ids: len(other_voters.intersection(ids)) >= enough
+    voter_set = frozenset(voters)
+    enough = len(voter_set) // 2 + 1
+    return lambda ids: len(voter_set.intersection(ids)) >= enough
 
 
 def at_least(count: int, voters: Iterable[NodeId]) -> Quorum:
     """The quorum of at least `count` voters. Without voters there is no quorum."""
-    other_voters = frozenset(voters)
-    return lambda ids: bool(other_voters) and len(other_voters.intersection(ids)) >= count
+    voter_set = frozenset(voters)
+    return lambda ids: bool(voter_set) and len(voter_set.intersection(ids)) >= count
 
 
 def phases(voters: Iterable[NodeId], phase2: int = 0) -> tuple[Quorum, Quorum]:
@@ -42,13 +42,13 @@ def phases(voters: Iterable[NodeId], phase2: int = 0) -> tuple[Quorum, Quorum]:
     `phase2`: the number of acceptances that choose a value; 0: a majority. With n voters, phase 1 needs n - phase2 + 1
     promises, and at least a majority. Raises ValueError if `phase2` is more than a majority, which has no advantage.
     """
-    other_voters = frozenset(voters)
-    most = len(other_voters) // 2 + 1
-    if phase2 == 0 or not other_voters:
-        return majority(other_voters), majority(other_voters)
+    voter_set = frozenset(voters)
+    most = len(voter_set) // 2 + 1
+    if phase2 == 0 or not voter_set:
+        return majority(voter_set), majority(voter_set)
     if not 0 < phase2 <= most:
-        raise ValueError(f"a phase 2 quorum of {phase2} among {len(other_voters)} voters: from 1 to {most} makes sense")
-    return at_least(max(most, len(other_voters) - phase2 + 1), other_voters), at_least(phase2, other_voters)
+        raise ValueError(f"a phase 2 quorum of {phase2} among {len(voter_set)} voters: from 1 to {most} makes sense")
+    return at_least(max(most, len(voter_set) - phase2 + 1), voter_set), at_least(phase2, voter_set)
 
 
 def both(first: Quorum, second: Quorum) -> Quorum:
@@ -82,12 +82,12 @@ def byzantine(voters: Iterable[NodeId]) -> Quorum:
 
     If n = 3f + 1, a quorum has 2f + 1 voters.
     """
-    other_voters = frozenset(voters)
-    count = len(other_voters)
-    return at_least((count + faulty(count) + 2) // 2, other_voters)
+    voter_set = frozenset(voters)
+    count = len(voter_set)
+    return at_least((count + faulty(count) + 2) // 2, voter_set)
 
 
 def weak(voters: Iterable[NodeId]) -> Quorum:
     """The quorum of f + 1 voters, of which at least one is correct. (OSDI '99 §4.3, weak certificate)"""
-    other_voters = frozenset(voters)
-    return at_least(faulty(len(other_voters)) + 1, other_voters)
+    voter_set = frozenset(voters)
+    return at_least(faulty(len(voter_set)) + 1, voter_set)

@@ -414,7 +414,7 @@ def delete_rows(table: Table, old_rows: list[bytes], revision: int, sub: int) ->
 
 
 def deletion_row(key: bytes, current_row: bytes, revision: int, sub: int) -> bytes:
-    """The row of the change that deletes a key with this present row."""
+    """The row of the change that deletes a key with this current row."""
     return next_header(current_row, encode_change_id(revision, sub)) + _encode(_KeyValue(key, 0, revision, 0, b""))
 
 

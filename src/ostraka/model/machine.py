@@ -14,7 +14,7 @@ QueryResult = TypeVar("QueryResult", covariant=True)
 
 
 class Query(Generic[QueryResult]):
-    """A read of a machine's applied state. `Query[int]` as a base class says that its response is an int."""
+    """A read of a machine's applied state. `Query[int]` as a base class says that its result is an int."""
 
     __slots__ = ()
 

@@ -46,7 +46,7 @@ class Shape:
             deeper: list[Any] = []
             for kind in kinds - SCALARS:
                 deeper += self._parts(
-                    kind, level if len(kinds) == 1 else [value for value in level if type(value) is kind]
+                    kind, level if len(kinds) == 1 else [part for part in level if type(part) is kind]
                 )
             level = deeper
 

@@ -36,7 +36,7 @@ class Window:
         self._byte_time = FIRST_BYTE_TIME
 
     def answered(self, size: int, took: Duration, in_flight: int = MAX_WINDOW_BYTES) -> None:
-        """Learn from the time between sending this many bytes and their answer.
+        """Learn from the time between sending this many bytes and their response.
 
         `in_flight`: all unanswered bytes. If they don't fill half of the window, the response says nothing about it.
         """

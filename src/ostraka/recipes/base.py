@@ -159,7 +159,7 @@ async def commit(client: AsyncClient, txn: Txn, within: float = WAIT_TIMEOUT) ->
     """Execute a transaction whose comparisons allow only one execution, and repeat it if its outcome is unknown.
 
     Returns the result of the last attempt, and True if an earlier one may have been executed. Raises OutcomeUnknown if
-    there is no answer for `within` seconds.
+    there is no response for `within` seconds.
     """
     unknown: OutcomeUnknown | None = None
     loop = asyncio.get_running_loop()

@@ -295,7 +295,7 @@ class QueueWorker(AsyncQueuedKey):
             await clocks.sleep(FULL_PAUSE)
 
     async def _move(self, removal: Txn, value: bytes, new_key: bytes, error: str) -> None:
-        """Move an item to this position, or to the failed items if this error has ended its last attempt."""
+        """Move an item to this key, or to the failed items if this error has ended its last attempt."""
         if not error or self._max_attempts is None or failures_of(new_key) < self._max_attempts:
             await self._commit(removal.then(Put(new_key, value)))
             return

@@ -29,7 +29,7 @@ from ostraka.recipes.base import Cancellation, await_user, is_async, log
 from ostraka.recipes.child_processes import with_own_signals
 from ostraka.transport import clocks
 
-BLOCKED_AFTER: Final = 1.0  # Seconds without an answer after which a loop for steps counts as blocked.
+BLOCKED_AFTER: Final = 1.0  # Seconds without a response after which a loop for steps counts as blocked.
 _PROBE_WAITS: Final = 10  # That time is waited in parts. So a pause of the whole process counts as only one of them.
 
 

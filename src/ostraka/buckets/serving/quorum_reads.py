@@ -20,7 +20,7 @@ READ_TIMEOUT: Final = 2 * SECOND
 SLOPPY_TIMEOUT: Final = 1 * SECOND
 """The time after which a request with a sloppy quorum goes on without the members that are silent."""
 BROADCAST_INTERVAL: Final = 200 * MILLISECOND
-"""A read that asks all owners finds the quickest R. For this time, further reads ask only those."""
+"""A read that asks all owners finds the quickest R. For this time, later reads ask only those."""
 HEDGE_DELAY: Final = 25 * MILLISECOND
 """The time after which such a read asks the other owners, too."""
 

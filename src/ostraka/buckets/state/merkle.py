@@ -75,7 +75,7 @@ class RecentChanges:
         self._keys[change & _MASK] = stored_key
 
     def find(self, difference: int) -> bytes | None:
-        """The row key of the row whose last change has made this difference; None: not one row alone, or forgotten."""
+        """The key of the row whose last change has made this difference; None: not one row alone, or forgotten."""
         difference &= _MASK
         return self._keys.get(difference) or self._earlier.get(difference)
 

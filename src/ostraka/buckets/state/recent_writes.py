@@ -21,7 +21,7 @@ class RecentWrites:
     """The keys that a replica has changed, in the order of their last changes."""
 
     def __init__(self) -> None:
-        self._times: Final[OrderedDict[bytes, Instant]] = OrderedDict()  # By the row keys of the rows.
+        self._times: Final[OrderedDict[bytes, Instant]] = OrderedDict()  # By row key.
 
     def add(self, bucket: Count, key: bytes, now: Instant) -> None:
         """Note a write of this replica."""
@@ -34,7 +34,7 @@ class RecentWrites:
             self._times.popitem(last=False)
 
     def since(self, time: Instant) -> dict[Count, list[tuple[bytes, Instant]]]:
-        """By bucket: the row keys of the rows that were changed since this time, and when. The last change is first."""
+        """By bucket: the keys of the rows that were changed since this time, and when. The last change is first."""
         writes: dict[Count, list[tuple[bytes, Instant]]] = {}
         for stored_key, changed in takewhile(lambda item: item[1] >= time, reversed(self._times.items())):
             writes.setdefault(int.from_bytes(stored_key[1:5], "big"), []).append((stored_key, changed))

@@ -59,7 +59,7 @@ _decode_numbers: Final = msgspec.msgpack.Decoder(Numbers).decode
 
 @lru_cache(maxsize=16)  # Each request needs it several times.
 def row_key(bucket: Count, key: bytes) -> bytes:
-    """The row key of a key's row in the table."""
+    """The table's key for the row of a bucket's key."""
     return ROW + bucket.to_bytes(4, "big") + position_of(key) + key
 
 

@@ -35,7 +35,7 @@ class _Assumptions:
         return self._pairs[key].value if key in self._pairs else None
 
     def add_comparisons(self, request: etcd.TxnRequest, with_values: bool) -> None:
-        """Let a request succeed only if all responses were right."""
+        """Let a request succeed only if all values that were read are right."""
         for key in self._read:
             pair = self._pairs.get(key)
             request.compare.add(key=key, target="MOD", mod_revision=0 if pair is None else pair.mod_revision)

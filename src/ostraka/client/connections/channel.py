@@ -134,7 +134,7 @@ class Channel(asyncio.Protocol):
         return call
 
     def probe(self) -> asyncio.Future[None]:
-        """Ask the server for any response. The future is done when it has come, or the connection has ended.
+        """Ask the server for any response. The future is done when one has come, or the connection has ended.
 
         A ping would not do: servers delay and limit their responses to pings, and a proxy answers them itself.
         """

@@ -35,8 +35,8 @@ def is_loss(change: Difference, value: Any, decoded: Any) -> bool:
     before, after = change.before, change.after
     if isinstance(before, dict) and fields_of(type(after)) is not None:
         return True
-    if all(isinstance(value, Enum) or fields_of(type(value)) is not None for value in (before, after)):
-        own, returned = (sum(type(part) is type(before) for part in parts_of(value)) for value in (value, decoded))
+    if all(isinstance(side, Enum) or fields_of(type(side)) is not None for side in (before, after)):
+        own, returned = (sum(type(part) is type(before) for part in parts_of(side)) for side in (value, decoded))
         return type(before) is not type(after) and returned < own  # A validator may have sorted a list.
     if isinstance(before, dict) and len({*map(str, before)}) < len(before):  # Such as the keys 1 and "1".
         return True

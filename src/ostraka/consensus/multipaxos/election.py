@@ -43,7 +43,7 @@ from ostraka.model.ids import Instant, NodeId, SaveToken
 def has_live_leader(replica: Replica) -> bool:
     """Return whether a leader was active within the minimum election timeout.
 
-    If this replica leads, the response is True: a leader checks its quorum in `check_timeouts`.
+    If this replica leads, the result is True: a leader checks its quorum in `check_timeouts`.
     """
     role = replica.role
     if isinstance(role, Leader) or failover.expects_call(replica):

@@ -49,7 +49,7 @@ from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind
 
 MAX_SLOTS_PER_RESPONSE: Final = 1000
-"""Maximum number of slots in one answer to Learn."""
+"""Maximum number of slots in one response to Learn."""
 
 
 # Ranges of slots.

@@ -37,7 +37,7 @@ MAX_UNSTABLE_CHECKPOINTS: Final = 4
 
 
 def is_due_after(replica: Replica, entry: Entry) -> bool:
-    """True if a checkpoint follows this entry. The response is the same on all replicas. (§4.3)"""
+    """True if a checkpoint follows this entry. The result is the same on all replicas. (§4.3)"""
     return is_checkpoint(replica, entry.index, entry.members is not None)
 
 

@@ -211,7 +211,7 @@ class EntriesRequest(Message, frozen=True, gc=False, tag=10):
 
 
 class EntriesResponse(Message, frozen=True, gc=False, tag=11):
-    """The receiver ignores entries that it did not request, or whose digest is wrong."""
+    """The requested entries. The receiver ignores those that it did not request, or whose digest is wrong."""
 
     entries: tuple[Entry, ...]
 

@@ -305,7 +305,7 @@ def add_batch(replica: Replica, role: Primary, forward: Forward) -> None:
     """Add a batch, unless it is known or too many batches wait. A node repeats batches that were not added."""
     batch = forward.batch
     key = (batch.origin, batch.life, batch.number)
-    # Each node keeps one place, so that a faulty one can't crowd the others out.
+    # Each node may always have one batch, so that a faulty one can't crowd the others out.
     is_full = role.pace.size > replica.settings.max_uncommitted and any(
         taken[0] == batch.origin for taken in role.taken
     )

@@ -49,9 +49,8 @@ class PreVoteRequest(Message, frozen=True, gc=False, tag=1):
 class PreVoteResponse(Message, frozen=True, gc=False, tag=2):
     """The response to PreVoteRequest. It promises nothing, so the voter saves nothing before it answers."""
 
-    term: (
-        Term  # If granted, the term in PreVoteRequest. If refused, the voter's current term, which the sender may lack.
-    )
+    # If granted, the term in PreVoteRequest. If refused, the voter's current term, which the sender may lack.
+    term: Term
     granted: bool
 
 

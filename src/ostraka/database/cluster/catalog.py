@@ -23,7 +23,7 @@ _decode_token: Final = msgspec.msgpack.Decoder(Token).decode
 
 
 class TakeWrittenKeys(msgspec.Struct, Query[set[bytes] | None], frozen=True, gc=False):
-    """A query: the keys of all rows that were overwritten since the last such query. Response: a set; None at first."""
+    """A query: the keys of all rows that were overwritten since the last such query. Result: a set; None at first."""
 
 
 def rows(table: Table) -> dict[bytes, bytes]:

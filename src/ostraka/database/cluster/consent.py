@@ -114,7 +114,7 @@ class Consent:
         digest = _digest(subject)
         earlier = [item for item in self._statements(voter).items() if item[0] != digest]
         self._store(voter, dict([*earlier, (digest, number)]))
-        by_voter = [self._statements(voter) for voter in self.members.voters]
+        by_voter = [self._statements(member) for member in self.members.voters]
         return sorted([statements[digest] for statements in by_voter if digest in statements], reverse=True)
 
     def forget(self, subject: bytes) -> None:

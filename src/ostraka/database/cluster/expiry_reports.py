@@ -21,7 +21,7 @@ from ostraka.model.machine import Query
 
 
 class ReadExpiryReports(msgspec.Struct, Query["ExpiryReports | None"], frozen=True, gc=False):
-    """Get the `ExpiryReports`, to read them. Response: None if leases end by cluster time."""
+    """Get the `ExpiryReports`, to read them. Result: None if leases end by cluster time."""
 
 
 class Renewal(msgspec.Struct, frozen=True, array_like=True, gc=False):

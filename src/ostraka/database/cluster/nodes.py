@@ -64,7 +64,7 @@ def add(table: TrackedTable, command: AddNode) -> Done | Failure:
     node = command.node
     if (current := find(table.table, node.id)) is not None:
         return _identity_error(current, node) or Done()
-    if sum(node.state is not NodeState.REMOVED for node in known(table.table)) >= MAX_NODES:
+    if sum(other.state is not NodeState.REMOVED for other in known(table.table)) >= MAX_NODES:
         return _refusal(f"a cluster has at most {MAX_NODES} nodes: remove one first", Code.RESOURCE_EXHAUSTED)
     return _conflict(table.table, node) or _put(table, replace(node, state=NodeState.ACTIVE, is_member=False))
 
@@ -94,7 +94,7 @@ def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
         return _removed(node)
     if node.is_member and command.state is NodeState.REMOVED:
         return _refusal(f"node {node.id:x} is a member: remove it with `ostraka member remove`")
-    if sum([node.state is NodeState.ACTIVE for node in known(table.table)]) < command.active:
+    if sum([other.state is NodeState.ACTIVE for other in known(table.table)]) < command.active:
         return FEWER_ACTIVE
     return _put(table, replace(node, state=command.state))
 

@@ -151,7 +151,7 @@ class Deletion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Deleting(Reply, Query["Response | Failure | Deleting"], frozen=True, tag=120):
     """The result of a command with large deletions, whose hidden keys are not counted yet.
 
-    It is also a query. Response: the complete result, a `Failure`, or itself while keys are hidden.
+    It is also a query. Result: the complete result, a `Failure`, or itself while keys are hidden.
     """
 
     revision: int

@@ -1,4 +1,4 @@
-"""Queries of the database, each after the class of its response. They are never replicated."""
+"""Queries of the database, each after the class of its result. They are never replicated."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class DatabaseStatus(msgspec.Struct, frozen=True, gc=False):
-    """The response to `ReadStatus`. `compact_revision`: reads below it are refused; -1 before the first compaction."""
+    """The result of `ReadStatus`. `compact_revision`: reads below it are refused; -1 before the first compaction."""
 
     revision: int
     compact_revision: int
@@ -51,13 +51,13 @@ class AwaitsRevision(msgspec.Struct, Query[bool], frozen=True, gc=False):
 
 
 class ReadCurrent(msgspec.Struct, Query[tuple[int, list[bytes | None]]], frozen=True, gc=False):
-    """Read these keys' current rows. Response: the store's revision, and the result of `mvcc.rows_of`."""
+    """Read these keys' current rows. Result: the store's revision, and the result of `mvcc.rows_of`."""
 
     keys: Sequence[bytes]
 
 
 class CheckSize(msgspec.Struct, Query[Failure | None], frozen=True, gc=False):
-    """Check a transaction against the limits of `results`, if `apply` does not. Response: a `Failure`, or None.
+    """Check a transaction against the limits of `results`, if `apply` does not. Result: a `Failure`, or None.
 
     `client`, `number`: its session and its number there. A request that was executed before is not checked.
     """
@@ -68,7 +68,7 @@ class CheckSize(msgspec.Struct, Query[Failure | None], frozen=True, gc=False):
 
 
 class HistoryPage(msgspec.Struct, frozen=True, gc=False):
-    """The response to `ReadHistory`. Previous values are not looked up: `old` is None in all changes."""
+    """The result of `ReadHistory`. Previous values are not looked up: `old` is None in all changes."""
 
     changes: list[Change]  # The changes, in the order of revisions; empty if the first revision is compacted.
     upto: int  # The last revision whose changes are included.
@@ -92,7 +92,7 @@ class ReadHistory(msgspec.Struct, Query[HistoryPage], frozen=True, gc=False):
 
 
 class ReadSweep(msgspec.Struct, Query[tuple[int, bytes | None]], frozen=True, gc=False):
-    """Read the state of the removal of compacted rows. Response: that of `compaction.unswept`."""
+    """Read the state of the removal of compacted rows. Result: that of `compaction.unswept`."""
 
 
 class ListDeletions(msgspec.Struct, Query[tuple[Deletion, ...]], frozen=True, gc=False):
@@ -111,7 +111,7 @@ class ReadLastCompaction(msgspec.Struct, Query[LastCompaction], frozen=True, gc=
 
 
 class LeaseList(msgspec.Struct, frozen=True, gc=False):
-    """The response to `ListLeases`."""
+    """The result of `ListLeases`."""
 
     revision: int
     ids: tuple[LeaseId, ...]
@@ -122,7 +122,7 @@ class ListLeases(msgspec.Struct, Query[LeaseList], frozen=True, gc=False):
 
 
 class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
-    """The response to `ListDueLeases`. `more`: other leases may be due. `total`: the number of all leases."""
+    """The result of `ListDueLeases`. `more`: other leases may be due. `total`: the number of all leases."""
 
     ids: tuple[LeaseId, ...]
     more: bool
@@ -137,7 +137,7 @@ class ListDueLeases(msgspec.Struct, Query[DueLeaseList], frozen=True, gc=False):
 
 
 class KnownMembers(msgspec.Struct, frozen=True, gc=False):
-    """The response to `ListMembers`."""
+    """The result of `ListMembers`."""
 
     registrations: tuple[Registration, ...]
     addresses: tuple[tuple[int, MemberAddress], ...] = ()  # (id, address) of present, future and former members.
@@ -173,7 +173,7 @@ class ListPlacements(msgspec.Struct, Query[Placements], frozen=True, gc=False):
 
 
 class ReadFirstRevision(msgspec.Struct, Query[int], frozen=True, gc=False):
-    """Read the first revision of the sharded keyspace with this name. Response: see `keyspaces.first_revision`."""
+    """Read the first revision of the sharded keyspace with this name. Result: see `keyspaces.first_revision`."""
 
     name: str
 
@@ -183,7 +183,7 @@ class ListDeletedGroups(msgspec.Struct, Query[tuple[GroupId, ...]], frozen=True,
 
 
 class KnownBuckets(msgspec.Struct, frozen=True, gc=False):
-    """The response to `ListBuckets`. `ring`: None before the first bucket."""
+    """The result of `ListBuckets`. `ring`: None before the first bucket."""
 
     buckets: tuple[Bucket, ...] = ()
     ring: Ring | None = None
@@ -195,4 +195,4 @@ class ListBuckets(msgspec.Struct, Query[KnownBuckets], frozen=True, gc=False):
 
 
 class ReadApplication(msgspec.Struct, Query[Application | None], frozen=True, gc=False):
-    """Get the `Application` of this member, to read its objects. Response: None if this member has none."""
+    """Get the `Application` of this member, to read its objects. Result: None if this member has none."""

@@ -13,7 +13,7 @@ MIN_KEYS_FOR_EVENT: Final = 100
 class KeysDeleted(Command, Query[int | None], frozen=True):
     """A notice of the default keyspace. It is never proposed.
 
-    It is also a query. Response: the number of all deleted keys, or None while some are hidden.
+    It is also a query. Result: the number of all deleted keys, or None while some are hidden.
     """
 
     revision: int

@@ -25,7 +25,7 @@ def without_hidden(table: TableView, deletions: Sequence[Deletion], with_gaps: b
 
 
 def hidden_by(deletions: Sequence[Deletion], key: bytes, row: bytes) -> Deletion | None:
-    """The deletion that has deleted the key with this present row, if any."""
+    """The deletion that has deleted the key with this current row, if any."""
     for deletion in deletions:
         is_older = deletion.start <= key < deletion.stop and mvcc.revision_of(row) < deletion.revision
         if is_older and (not deletion.lease or mvcc.decode_metadata(row).lease == deletion.lease):

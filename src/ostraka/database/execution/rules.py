@@ -66,7 +66,7 @@ IN_HANDLER: Final = Rules(mirror=runs, fence=runs, corrupt=runs, no_space=runs)
 ADDS_DATA: Final = Rules(mirror=refused, fence=refused, corrupt=refused, no_space=refused)
 
 REMOVES_DATA: Final = Rules(mirror=refused, fence=refused, corrupt=refused, no_space=runs)
-"""Removals make space, so they run without space."""
+"""Removals free space, so they run even if there is none."""
 
 TXN: Final = Rules(
     mirror=refused_if_write,

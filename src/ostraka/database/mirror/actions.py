@@ -67,11 +67,11 @@ class MirrorState(msgspec.Struct, array_like=True):
 
 
 class ReadMirror(msgspec.Struct, Query[MirrorState], frozen=True, gc=False):
-    """Read the mirror's progress. Response: the live `MirrorState`, which must not be changed."""
+    """Read the mirror's progress. Result: the live `MirrorState`, which must not be changed."""
 
 
 class ReadFences(msgspec.Struct, Query[list[int]], frozen=True, gc=False):
-    """Read the ids of the fences. Response: the live list, which must not be changed."""
+    """Read the ids of the fences. Result: the live list, which must not be changed."""
 
 
 class ReadCoverage(msgspec.Struct, Query["Coverage"], frozen=True, gc=False):
@@ -79,7 +79,7 @@ class ReadCoverage(msgspec.Struct, Query["Coverage"], frozen=True, gc=False):
 
 
 class Coverage(msgspec.Struct, frozen=True):
-    """The response to `ReadCoverage`. mirror.proto explains the fields."""
+    """The result of `ReadCoverage`. mirror.proto explains the fields."""
 
     not_copied: list[str]
     has_objects: bool

@@ -34,7 +34,7 @@ class CachedPage:
         self._offsets: Sequence[int] = ()  # Of each key, and of the end. Empty until a list needs a part of the page.
 
     def index_of(self, name: bytes) -> int:
-        """The number of keys before this present row."""
+        """The number of keys before this current row."""
         if name <= self.start:
             return 0
         if name >= self.stop:
@@ -107,7 +107,7 @@ class PageCache:
         self._by_use: Final[OrderedDict[CachedPage, None]] = OrderedDict()  # The least recently used is first.
 
     def first_from(self, name: bytes, has_values: bool) -> CachedPage | None:
-        """The page whose range has this present row, or else the next page."""
+        """The page whose range has this current row, or else the next page."""
         return self._kind(has_values).first_from(name)
 
     def add(self, page: CachedPage, max_bytes: int) -> None:

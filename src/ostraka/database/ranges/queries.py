@@ -10,7 +10,7 @@ from ostraka.model.machine import Query
 
 
 class GetIndexes(msgspec.Struct, Query[RangeIndexes | None], frozen=True, gc=False):
-    """Get the `RangeIndexes` for a read at this revision. Response None: they are useless or invalid for its range."""
+    """Get the `RangeIndexes` for a read at this revision. Result: None if they are useless or invalid for its range."""
 
     query: Range
     revision: int

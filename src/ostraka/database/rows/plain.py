@@ -58,7 +58,7 @@ class PlainRows:
                     batch[key] = self._store.reference(original) or row
 
     def summary(self, key: bytes) -> bytes | None:
-        """The summary of this present row, or None if it is not in memory."""
+        """The summary of this current row, or None if it is not in memory."""
         return None
 
     def overwrite(self, key: bytes, row: bytes, original: bytes, summary: bytes) -> bool:

@@ -1,6 +1,6 @@
 """The memory of a key index (`storage.index.key_index`): pages of buckets. Each page has its own size.
 
-All pages of the same size share one memory mapping, which has a place for every page. So the address of a bucket
+All pages of the same size share one memory mapping, which has a slot for every page. So the address of a bucket
 can be computed. The unused places take only address space. A Python object for each page would add a CPU cache miss to
 each lookup. Storing the pages in the heap would fragment the heap, which slows down `malloc`.
 
@@ -56,7 +56,7 @@ class IndexPages:
         memory[start : start + len(content)] = content
 
     def _change_level(self, page: int, level: int) -> None:
-        """Give a page its place in the mapping of another level, and free the memory of its old place."""
+        """Give a page its slot in the mapping of another level, and free the memory of its old slot."""
         memory, start = self.locate(page, 0)
         size, old_level = self._bytes_of(page), self._levels[page]
         self._levels[page] = level

@@ -90,7 +90,7 @@ class Readable(NamedTuple):
 
     header: Header
     runs: list[list[Record]]  # Between two runs, records are damaged.
-    damage: list[str]  # Each damaged position.
+    damage: list[str]  # Each damaged location.
     end: int
     chain: int
     next: int

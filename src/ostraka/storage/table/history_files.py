@@ -2,7 +2,7 @@
 
 A sweep deletes rows all over the history. RocksDB would soon merge these deletions with the files that have the rows,
 and so rewrite ten bytes to free one. Therefore its own compactions of this family are off while the history is large
-and the disk has space. The files then have three places:
+and the disk has space. The files then have three locations:
 
 - Level 0 has the flushed files. Those with only new rows overlap no others, and move to the last level unchanged.
 - An upper level has the deletions of many flushes, sorted. RocksDB cuts these files where files of the last level

@@ -44,7 +44,7 @@ class _Range:
 
     version: int = -1  # The version of the files that were measured.
     file_bytes: int = 0
-    tombstones: int = 0  # Number of deletions in the files when the rows were last read.
+    tombstones: int = 0  # Number of tombstones in the files when the rows were last read.
     dead_bytes: int = 0  # Size of the deleted rows that were found then, and of the rows of other ranges.
     must_count: bool = False
     least_bytes: int = 0  # The lowest size of the files since the rows were last read.

@@ -67,7 +67,7 @@ class RocksPrefetcher:
             raise _NotInMemory(key)
 
     def is_in_memory(self, key: bytes) -> bool:
-        """The response is only a hint: after an error, RocksDB says that the row doesn't exist."""
+        """The result is only a hint: after an error, RocksDB says that the row doesn't exist."""
         may_exist, value = self._families.family_of(key).key_may_exist(key, True)
         return not may_exist or value is not None
 

@@ -19,10 +19,10 @@ from ostraka.cli.tpcc.tables import (
     OrderLine,
     Paid,
     Payment,
-    Rng,
     Row,
     Sizes,
     Stock,
+    TpccRng,
     Warehouse,
     encode,
     item_key,
@@ -71,7 +71,7 @@ async def load(client: AsyncClient, sizes: Sizes) -> int:
 
 
 def _rows(sizes: Sizes) -> Iterator[tuple[str, Row]]:
-    rng = Rng("initial data", sizes)
+    rng = TpccRng("initial data", sizes)
     for item in range(1, sizes.items + 1):
         yield item_key(item), Item(rng.between(100, 10_000), rng.text(26, 50))
     for warehouse in range(1, sizes.warehouses + 1):
@@ -88,7 +88,7 @@ def _rows(sizes: Sizes) -> Iterator[tuple[str, Row]]:
             yield from _orders(rng, sizes, warehouse, district)
 
 
-def _customers(rng: Rng, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
+def _customers(rng: TpccRng, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
     for customer in range(1, sizes.customers + 1):
         name = last_name(customer - 1) if customer <= 1000 else rng.name()
         row = Customer(name, not rng.one_in(10), rng.between(0, 5000), data=rng.text(300, 500))
@@ -102,7 +102,7 @@ def name_key(warehouse: int, district: int, name: str) -> str:
     return f"{warehouse_key(warehouse, 'name', district)}{name}/"
 
 
-def _orders(rng: Rng, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
+def _orders(rng: TpccRng, sizes: Sizes, warehouse: int, district: int) -> Iterator[tuple[str, Row]]:
     """One order for each customer, in a random order of customers. The last 30 % are not delivered yet."""
     customers = list(range(1, sizes.customers + 1))
     rng.random.shuffle(customers)

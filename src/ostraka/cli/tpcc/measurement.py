@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.cli.tpcc.tables import Rng, Sizes
+from ostraka.cli.tpcc.tables import Sizes, TpccRng
 from ostraka.cli.tpcc.transactions import UnknownItem, delivery, new_order, order_status, payment, stock_level
 from ostraka.client import AsyncClient, AsyncTransaction
 from ostraka.errors import OstrakaError
@@ -49,7 +49,7 @@ async def run_clients(client: AsyncClient, sizes: Sizes, clients: int, seconds: 
     end = time.monotonic() + seconds
 
     async def run(number: int) -> None:
-        rng = Rng(f"client {number}", sizes)
+        rng = TpccRng(f"client {number}", sizes)
         home = number % sizes.warehouses + 1
         for transaction in _mixed(rng):
             begin = time.monotonic()
@@ -78,7 +78,7 @@ async def run_clients(client: AsyncClient, sizes: Sizes, clients: int, seconds: 
     return results
 
 
-def _mixed(rng: Rng) -> Iterator[Callable[..., Awaitable[object]]]:
+def _mixed(rng: TpccRng) -> Iterator[Callable[..., Awaitable[object]]]:
     """An endless random sequence of transactions. Each hundred of them has the shares of `MIX`."""
     deck = [transaction for transaction, share in MIX.items() for _ in range(share)]
     while True:

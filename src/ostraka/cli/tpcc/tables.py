@@ -132,7 +132,7 @@ def last_name(number: int) -> str:
     return "".join(SYLLABLES[int(digit)] for digit in f"{number:03}")
 
 
-class Rng:
+class TpccRng:
     """The random numbers of the specification. (Clauses 2.1.5 and 2.1.6)"""
 
     def __init__(self, seed: str, sizes: Sizes) -> None:

@@ -15,10 +15,10 @@ from ostraka.cli.tpcc.tables import (
     OrderLine,
     Paid,
     Payment,
-    Rng,
     Row,
     Sizes,
     Stock,
+    TpccRng,
     Warehouse,
     decode,
     encode,
@@ -44,7 +44,7 @@ class Line(NamedTuple):
     quantity: int
 
 
-async def new_order(t: AsyncTransaction, rng: Rng, sizes: Sizes, home: int) -> None:
+async def new_order(t: AsyncTransaction, rng: TpccRng, sizes: Sizes, home: int) -> None:
     """Order 5 to 15 items. One item in a hundred comes from another warehouse. One order in a hundred fails."""
     district, customer = rng.between(1, DISTRICTS), rng.customer()
     lines = [
@@ -85,7 +85,7 @@ async def _add_line(t: AsyncTransaction, home: int, district: int, order: int, n
     await t.put(warehouse_key(home, "line", district, order, number), encode(row))
 
 
-async def payment(t: AsyncTransaction, rng: Rng, sizes: Sizes, home: int) -> None:
+async def payment(t: AsyncTransaction, rng: TpccRng, sizes: Sizes, home: int) -> None:
     """Record a customer's payment. 15 % of the customers belong to another warehouse."""
     district, amount = rng.between(1, DISTRICTS), rng.between(100, 500_000)
     of = _other_warehouse(rng, sizes, home) if rng.between(1, 100) <= 15 else home
@@ -108,7 +108,7 @@ async def payment(t: AsyncTransaction, rng: Rng, sizes: Sizes, home: int) -> Non
     await t.put(record, encode(Payment(home, district, amount)))
 
 
-async def order_status(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> None:
+async def order_status(t: AsyncTransaction, rng: TpccRng, _sizes: Sizes, home: int) -> None:
     """Read a customer's last order."""
     district = rng.between(1, DISTRICTS)
     customer = await _find_customer(t, rng, home, district)
@@ -120,7 +120,7 @@ async def order_status(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) 
     assert len(lines.kvs) == row.lines, f"order {order} has {len(lines.kvs)} lines, not {row.lines}"
 
 
-async def delivery(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> None:
+async def delivery(t: AsyncTransaction, rng: TpccRng, _sizes: Sizes, home: int) -> None:
     """Deliver the oldest new order of one district. Each district has a transaction of its own. (Clause 2.7.1.2)"""
     district = rng.between(1, DISTRICTS)
     oldest = await t.get_prefix(warehouse_key(home, "new_order", district), limit=1, keys_only=True)
@@ -145,7 +145,7 @@ async def delivery(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> N
     await t.put(customer_key, encode(customer))
 
 
-async def stock_level(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -> int:
+async def stock_level(t: AsyncTransaction, rng: TpccRng, _sizes: Sizes, home: int) -> int:
     """Count the items of a district's last 20 orders whose stock is low."""
     district, threshold = rng.between(1, DISTRICTS), rng.between(10, 20)
     following = (await read(t, warehouse_key(home, "district", district), District)).next_order
@@ -155,13 +155,13 @@ async def stock_level(t: AsyncTransaction, rng: Rng, _sizes: Sizes, home: int) -
     return sum(stock.quantity < threshold for stock in stocks)
 
 
-def _other_warehouse(rng: Rng, sizes: Sizes, home: int) -> int:
+def _other_warehouse(rng: TpccRng, sizes: Sizes, home: int) -> int:
     """Another warehouse; the same if there is only one."""
     others = [warehouse for warehouse in range(1, sizes.warehouses + 1) if warehouse != home]
     return rng.choose(others or [home])
 
 
-async def _find_customer(t: AsyncTransaction, rng: Rng, warehouse: int, district: int) -> int:
+async def _find_customer(t: AsyncTransaction, rng: TpccRng, warehouse: int, district: int) -> int:
     """The number of a random customer. 60 % are found by last name: the middle one of all customers with this name."""
     if rng.between(1, 100) > 60:
         return rng.customer()

@@ -45,9 +45,7 @@ def statements_of(kind: Any, callers: Iterable[Any]) -> Iterator[tuple[FunctionT
     functions = _functions(callers)
     for function in islice(functions, MAX_FUNCTIONS):
         steps, start = list(dis.get_instructions(function)), 0
-        functions += [
-            function for function in named_functions(kind, function, names_in(steps)) if function not in functions
-        ]
+        functions += [callee for callee in named_functions(kind, function, names_in(steps)) if callee not in functions]
         for end in range(1, len(steps) + 1):
             if end == len(steps) or (_is_effect(steps[end - 1]) and steps[end].starts_line):
                 yield function, steps[start:end]

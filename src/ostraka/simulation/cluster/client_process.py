@@ -331,14 +331,14 @@ def _settle(arrived: asyncio.Future[None]) -> None:
         arrived.set_result(None)
 
 
-def _replaceable(surroundings: Iterable[str]) -> list[tuple[dict[str, Any], str]]:
+def _replaceable(environment: Iterable[str]) -> list[tuple[dict[str, Any], str]]:
     """The loaded modules of the client and of the recipes that have these names: their variables, and the name."""
     global _found, _loaded
     if _loaded != len(sys.modules):
         _loaded = len(sys.modules)
         modules = [name for name in sys.modules if name.startswith(("ostraka.client.", "ostraka.recipes."))]
         variables = [vars(sys.modules[module]) for module in sorted(modules)]
-        _found = [(names, name) for names in variables for name in surroundings if name in names]
+        _found = [(names, name) for names in variables for name in environment if name in names]
     return _found
 
 

@@ -53,9 +53,9 @@ class ObservedDatabase(Database):
         return super().apply(entry, table, awaited if entry.index <= self._decided() else None)
 
     def read(self, query: Any, table: Table) -> Any:
-        answer = super().read(query, table)
-        self._answered(query, answer)
-        return answer
+        result = super().read(query, table)
+        self._answered(query, result)
+        return result
 
     def _execute(self, payload: bytes) -> bytes:
         if self._own is not None and self._own.knows(payload):

@@ -243,10 +243,10 @@ class MemberChurn:
         self._world.counts["a member replaced in one change" if error is None else "a replacement given up"] += 1
 
 
-def start_change(change: MemberChange, retry: Duration, timeout: Duration, answer: Callable[[Any], None]) -> None:
+def start_change(change: MemberChange, retry: Duration, timeout: Duration, on_result: Callable[[Any], None]) -> None:
     """Run a change for a caller that leaves after the timeout. `answer` gets the result of `MemberChange.run`."""
 
     def run() -> Waits[None]:
-        answer((yield from change.run(retry)))
+        on_result((yield from change.run(retry)))
 
     change.host.clock.call_at(change.host.clock.now() + timeout, Task(change.host, run).start().stop)

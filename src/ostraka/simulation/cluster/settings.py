@@ -109,13 +109,13 @@ def draw_lease(rng: Rng) -> Duration:
     return (0, 0, 50, 150, 400)[roll(rng, 5)] * MILLISECOND
 
 
-def draw_flush_policy(rng: Rng, pieces: Rng) -> FlushPolicy:
+def draw_flush_policy(rng: Rng, snapshot_rng: Rng) -> FlushPolicy:
     """Draw the members' flush policy. It includes the size of snapshot chunks."""
     return FlushPolicy(
         flush_bytes=(300, 3000)[roll(rng, 2)],
         flush_interval=(50, 300)[roll(rng, 2)] * MILLISECOND,
         check_interval=(10, 50)[roll(rng, 2)] * MILLISECOND,
         segment_size=(1000, 4000, 30_000)[roll(rng, 3)],
-        chunk_bytes=(1, 300, 256 << 10)[roll(pieces, 3)],
-        log_per_snapshot=(0.0, 0.0, 1.0)[roll(pieces, 3)],
+        chunk_bytes=(1, 300, 256 << 10)[roll(snapshot_rng, 3)],
+        log_per_snapshot=(0.0, 0.0, 1.0)[roll(snapshot_rng, 3)],
     )

@@ -61,7 +61,7 @@ class Simulation(BaseCluster):
         return ObservedDatabase(
             table,
             self.consensus.signs,
-            partial(oracle.read, member.node) if member.is_member else lambda query, answer: None,
+            partial(oracle.read, member.node) if member.is_member else lambda query, result: None,
             lambda: oracle.length,
             oracle.replay.own_machine,
             member.version,

@@ -40,14 +40,14 @@ class Effects:
             self._check(name)
 
     def propose(
-        self, group: Group, request: Request, answer: Callable[[bytes | None, OstrakaError | None], None]
+        self, group: Group, request: Request, on_reply: Callable[[bytes | None, OstrakaError | None], None]
     ) -> None:
         """Propose a request to the default group as a call. `Replay` reports its executions."""
 
         def answered(reply: bytes | None, error: OstrakaError | None) -> None:
             if error is not None:
                 self.failed(request, error)
-            answer(reply, error)
+            on_reply(reply, error)
 
         self.began(request)
         group.propose(request, answered)

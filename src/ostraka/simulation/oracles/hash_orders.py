@@ -79,9 +79,9 @@ def _process(seed: int, parent: int) -> subprocess.Popen[bytes]:
 
 def serve() -> None:
     """Answer the requests of `execute`, until its process ends."""
-    answers = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
+    responses = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Methods may print.
-    with answers, contextlib.suppress(EOFError, KeyboardInterrupt):
+    with responses, contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:
             sys.path[:], cls, payloads = pickle.load(sys.stdin.buffer)
             result: object
@@ -91,5 +91,5 @@ def serve() -> None:
                 result = [effects(definition, replica, payload) for payload in payloads]
             except Exception as error:  # noqa: BLE001 - the class is the user's.
                 result = repr(error)
-            pickle.dump(result, answers)
-            answers.flush()
+            pickle.dump(result, responses)
+            responses.flush()

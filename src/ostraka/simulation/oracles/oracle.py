@@ -202,11 +202,11 @@ class Oracle:
             first, first_digest = self._digests.setdefault(index, (node, digest))
             assert digest == first_digest, f"after entry {index}, the states of n{node} and n{first} differ"
 
-    def read(self, node: NodeId, query: Any, answer: Any) -> None:
+    def read(self, node: NodeId, query: Any, result: Any) -> None:
         """Check the answer of a node's database to a query."""
         group = self._world.members[node].group
         if group is not None and self._is_checked(node):
-            self.replay.read(group.applied, query, answer)
+            self.replay.read(group.applied, query, result)
 
     def after_turn(self, node: NodeId, group: Group) -> None:
         """Check a node after each turn."""

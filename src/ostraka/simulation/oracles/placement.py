@@ -67,7 +67,12 @@ class PlacementOracle:
     def _avoided_node(self) -> str:
         """An excuse for as long as balancing avoids a node that was full."""
         running = [self._world.members[node].keyspaces for node in self._world.nodes]
-        views = [view for each in running if each is not None for view in each.placer.overview().nodes.values()]
+        views = [
+            view
+            for keyspaces in running
+            if keyspaces is not None
+            for view in keyspaces.placer.overview().nodes.values()
+        ]
         return "a node was full" if any(view.was_full for view in views) else ""
 
     def _unrest(self) -> str:

@@ -94,11 +94,11 @@ class Reference:
             error = self.txn_state_error(command) if isinstance(command, Txn) else self.state_error(command)
         if error is not None:
             return error
-        answer = self.run(command, self.decide(command) if isinstance(command, Txn) else None)
+        result = self.run(command, self.decide(command) if isinstance(command, Txn) else None)
         if self.done:
             self.add_state(self.work)
             self.events += self.done
-        return answer
+        return result
 
     def add_state(self, state: State) -> None:
         self.revision += 1
@@ -121,8 +121,8 @@ class Reference:
             if not re.fullmatch(rb"-?\d{1,19}", old.value) or not -(2**63) <= int(old.value) + write.amount < 2**63:
                 return error_messages.not_a_number(write.key).message
             writes.append(Put(write.key, b"%d" % (int(old.value) + write.amount), old.lease))
-        answer = self.execute(Txn((), tuple(writes)))
-        return answer if isinstance(answer, str) else CommitDone(self.revision)
+        result = self.execute(Txn((), tuple(writes)))
+        return result if isinstance(result, str) else CommitDone(self.revision)
 
     def compact(self, command: Compact) -> Any:
         if command.revision <= self.compacted:
@@ -243,10 +243,10 @@ class Reference:
                 return self.range(command)
             case _:
                 operations = command.success if branches[0] else command.failure
-                answers = tuple(
+                results = tuple(
                     self.run(operation, nested) for operation, nested in zip(operations, branches[1], strict=True)
                 )
-                return ("txn", self.next, branches[0], answers)
+                return ("txn", self.next, branches[0], results)
 
     def put(self, command: Put) -> Any:
         old, revision = self.work.get(command.key), self.revision + 1

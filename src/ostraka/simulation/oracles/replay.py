@@ -133,14 +133,14 @@ class Replay:
         """The store's revision after this entry."""
         return self._after[index].revision
 
-    def read(self, index: Index, query: Any, answer: Any) -> None:
+    def read(self, index: Index, query: Any, result: Any) -> None:
         """Check the answer to a query. `index` is the last entry that the answering node has executed."""
         if not isinstance(query, commands.Range | commands.Txn):
             return
         assert isinstance(query, commands.Range) or txn.is_read_only(query), f"a query must not write: {query}"
         revision, compacted, _ = self._after[index]
         expected = self._reference.as_of(revision, compacted).execute(query)
-        actual = plain(answer)
+        actual = plain(result)
         assert actual == expected, f"after entry {index}, {query} returned {actual}, but the reference model {expected}"
 
     def read_refusal(self, index: Index, caller: Caller, query: commands.Range | commands.Txn) -> str | None:

@@ -96,7 +96,9 @@ class ServiceOracle:
     def verdict(self, fault: CheckedFault) -> None:
         """Check the bounds. Raises AssertionError."""
         wrong = {
-            node: each.value for node, each in self._degraded.items() if fault.hits_all or node not in fault.victims
+            node: condition.value
+            for node, condition in self._degraded.items()
+            if fault.hits_all or node not in fault.victims
         }
         assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
         assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"

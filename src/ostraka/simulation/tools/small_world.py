@@ -142,8 +142,8 @@ class SmallWorld:
     # The specification: initial states and actions.
 
     def initial(self) -> Iterator[State]:
-        liars = {lie.sender for lie in self._lies}
-        honest = [SmallMember(self.engine, self.members, n) for n in self.members.voters if n not in liars]
+        byzantine_nodes = {lie.sender for lie in self._lies}
+        honest = [SmallMember(self.engine, self.members, n) for n in self.members.voters if n not in byzantine_nodes]
         state = State(tuple([self._number(member) for member in honest]), 0, self._limits)
         yield (self._elect_first_member(state) if self._led else state)._replace(sent=self._send(self._lies))
 

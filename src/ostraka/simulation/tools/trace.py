@@ -379,11 +379,13 @@ class Trace:
 
     def content_of(self, frame: bytes) -> msgspec.Struct:
         """The message in a frame. Raises msgspec.DecodeError if this is no frame."""
-        said = wire.decode_frame(frame)
-        if not isinstance(said, wire.ConsensusMessage):
-            return said
+        decoded = wire.decode_frame(frame)
+        if not isinstance(decoded, wire.ConsensusMessage):
+            return decoded
         try:
-            message: msgspec.Struct = (_decode_of_buckets if said.group == BUCKETS else self._decode)(said.message)
+            message: msgspec.Struct = (_decode_of_buckets if decoded.group == BUCKETS else self._decode)(
+                decoded.message
+            )
         except msgspec.DecodeError:
             return Garbled()
         return message

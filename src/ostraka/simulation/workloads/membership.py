@@ -134,16 +134,16 @@ class SlowOrganisations(Verifying):
         world, urls = self.world, (peer_url(key),)
         member, new = world.members[asked], signer_id(urls, key_of(key))
         world.config.keys_of[new] = key
-        answers: list[Refusal | None] = []
+        refusals: list[Refusal | None] = []
 
         def begin() -> None:
             host, group = member.host, member.group
             assert host is not None and group is not None, "called in a turn of its process"
             change = MemberReplace(host, group, f"{old:x}", urls, key_of(key))
-            start_change(change, RETRY_INTERVAL, ATTEMPT_TIME, answers.append)
+            start_change(change, RETRY_INTERVAL, ATTEMPT_TIME, refusals.append)
 
         def is_answered() -> bool:
-            return any(answer in (None, ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED) for answer in answers)
+            return any(refusal in (None, ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED) for refusal in refusals)
 
         def has_consented() -> bool:
             member.post(begin)
@@ -162,10 +162,10 @@ class SlowOrganisations(Verifying):
         ):  # The worst plain list: as if the new key had replaced that of a correct member.
             keys = keys - {key_of(world.nodes[0])} | {key_of(SUCCESSOR)}
         trusted = Voters(CLUSTER, 0, keys, self._has_bootstrap_file, _is_valid)
-        answers, believed = JoinResponses(trusted, key_of(SUCCESSOR)), list[JoinInfo]()
+        responses, believed = JoinResponses(trusted, key_of(SUCCESSOR)), list[JoinInfo]()
 
         def told(roster: wire.Roster | None) -> None:
-            if roster is not None and isinstance(joined := answers.add(CLUSTER, roster), JoinInfo):
+            if roster is not None and isinstance(joined := responses.add(CLUSTER, roster), JoinInfo):
                 believed.append(joined)
 
         def ask_all() -> bool:

@@ -157,8 +157,8 @@ class Overload(Programs):
             await asyncio.sleep(0.1)
         async with Clients(CALL_TIMEOUT, "") as clients, asyncio.TaskGroup() as tasks:
             at = {node: clients.get(self.kind.keyspace, (node,)) for node in self.world.nodes}
-            for node, each in at.items():
-                tasks.create_task(self._hold_lock(each, node))
+            for node, node_client in at.items():
+                tasks.create_task(self._hold_lock(node_client, node))
             turns = cycle(product(("put", "get"), at))
             while not self.world.faults_ended:
                 kind, node = next(turns)

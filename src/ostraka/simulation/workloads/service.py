@@ -117,8 +117,10 @@ class SteadyService(Programs):
         puts = [self._plain.begin(node, "KV/Put", etcd.PutRequest(key=KEYS[0]), name) for name in names]
 
         def check_refusals() -> None:
-            answers = [put.outcome and (put.outcome.status, put.outcome.message) for put in puts]
-            assert all(answer == STALLED for answer in answers), f"the stalled n{node} does not refuse puts: {answers}"
+            outcomes = [put.outcome and (put.outcome.status, put.outcome.message) for put in puts]
+            assert all(outcome == STALLED for outcome in outcomes), (
+                f"the stalled n{node} does not refuse puts: {outcomes}"
+            )
             self.oracle.check_findings(fault)
 
         self.world.at(self.world.now + REFUSAL_TIME, check_refusals)

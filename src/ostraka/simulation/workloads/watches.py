@@ -357,25 +357,25 @@ class Watches:
         self._schedule(roll(self._rng, 50), partial(self._connect, watcher))
 
     def _receive(self, watcher: Watcher, call: WatchCall, message: bytes) -> None:
-        found = etcd.WatchResponse.FromString(message)
-        if found.created:
-            watch = Watch(call.requests.popleft(), [], f"{watcher} at n{call.node}, watch {found.watch_id}")
-            call.watches[found.watch_id] = watch
+        received = etcd.WatchResponse.FromString(message)
+        if received.created:
+            watch = Watch(call.requests.popleft(), [], f"{watcher} at n{call.node}, watch {received.watch_id}")
+            call.watches[received.watch_id] = watch
             self.records.append(watch)
-        numbers = list(call.watches) if found.watch_id == watches.ALL_WATCHES else [found.watch_id]
-        if not (found.events or found.created or found.canceled):
+        numbers = list(call.watches) if received.watch_id == watches.ALL_WATCHES else [received.watch_id]
+        if not (received.events or received.created or received.canceled):
             self._world.counts["a progress notification"] += 1
         response = Response(
-            found.header.revision,
-            tuple(map(_event, found.events)),
-            found.created,
-            found.canceled,
-            found.compact_revision,
-            found.fragment,
+            received.header.revision,
+            tuple(map(_event, received.events)),
+            received.created,
+            received.canceled,
+            received.compact_revision,
+            received.fragment,
         )
         for number in numbers:
             responses = call.watches[number].responses
-            if not responses or not responses[-1].canceled or not (found.canceled or number != found.watch_id):
+            if not responses or not responses[-1].canceled or not (received.canceled or number != received.watch_id):
                 responses.append(response)  # A watch that a compaction has canceled may be canceled again, as in etcd.
 
     def _has_received_all(self, watcher: Watcher) -> bool:

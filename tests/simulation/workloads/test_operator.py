@@ -8,7 +8,7 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
-from ostraka.simulation.oracles.mishaps import Answers, LastCopies
+from ostraka.simulation.oracles.scripted_faults import Answers, LastCopies
 
 pytestmark = pytest.mark.medium
 

@@ -29,7 +29,7 @@ class SideMachine(Protocol):
 
 
 class ObservedDatabase(Database):
-    """The production database. It also reports each query and its answer to the oracle."""
+    """The production database. It also reports each query and its reply to the oracle."""
 
     def __init__(
         self,

@@ -1,6 +1,6 @@
 """Random membership changes during a run. Added nodes start, and removed nodes must end.
 
-The simulator follows the decided configurations, because the answer to a requested change may never arrive. With PBFT,
+The simulator follows the decided configurations, because the reply to a requested change may never arrive. With PBFT,
 each change is requested from all members.
 """
 
@@ -244,7 +244,7 @@ class MemberChurn:
 
 
 def start_change(change: MemberChange, retry: Duration, timeout: Duration, on_result: Callable[[Any], None]) -> None:
-    """Run a change for a caller that leaves after the timeout. `answer` gets the result of `MemberChange.run`."""
+    """Run a change for a caller that leaves after the timeout. `on_result` gets the result of `MemberChange.run`."""
 
     def run() -> Waits[None]:
         on_result((yield from change.run(retry)))

@@ -1,8 +1,8 @@
 """A simulated network. It loses, delays, duplicates and reorders frames; links break, and partitions occur.
 
 Implements `PeerNetwork` for each node. As with TCP under TLS, a receiver knows the true sender of each
-frame, and no bytes are altered. The network guarantees nothing else. A traitor and its twin share one identity: see
-`byzantine_nodes`.
+frame, and no bytes are altered. The network guarantees nothing else. A Byzantine node and its twin share one
+identity: see `byzantine_nodes`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from ostraka.transport.peers.peer_traffic import PeerTraffic
 from ostraka.transport.peers.wire import refusal_statement
 
 Link = tuple[NodeId, NodeId]
-"""One direction between two nodes: (sender, receiver). A traitor's twin has the negative id of the traitor."""
+"""One direction between two nodes: (sender, receiver). The twin of a Byzantine node has that node's negative id."""
 
 
 DATA_NODE_IDS: Final = range(900_001, 901_000)  # Far above the ids that `MemberChurn` draws.
@@ -365,7 +365,7 @@ class Endpoint:
 
     def __init__(self, network: SimulatedNetwork, computer: Computer, process: Process, disk: int) -> None:
         self.node: Final = computer.node
-        self.id: Final = abs(computer.node)  # The node's id in the protocol. A traitor and its twin have the same one.
+        self.id: Final = abs(computer.node)  # The id in the protocol. A Byzantine node and its twin share it.
         self.disk: Final = disk
         self._network: Final = network
         self._computer: Final = computer

@@ -16,7 +16,7 @@ class Workload(Protocol):
 
     @property
     def served(self) -> dict[NodeId, int]:
-        """Count of successful answers by node.
+        """Count of successful replies by node.
 
         The world clears it, and then waits until every node has served a client.
         """
@@ -35,10 +35,10 @@ class Workload(Protocol):
         """True if the run need not wait for the workload any more, for example until its leases have expired."""
 
     def died(self, node: NodeId) -> None:
-        """Forget the open requests of a crashed node. Its answers will never arrive."""
+        """Forget the open requests of a crashed node. Its replies will never arrive."""
 
     def applied(self, outcome: Outcome) -> None:
         """Process the outcome of a newly decided entry."""
 
     def verdict(self) -> None:
-        """Check the answers of the whole run. Raises AssertionError."""
+        """Check the replies of the whole run. Raises AssertionError."""

@@ -5,9 +5,9 @@ Follows:  Twins (Bano et al., OPODIS '21): a member and its copy run unmodified 
           ByzzFuzz (Winter et al., OOPSLA '23): small changes of message fields, for some receivers only, find more bugs
           than random bytes.
 
-In the simulated network, a twin has the negative id of its traitor. A traitor is not in `World.nodes`: no check covers
-it, and clients send it no requests. PBFT tolerates (n - 1) // 3 traitors among n members; the other engines tolerate
-none.
+In the simulated network, a twin has the negative id of its Byzantine node. Such a node is not in `World.nodes`: no
+check covers it, and clients send it no requests. PBFT tolerates (n - 1) // 3 Byzantine nodes among n members; the other
+engines tolerate none.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ def _altered_chunk(chunk: wire.Chunk, rng: Rng) -> wire.Chunk:
 
 
 class Rollbacks(RecurringFault):
-    """Traitors run unmodified code on an old image of their disk, and therefore contradict their earlier messages."""
+    """Byzantine nodes run unmodified code on an old image of their disk, and so contradict their earlier messages."""
 
     name = "a member's disk is set back to an earlier state"
     mean_interval = 400 * MILLISECOND
@@ -154,7 +154,7 @@ class Rollbacks(RecurringFault):
 
 
 class Censors(Fault):
-    """Traitors ignore the requests of some members. They also send slowly, but not so slowly that the view changes."""
+    """Byzantine nodes ignore the requests of some members. They also send slowly, but cause no view change."""
 
     name = "a member is slow, and ignores some others"
 

@@ -1,4 +1,4 @@
-"""The answers of a Byzantine node to verifying clients: immediate, false, and validly signed."""
+"""The replies of a Byzantine node to verifying clients: immediate, false, and validly signed."""
 
 from __future__ import annotations
 

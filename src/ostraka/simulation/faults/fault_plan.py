@@ -166,7 +166,7 @@ def as_planned(fault: type[Fault] | PlannedFault) -> PlannedFault:
 
 
 def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:
-    """The minimum cluster size for these faults. Traitors must be a minority, and with PBFT less than a third."""
+    """The minimum cluster size for these faults. Byzantine nodes must be a minority; with PBFT, below a third."""
     if not any(issubclass(as_planned(plan).kind, (*PROTOCOL_ATTACKS, SignedLies, *NODE_ATTACKS)) for plan in plans):
         return 1
     return 4 if consensus.signs else 3

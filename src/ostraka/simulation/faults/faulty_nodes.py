@@ -1,7 +1,7 @@
-"""Traitors that attack the whole node, and not only its engine: by frames, handshakes, commands, clocks and replies.
+"""Byzantine attacks on the whole node, and not only its engine: by frames, handshakes, commands, clocks and replies.
 
 The oracles check that correct members keep running with equal states. The workloads check leases, permissions and
-answers.
+replies.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class FalseFrames(NodeAttack):
 
 
 class FalseHandshakes(NodeAttack):
-    """Traitors tell the others that they were removed, have a wrong disk, are clones, or have another lineage."""
+    """Byzantine nodes tell the others that they were removed, have a wrong disk, are clones, or have another lineage."""
 
     name = "a member lies in its handshakes"
 
@@ -111,7 +111,7 @@ class FalseCommands(NodeAttack):
 
 
 class FalseClocks(NodeAttack):
-    """The clocks of traitors jump ahead, mostly by less than backups notice. They claim that all leases are over."""
+    """Byzantine nodes' clocks jump ahead, mostly by less than backups notice. They claim that all leases are over."""
 
     name = "a member's clock runs away"
 

@@ -1,6 +1,7 @@
 """Scripted faults: an operator's mistakes with disks and machines. Only the workload `operator` has them.
 
-They exceed what consensus tolerates. So a cluster may lose writes or stop, but `oracles.mishaps` must still hold.
+They exceed what consensus tolerates. So a cluster may lose writes or stop, but the checks of
+`oracles.scripted_faults` must still hold.
 """
 
 from __future__ import annotations

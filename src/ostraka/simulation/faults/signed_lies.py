@@ -1,7 +1,7 @@
 """False PBFT messages with valid signatures. A receiver can't detect them by checking the signature.
 
 Follows:  Winter et al., "Randomized Testing of Byzantine Fault Tolerant Algorithms" (ByzzFuzz, OOPSLA '23): small
-          changes of correct messages find most bugs. Here the changed messages are signed with the traitor's own key.
+          changes of correct messages find most bugs. Here the changed messages have the Byzantine node's own signature.
 
 Examples are a second entry for the same index, a view-change that hides prepared entries, a new-view that does not
 follow from its view-changes, and a checkpoint with a wrong digest.

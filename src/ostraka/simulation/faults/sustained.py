@@ -1,4 +1,4 @@
-"""Faults that last: a machine stays degraded until the faults end. `oracles.service` bounds what clients may notice.
+"""Sustained faults: a machine stays degraded until the faults end. `oracles.service` bounds what clients may notice.
 
 Follows:  TigerBeetle's liveness mode: the faults of a minority stay, and the healthy majority must serve.
 

@@ -1,6 +1,6 @@
-"""Checks of the answers that clients got from keyspaces, against the versions that the groups have written.
+"""Checks of the replies that clients got from keyspaces, against the versions that the groups have written.
 
-A name stands for another keyspace after each deletion. A client can't tell which one has answered, so an answer must be
+A name stands for another keyspace after each deletion. A client can't tell which one has answered, so a reply must be
 right for one of the keyspaces that could have given it.
 """
 
@@ -42,7 +42,7 @@ Span = tuple[bytes, bytes]
 
 @dataclass
 class KeyspaceCall:
-    """A client's call to a keyspace, and its answer."""
+    """A client's call to a keyspace, and its reply."""
 
     name: str  # All values that the call puts are this text.
     keyspace: str
@@ -111,7 +111,7 @@ class KeyspaceHistory:
         self._answered.append(call)
 
     def violation(self, call: KeyspaceCall, compacted: int) -> str:
-        """The reason why this keyspace can't have given the answer to this call; "": it can."""
+        """The reason why this keyspace can't have given the reply to this call; "": it can."""
         if call.is_linearizable and self.gone < call.called:
             return f"the keyspace was deleted before, at {self.gone}"
         if call.watch is not None:
@@ -135,7 +135,7 @@ class KeyspaceHistory:
         return ""
 
     def _newest_before(self, call: KeyspaceCall) -> KeyspaceCall | None:
-        """The earlier answer with the highest revision, of those that this call must not go back behind."""
+        """The earlier reply with the highest revision, of those that this call must not go back behind."""
         if call.may_go_back:
             return None
         earlier = [
@@ -254,7 +254,7 @@ class KeyspaceOracle:
         return all(since == NEVER for history in last.values() for since in history.locked_since.values())
 
     def verdict(self) -> None:
-        """Check that each answer agrees with the versions of its keyspace, and with the order of the calls."""
+        """Check that each reply agrees with the versions of its keyspace, and with the order of the calls."""
         for history in self._histories.values():
             history.replay()
             self._report_effects(history)

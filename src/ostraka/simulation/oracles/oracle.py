@@ -85,7 +85,7 @@ class Oracle:
     """
 
     def __init__(self, world: BaseCluster, member_churn: MemberChurn) -> None:
-        self.has_one_lineage = True  # False: an operator makes disks go back, so `oracles.mishaps` takes over.
+        self.has_one_lineage = True  # False: an operator rolls disks back, so `oracles.scripted_faults` takes over.
         self.replay: Final = Replay(world.consensus.signs)
         self.effects: Final = self.replay.effects
         self._world: Final = world
@@ -203,7 +203,7 @@ class Oracle:
             assert digest == first_digest, f"after entry {index}, the states of n{node} and n{first} differ"
 
     def read(self, node: NodeId, query: Any, result: Any) -> None:
-        """Check the answer of a node's database to a query."""
+        """Check the reply of a node's database to a query."""
         group = self._world.members[node].group
         if group is not None and self._is_checked(node):
             self.replay.read(group.applied, query, result)
@@ -274,7 +274,7 @@ class Oracle:
         assert group is not None, "all nodes are running"
         last = self.replay.revision_at(self.length)
         for revision in range(max(1, last - 20), last + 1):
-            group.query(Range(b"\0", b"\0", revision=revision))  # `Oracle.read` checks the answer to this query.
+            group.query(Range(b"\0", b"\0", revision=revision))  # `Oracle.read` checks the reply to this query.
         for node in self._world.nodes:
             for row, first_row in zip(states[node], states[first], strict=False):
                 assert row == first_row, f"after entry {self.length}, n{node} has {row} and n{first} has {first_row}"

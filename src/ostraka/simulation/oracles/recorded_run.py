@@ -1,4 +1,4 @@
-"""Checks of a recorded run of real processes: the entries that the members execute, and the answers to clients."""
+"""Checks of a recorded run of real processes: the entries that the members execute, and the replies to clients."""
 
 from __future__ import annotations
 

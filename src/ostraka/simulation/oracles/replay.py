@@ -103,7 +103,7 @@ class Replay:
         self._after: Final = [_Revisions(1, -1, self._auth)]  # The store's revisions after each entry, by index.
 
     def begin_at(self, version: int) -> None:
-        """Begin at this command version, as the cluster of a founding file does."""
+        """Begin at this command version, as the cluster of a bootstrap file does."""
         self._auth, _ = self._auth.after(commands.ClusterVersion(version))
 
     def entry(self, entry: Entry, outcome: Outcome) -> Outcome:
@@ -134,7 +134,7 @@ class Replay:
         return self._after[index].revision
 
     def read(self, index: Index, query: Any, result: Any) -> None:
-        """Check the answer to a query. `index` is the last entry that the answering node has executed."""
+        """Check the reply to a query. `index` is the last entry that the answering node has executed."""
         if not isinstance(query, commands.Range | commands.Txn):
             return
         assert isinstance(query, commands.Range) or txn.is_read_only(query), f"a query must not write: {query}"
@@ -185,7 +185,7 @@ class Replay:
             self._execute(request, reply)
 
     def _signed_request(self, request: Request, reply: bytes) -> None:
-        """Check a signed request, which is executed at most once. `signed_users` judges its permissions."""
+        """Check a signed request, which is executed at most once. `signed_users` checks its permissions."""
         name, done = (request.client, request.number), commands.decode_reply(reply)
         if not request.client or done in (error_messages.SESSION_UNKNOWN, error_messages.REPLY_DISCARDED):
             return

@@ -1,7 +1,7 @@
 """The oracle of the service under one sustained fault: it bounds latency, elections, lost leases and bytes sent.
 
-With one sick node, clients are back within twice their usual latency after `REACTION_TIME`. If all nodes are equally
-slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
+With one degraded node, clients are back within twice their usual latency after `REACTION_TIME`. If all nodes are
+equally slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
 crosses a thin link about once, at nearly its full speed.
 
 Evidence: tests/simulation/faults/test_sustained_faults.py.
@@ -118,7 +118,7 @@ class ServiceOracle:
         the leadership to the replica with the highest priority. Their number depends on the order in which replicas
         claim the leadership. These handovers follow the configuration, and are not a reaction to the fault.
 
-        The judge compares only the first priority that it saw for each replica, so a series of such handovers must end.
+        The oracle compares only the first priority that it saw for each replica, so a series of handovers must end.
         It also means that a change counts if the planner prefers another leader because of the fault.
         """
         count = 0

@@ -1,4 +1,4 @@
-"""The oracle of the workload `verifying`: permissions hold, and clients get the answers of the log.
+"""The oracle of the workload `verifying`: permissions hold, and clients get the replies of the log.
 
 It has its own model. The user `a` may read and write the key `a`, and so on. The role `guest` adds the key `shared`.
 """

@@ -24,7 +24,7 @@ Link = tuple[NodeId, NodeId]
 
 
 def node_name(node: NodeId) -> str:
-    """The readable name of a node. A traitor's twin has the negative id of the traitor, and a prime after the name.
+    """The readable name of a node. A Byzantine node's twin has its negative id, and a prime after the name.
 
     0: a client sends its call to all nodes.
     """
@@ -214,7 +214,7 @@ class LogChanged(Event, frozen=True, gc=False, tag="log"):
 
 
 class Called(Event, frozen=True, gc=False):
-    """A client has sent a request to a node. The answer has the same `id`."""
+    """A client has sent a request to a node. The reply has the same `id`."""
 
     id: int
     client: str
@@ -226,7 +226,7 @@ class Called(Event, frozen=True, gc=False):
 
 
 class Answered(Event, frozen=True, gc=False):
-    """A client has received an answer.
+    """A client has received a reply.
 
     `done` is True if the request was executed, False if it was not, and None if its outcome is unknown.
     """
@@ -255,7 +255,7 @@ class TookEffect(Event, frozen=True, gc=False, tag="effect"):
 
 
 class GivenUp(Event, frozen=True, gc=False):
-    """A client has stopped waiting for an answer. The answer may still arrive."""
+    """A client has stopped waiting for a reply. The reply may still arrive."""
 
     id: int
     client: str
@@ -400,7 +400,7 @@ class Trace:
         return self._calls
 
     def answered(self, call: int, how: str, done: bool | None = True) -> None:
-        """Add the answer to a call. `Answered` explains the arguments."""
+        """Add the reply to a call. `Answered` explains the arguments."""
         if self._sink is not None:
             self.add(Answered, call, *self._open.pop(call), how, done)
 
@@ -445,7 +445,7 @@ class Trace:
             self.add(TookEffect, call, index, self._decided_at.get(index + 1, self._world.now))
 
     def given_up(self, call: int) -> None:
-        """Record that a client has stopped waiting for an answer."""
+        """Record that a client has stopped waiting for a reply."""
         if self._sink is not None:
             self.add(GivenUp, call, *self._open[call])
 

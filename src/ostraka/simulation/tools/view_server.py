@@ -4,7 +4,7 @@
 the page. `/scenario?with=…` is the same run as a file for `ostraka simulate FILE`.
 
 Only programs on this machine can connect. Requests from other websites are refused. Otherwise, a page of another
-origin could start runs, or read the answers by DNS rebinding.
+origin could start runs, or read the replies by DNS rebinding.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Workloads: simulated clients, their requests, and the checks of the answers."""
+"""Workloads: simulated clients, their requests, and the checks of the replies."""

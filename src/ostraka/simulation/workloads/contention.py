@@ -53,7 +53,7 @@ async def false_comparison(client: AsyncClient, caller: int) -> None:
 
 
 async def order(client: AsyncClient, caller: int) -> None:
-    """One attempt of an interactive transaction. A conflict is an answer, too."""
+    """One attempt of an interactive transaction. A conflict is a reply, too."""
     with suppress(Conflict):
         async with client.transaction() as transaction:
             await transaction.get(HOT)
@@ -116,7 +116,7 @@ class Contention(Programs):
 
     @property
     def round_time(self) -> Duration:
-        """An entry may wait for the previous sync. Its proposal, copy, answer and commit each cross a link."""
+        """An entry may wait for the previous sync. Its proposal, copy, reply and commit each cross a link."""
         return 2 * self.sync_time + 4 * self.link_time + self.world.config.settings.follower_delay
 
     @property

@@ -43,7 +43,7 @@ class Call:
         self.argument: Final = argument
         self.program: Final = program
         self.trace_id = 0  # The call's id in the trace.
-        self.writes = False  # True: the last command writes. It may be executed even if no answer arrives.
+        self.writes = False  # True: the last command writes. It may be executed even if no reply arrives.
         self.over = False  # True: the client has the result, or has stopped waiting.
 
     def __str__(self) -> str:
@@ -108,7 +108,7 @@ class RecordedWorkload:
         return True
 
     def _is_served(self, node: NodeId) -> bool:
-        """True if a call to this node can have an answer."""
+        """True if a call to this node can have a reply."""
         return self._world.members[node].group is not None
 
     def _new_client(self) -> int:

@@ -29,7 +29,7 @@ from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.translation.locks import if_created_in
 
 RESPONSE_TIMEOUT: Final = 300 * MILLISECOND
-"""After this time without an answer, a worker asks another node."""
+"""After this time without a reply, a worker asks another node."""
 
 
 class NodeServices:
@@ -130,7 +130,7 @@ class Locks:
         return True
 
     def died(self, node: NodeId) -> None:
-        """Forget the open requests of a crashed node. Its answers will never arrive."""
+        """Forget the open requests of a crashed node. Its replies will never arrive."""
         self._services.pop(node, None)
         self._open[node].clear()
 
@@ -157,7 +157,7 @@ class Locks:
         return request
 
     def _answered(self, node: NodeId, request: str, how: str) -> bool:
-        """Check that each request gets at most one answer."""
+        """Check that each request gets at most one reply."""
         assert request in self._open[node], f"{request}: answered twice, or after a crash of the node"
         self._world.trace.answered(self._open[node].pop(request), how)
         return True
@@ -180,7 +180,7 @@ class Locks:
 
         self._world.members[node].post(send)
 
-    # The life of one lease.
+    # The lifecycle of one lease.
 
     def _request_lease(self, worker: int) -> None:
         if self._ended:

@@ -1,8 +1,8 @@
 """The workload `membership`, for PBFT: organisations replace a faulty member at human speed, while users work.
 
-Half of the clusters have a founding file. In the others, the traitor first tries to get a second seat with a request
-from before users were enabled. As primary, it withholds its own replacement. At last it answers the new member's
-question for the list of members, with a cluster of its own.
+Half of the clusters have a bootstrap file. In the others, the Byzantine node first tries to get a second identity with
+a request from before users were enabled. As primary, it withholds its own replacement. At last it answers the new
+member's request for the list of members, with a cluster of its own.
 
 Evidence: tests/simulation/workloads/test_membership_of_pbft.py.
 """
@@ -185,7 +185,7 @@ class SlowOrganisations(Verifying):
         world.boot(new)
 
     def _false_rosters(self, new: NodeId) -> list[wire.Roster]:
-        """Lists of a cluster of the traitor and the new member, with and without a certificate of the traitor."""
+        """Lists of a cluster of the Byzantine node and the new member, with and without the former's certificate."""
         byzantine_node = self._byzantine_node
         private = Members(
             (byzantine_node, new), keys=((byzantine_node, key_of(byzantine_node)), (new, key_of(SUCCESSOR)))

@@ -5,7 +5,7 @@ It runs the production code from the caller's queue to the object. The checks:
 - Each call is executed at most once; an answered one exactly once, and a refused one never.
 - All members return the same results as a second execution, and have the same state at the end.
 - Processes with other hashes of strings get the same results and the same state.
-- A call that begins after the answer to another one is executed after it, and a read sees all answered calls.
+- A call that begins after the reply to another one is executed after it, and a read sees all answered calls.
 
 The class may have a static method `simulate(rng)`, which returns the next call as a tuple: the name of a method, and
 its arguments. Otherwise calls are drawn from the annotations.

@@ -24,7 +24,7 @@ from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 
 RESPONSE_TIMEOUTS: Final = (50, 200, 700)
-"""Milliseconds after which a client stops waiting for an answer. Each run draws one value for all clients."""
+"""Milliseconds after which a client stops waiting for a reply. Each run draws one value for all clients."""
 
 
 class Undecided(Exception):
@@ -44,7 +44,7 @@ class Client:
 class ClientOperation:
     """An operation of a client. It puts a value, gets a value, or begins a session.
 
-    For a get, `value` is None until the answer arrives. An operation that begins a session has no key.
+    For a get, `value` is None until the reply arrives. An operation that begins a session has no key.
     """
 
     def __init__(self, client: Client, key: int | None, write: bool, value: bytes | None, now: Instant) -> None:
@@ -55,7 +55,7 @@ class ClientOperation:
         self.called: Final = now
         self.number = 0  # The request's number in the session. 0: it has none.
         self.epoch: Epoch = 0  # The highest epoch that had a leader when the operation began.
-        self.answered: Instant | None = None  # Time of the first successful answer.
+        self.answered: Instant | None = None  # Time of the first successful reply.
         self.refused = False  # True: the operation was certainly never executed.
 
     @property
@@ -83,8 +83,8 @@ class Attempt:
         self.node: Final = node
         self.call = 0  # The request's id in the trace.
         self.answered = False
-        self.given_up = False  # True: the client has stopped waiting for the answer.
-        self.node_died = False  # True: the node has crashed, so no answer will arrive.
+        self.given_up = False  # True: the client has stopped waiting for the reply.
+        self.node_died = False  # True: the node has crashed, so no reply will arrive.
 
     def __str__(self) -> str:
         return f"{self.operation} at n{self.node}"
@@ -109,7 +109,7 @@ class Registers:
     def __init__(self, world: Simulation, rng: Rng, clients: int, keys: int, size: int, pause: Duration) -> None:
         self.operations: Final[list[ClientOperation]] = []
         self.executed: Final[dict[bytes, int]] = {}  # The revision of each executed put, by value.
-        self.served: Final[dict[NodeId, int]] = {}  # Count of successful answers, by node.
+        self.served: Final[dict[NodeId, int]] = {}  # Count of successful replies, by node.
         self._world: Final = world
         self._rng: Final = rng
         self._clients: Final = [Client(number, rng.getrandbits(1) == 1) for number in range(1, clients + 1)]
@@ -204,10 +204,10 @@ class Registers:
         self._world.trace.proposed(attempt.call, request)
         self._world.oracle.effects.propose(group, request, partial(self._executed, attempt))
 
-    # Answers.
+    # Replies.
 
     def _executed(self, attempt: Attempt, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Check that the answer to a put agrees with the log."""
+        """Check that the reply to a put agrees with the log."""
         assert (reply is None) != (error is None), (
             f"{attempt}: got {reply!r} and {error!r}, but exactly one must be None"
         )
@@ -217,7 +217,7 @@ class Registers:
             if isinstance(done, commands.SessionBegun):
                 operation.client.session = operation.client.session or done.client
             elif isinstance(done, commands.Failure) and done.outcome_unknown and operation.answered is not None:
-                # This attempt is late: the client has received the answer to another attempt.
+                # This attempt is late: the client has received the reply to another attempt.
                 error = OutcomeUnknown(done.message)
             else:
                 assert isinstance(done, commands.PutDone) and operation.value is not None, f"{attempt}: answered {done}"
@@ -248,7 +248,7 @@ class Registers:
         self._answer(attempt, error)
 
     def _answer(self, attempt: Attempt, error: OstrakaError | None) -> None:
-        """Check that each request gets at most one answer."""
+        """Check that each request gets at most one reply."""
         assert not attempt.answered, f"{attempt}: answered a second time, with {error!r}"
         assert not attempt.node_died, f"{attempt}: answered after a crash of the node"
         attempt.answered = True
@@ -273,7 +273,7 @@ class Registers:
             self._continue_client(attempt)
 
     def died(self, node: NodeId) -> None:
-        """Mark the open requests of a crashed node. Their answers will never arrive."""
+        """Mark the open requests of a crashed node. Their replies will never arrive."""
         attempts = self._open[node][:]
         self._open[node].clear()
         for attempt in attempts:

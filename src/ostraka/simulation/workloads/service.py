@@ -60,7 +60,7 @@ class SteadyService(Programs):
 
     @property
     def _fault(self) -> SustainedFault | None:
-        """The fault by which the run is judged. The cluster must be able to spare a node."""
+        """The fault that the oracle checks the run against. The cluster must be able to spare a node."""
         fault, *more = self.world.faults or [None]
         has_quorum = len(self.world.nodes) >= (4 if self.world.consensus.signs else 3)
         return fault if isinstance(fault, SustainedFault) and not more and has_quorum else None

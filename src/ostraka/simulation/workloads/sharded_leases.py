@@ -37,7 +37,7 @@ class _Lease:
     id: int
     safe_until: Instant  # It can't expire earlier.
     revoked: Instant = NEVER  # The first call that revokes it.
-    gone: Instant = NEVER  # The first answer that implies that it has no keys.
+    gone: Instant = NEVER  # The first reply that implies that it has no keys.
     keys: dict[bytes, int] = field(default_factory=dict)  # The revision of each acknowledged put.
 
 
@@ -51,7 +51,7 @@ class ShardedLeases(ShardedWorkload):
     def __init__(self, world: Simulation, rng: Rng) -> None:
         super().__init__(world, rng)
         self._leases: Final[list[_Lease]] = []
-        self._reads: Final[list[tuple[Instant, Instant, RangeDone]]] = []  # With the times of call and answer.
+        self._reads: Final[list[tuple[Instant, Instant, RangeDone]]] = []  # With the times of call and reply.
         self._refused: Final[set[bytes]] = set()  # The keys of puts that were certainly not executed.
 
     def operation(self) -> tuple[str, Value, Any]:

@@ -1,7 +1,7 @@
 """A workload of all requests of etcd's KV service: puts, deletions, transactions, compactions and reads.
 
-`replay` checks the content of every answer. This module checks the number of executions: one for an answered request,
-none for a refused one, at most one for any other. It also checks that no answer shows an older state than an answer
+`replay` checks the content of every reply. This module checks the number of executions: one for an answered request,
+none for a refused one, at most one for any other. It also checks that no reply shows an older state than a reply
 that arrived before the request. Together this proves strict serializability, since all writes have one order, and each
 read has a revision in this order.
 """
@@ -30,7 +30,7 @@ class DatabaseOperation(ClientOperation):
     def __init__(self, client: Client, command: Any, write: bool, known_revision: int, now: Instant) -> None:
         super().__init__(client, 0, write, None, now)
         self.command: Final[Any] = command
-        self.known_revision: Final = known_revision  # The highest revision in any answer before the call.
+        self.known_revision: Final = known_revision  # The highest revision in any reply before the call.
         self.serializable = False  # True: the read may return a stale state.
 
     @property
@@ -124,7 +124,7 @@ class Transactions(Registers):
             return commands.DeleteRange(self._key(), self._range_end())
         return self._range() if draw < 8 or not depth else self._txn(depth - 1)
 
-    # Requests and answers.
+    # Requests and replies.
 
     def _send(self, attempt: Attempt) -> None:
         operation = attempt.operation
@@ -146,7 +146,7 @@ class Transactions(Registers):
             group.read_index(partial(self._read_index_ready, attempt))
 
     def _executed(self, attempt: Attempt, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Check that the answer to a request is the result of its execution."""
+        """Check that the reply to a request is the result of its execution."""
         operation = attempt.operation
         if not isinstance(operation, DatabaseOperation):
             super()._executed(attempt, reply, error)
@@ -158,7 +158,7 @@ class Transactions(Registers):
         if reply is not None:
             done = self._decoded(name, reply)
             if isinstance(done, commands.Failure) and done.outcome_unknown and operation.answered is not None:
-                # This attempt is late: the client has received the answer to another attempt.
+                # This attempt is late: the client has received the reply to another attempt.
                 error = OutcomeUnknown(done.message)
             else:
                 executed = self._world.oracle.replay.executed.get(name)
@@ -172,7 +172,7 @@ class Transactions(Registers):
         return group
 
     def _query(self, attempt: Attempt, command: Any) -> None:
-        """Read from the node's state. The oracle checks the answer."""
+        """Read from the node's state. The oracle checks the reply."""
         group = self._group(attempt)
         group.query(command)
         self._world.trace.has_read(attempt.call, group.applied)
@@ -185,7 +185,7 @@ class Transactions(Registers):
         return commands.decode_reply(reply)
 
     def _served(self, attempt: Attempt, operation: DatabaseOperation, done: Any) -> None:
-        """Check that answers never go back to an earlier revision."""
+        """Check that replies never go back to an earlier revision."""
         counts = self._world.counts
         counts[done.message if isinstance(done, commands.Failure) else type(done).__name__] += 1
         if not isinstance(done, commands.Failure):
@@ -226,4 +226,4 @@ class Transactions(Registers):
         """Do nothing: the oracle has already checked the entry."""
 
     def verdict(self) -> None:
-        """Do nothing: each answer was checked when it arrived."""
+        """Do nothing: each reply was checked when it arrived."""

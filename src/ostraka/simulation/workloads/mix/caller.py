@@ -18,7 +18,7 @@ T = TypeVar("T")
 PASSWORD: Final = "simulated"  # Of all users.
 
 Action = Callable[["Caller"], Awaitable[None]]
-"""Makes a call, and records its answer. Raises the client's errors."""
+"""Makes a call, and records its reply. Raises the client's errors."""
 
 
 def pick(rng: Rng, choices: Sequence[T]) -> T:

@@ -119,7 +119,7 @@ class Mix(Programs):
     def _watch_sometimes(self, node: NodeId) -> None:
         """Watch at some new processes.
 
-        Most get no lasting watch, since the first watch of a keyspace takes a path of its own.
+        Most get no persistent watch, since the first watch of a keyspace takes a path of its own.
         """
         if self._watches_nodes and roll(self.rng, 3) == 0:
             self._liveness.watch(node, needs_leader=bool(roll(self.rng, 2)))
@@ -174,7 +174,7 @@ class Mix(Programs):
         self._liveness.check_after_faults()
 
     def check(self) -> None:
-        """Check that all features serve their clients again, and that all answers were right."""
+        """Check that all features serve their clients again, and that all replies were right."""
         world = self.world
         for keyspace in self._keyspaces:
             self._insist(keyspace.watch_all, "watches have all events")

@@ -1,4 +1,4 @@
-"""The calls of the mix to the default keyspace and to sharded ones. `oracles.keyspaces` checks their answers."""
+"""The calls of the mix to the default keyspace and to sharded ones. `oracles.keyspaces` checks their replies."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class KeyspaceCalls:
         self._world: Final = world
         self._oracle: Final = oracle
         self._compactions: Final = oracle.compactions.setdefault(name, [])
-        self._revisions: list[int] = [1]  # The revisions of all answers. Calls choose old revisions among them.
+        self._revisions: list[int] = [1]  # The revisions of all replies. Calls choose old revisions among them.
 
     def draw_actions(self, rng: Rng) -> list[Action]:
         """The calls of a run. Each run has puts."""
@@ -61,7 +61,7 @@ class KeyspaceCalls:
 
     @contextmanager
     def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
-        """Record a call for the judge if it succeeds. Its effect has the call's name, unless `effect` gives another."""
+        """Record a call for the oracle if it succeeds. Its effect has the call's name, unless `effect` is given."""
         node = 0 if caller.node in DATA_NODE_IDS and not self.name else caller.node  # It forwards to any member.
         call = KeyspaceCall(f"call {caller.number}, {kind}", self.name, node, self._world.now)
         with caller.calling(kind, f"{details} in {self.name or 'default'}", effect or call.name):
@@ -72,7 +72,7 @@ class KeyspaceCalls:
             self._revisions.append(call.revision)
 
     def _old_revision(self, rng: Rng) -> int:
-        """A revision of an earlier answer. Recent ones are more probable."""
+        """A revision of an earlier reply. Recent ones are more probable."""
         return self._revisions[-1 - roll(rng, 1 + roll(rng, len(self._revisions)))]
 
     def _writer(self, caller: Caller) -> AsyncKV:

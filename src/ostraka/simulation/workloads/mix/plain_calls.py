@@ -100,7 +100,7 @@ class PlainCalls:
         return PlainCall(self._world, self._port_of(node), f"/etcdserverpb.{method}", request, metadata)
 
     def finish(self, calls: Collection[PlainCall]) -> list[Any]:
-        """Wait for the first answer to each call, at most for `CALL_TIMEOUT`. Returns all replies."""
+        """Wait for the first reply to each call, at most for `CALL_TIMEOUT`. Returns all replies."""
         deadline = self._world.now + CALL_TIMEOUT
         while self._world.now < deadline and not all(call.replies or call.outcome for call in calls):
             self._world.run_for(MILLISECOND)

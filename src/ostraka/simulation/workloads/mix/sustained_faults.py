@@ -1,4 +1,4 @@
-"""Single faults that last until the nodes have reacted. They hit the recovered cluster at the end of a run.
+"""Sustained faults: each lasts until the nodes have reacted. They hit the recovered cluster at the end of a run.
 
 Among many short faults, each error and each delay has an excuse. Under one sustained fault, the parts that work must go
 on, and the others must refuse.

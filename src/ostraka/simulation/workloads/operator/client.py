@@ -11,7 +11,7 @@ from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.node.sharding.routes import Done
 from ostraka.simulation.cluster.simulation import Simulation
-from ostraka.simulation.oracles.mishaps import Answers, Values
+from ostraka.simulation.oracles.scripted_faults import Answers, Values
 
 DEFAULT: Final = "default"
 SHARDED: Final = "sharded"
@@ -22,16 +22,16 @@ _ALL_KEYS: Final = Range(b"a", b"z")
 
 
 class MarkingClient:
-    """Appends marks to keys of the default keyspace and of a sharded one: see `oracles.mishaps`."""
+    """Appends marks to keys of the default keyspace and of a sharded one: see `oracles.scripted_faults`."""
 
     def __init__(self, world: Simulation, rng: Rng) -> None:
-        self.oracles: dict[str, Answers] = {}  # By keyspace. Empty while answers may be wrong.
+        self.oracles: dict[str, Answers] = {}  # By keyspace. Empty while replies may be wrong.
         self._world: Final = world
         self._rng: Final = rng
         self._marks = 0
 
     def begin_checking(self) -> None:
-        """Check all answers from now on."""
+        """Check all replies from now on."""
         self.oracles = self.oracles or {DEFAULT: Answers(), SHARDED: Answers()}
 
     def find_serving(self) -> list[tuple[NodeId, str]]:

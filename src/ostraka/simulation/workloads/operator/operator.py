@@ -30,7 +30,7 @@ from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults, name
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.scripted import SCRIPTED_FAULTS, OlderCopies, ScriptedFault
 from ostraka.simulation.faults.volumes import Volume, new_volume, snapshot_of
-from ostraka.simulation.oracles.mishaps import LastCopies, Values
+from ostraka.simulation.oracles.scripted_faults import LastCopies, Values
 from ostraka.simulation.tools.trace import FaultInjected, FaultsEnded
 from ostraka.simulation.workloads.operator.client import DEFAULT, KEYS, SHARDED, MarkingClient, values_of
 from ostraka.simulation.workloads.sharded import change_any_range
@@ -50,7 +50,7 @@ MAX_ATTEMPTS: Final = 5  # Of a command that the operator repeats.
 class Operator:
     """The workload.
 
-    It checks that no answer is wrong once all nodes have met, and that no node deletes the last copy of a write.
+    It checks that no reply is wrong once all nodes have met, and that no node deletes the last copy of a write.
     """
 
     def __init__(self, world: Simulation, rng: Rng) -> None:
@@ -259,7 +259,7 @@ class Operator:
 
 
 def require_fitting_faults(workload: object, planned: Sequence[faults.Fault]) -> None:
-    """Raise ConfigurationError for a mishap in another workload, and for a fault that `Operator` does not support."""
+    """Raise ConfigurationError for a scripted fault in another workload, and for one that `Operator` can't run."""
     for fault in planned:
         if isinstance(workload, Operator) and not isinstance(fault, (*SCRIPTED_FAULTS, *OTHER_FAULTS)):
             names = ", ".join(map(name_of, (*SCRIPTED_FAULTS, *OTHER_FAULTS)))

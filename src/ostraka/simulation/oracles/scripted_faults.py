@@ -1,4 +1,4 @@
-"""The judge of runs with an operator's mishaps: no wrong answer once nodes have met, and no last copy is deleted.
+"""The oracle of runs with scripted faults: no wrong reply once nodes have met, and no last copy is deleted.
 
 Each transaction appends its own mark, such as `<17>`, to two keys. So a value shows its whole history.
 """
@@ -31,7 +31,7 @@ class Answers:
         self._acknowledged.add(mark)
 
     def read(self, node: NodeId, values: Values) -> None:
-        """Check a read of all keys, which began after all earlier calls had their answers."""
+        """Check a read of all keys, which began after all earlier calls had their replies."""
         counts = Counter(mark for value in values.values() for mark in marks_in(value))
         torn = sorted(mark for mark, count in counts.items() if count != 2)
         assert not torn, f"n{node} shows a part of the transactions {torn}: {values}"

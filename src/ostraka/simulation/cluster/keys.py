@@ -48,5 +48,5 @@ class FakeSigner:
     def sign(self, data: bytes) -> bytes:
         return sign_as(self._node, data)
 
-    def verify(self, claims: tuple[Claim, ...], on_result: Callable[[bool], None]) -> None:
-        on_result(all(map(is_valid, claims)))
+    def verify(self, claims: tuple[Claim, ...], answer: Callable[[bool], None]) -> None:
+        answer(all(map(is_valid, claims)))

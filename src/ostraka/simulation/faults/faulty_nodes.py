@@ -80,7 +80,7 @@ class FalseFrames(NodeAttack):
 
 
 class FalseHandshakes(NodeAttack):
-    """Byzantine nodes tell the others that they were removed, have a wrong disk, are clones, or have another lineage."""
+    """Byzantine nodes claim that the others were removed, have a wrong disk, are clones, or have another lineage."""
 
     name = "a member lies in its handshakes"
 

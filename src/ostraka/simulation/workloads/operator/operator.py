@@ -84,12 +84,12 @@ class Operator:
         self._set_up()
         for _ in range(3):
             self.work()
-        for mishap in [fault for fault in world.faults if isinstance(fault, ScriptedFault)]:
-            for _ in range(1 + (roll(self._rng, 6) < mishap.strength - 1)):
-                if mishap.occurs():
-                    world.trace.add(FaultInjected, mishap.name, mishap.occurrences)
-                    must_serve &= not mishap.loses_data
-                    mishap.happen(world, self)
+        for scripted in [fault for fault in world.faults if isinstance(fault, ScriptedFault)]:
+            for _ in range(1 + (roll(self._rng, 6) < scripted.strength - 1)):
+                if scripted.occurs():
+                    world.trace.add(FaultInjected, scripted.name, scripted.occurrences)
+                    must_serve &= not scripted.loses_data
+                    scripted.happen(world, self)
                     self.work()
         world.trace.add(FaultsEnded)
         world.faults_ended = True

@@ -55,7 +55,7 @@ class ClientProcess:
         self.loop: Final = VirtualLoop(self)
         self.connections: Final[dict[Connection, None]] = {}  # In the order in which they were opened.
         self._service_of: Final = service_of
-        self._surroundings: Final[dict[str, Any]] = {
+        self._environment: Final[dict[str, Any]] = {
             "CALLS_PER_QUESTION": 1,  # Clients route from their first calls on, since a run has few.
             "now": lambda: queue.now,
             "clock": lambda: queue.now * (1 + self.clock_drift / MILLION) / SECOND,
@@ -162,7 +162,7 @@ class ClientProcess:
         self._turn_due = False
         if self.loop.is_closed():
             return
-        with self._simulated_surroundings():
+        with self._simulated_environment():
             self.loop.stop()
             self.loop.run_forever()  # One turn, since the loop is to stop.
         self._busy_until = max(self._busy_until, self.queue.now + TURN_TIME)
@@ -177,11 +177,11 @@ class ClientProcess:
             self._ended(None if self._main.cancelled() else self._main.exception())
 
     @contextmanager
-    def _simulated_surroundings(self) -> Iterator[None]:
+    def _simulated_environment(self) -> Iterator[None]:
         """Replace the clocks, the random sources, the resolver and the process's name in the client's modules."""
-        replaced = [(names, name, names[name]) for names, name in _replaceable(self._surroundings)]
+        replaced = [(names, name, names[name]) for names, name in _replaceable(self._environment)]
         for names, name, _ in replaced:
-            names[name] = self._surroundings[name]
+            names[name] = self._environment[name]
         try:
             yield
         finally:

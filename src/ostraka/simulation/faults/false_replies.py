@@ -18,7 +18,7 @@ from ostraka.simulation.faults.arbitrary import arbitrary
 from ostraka.transport.http2.server import ServerCall
 
 
-def answer_falsely(group: Group, rng: Rng, call: ServerCall, message: bytes) -> None:
+def reply_falsely(group: Group, rng: Rng, call: ServerCall, message: bytes) -> None:
     """Refuse a signed request or invent its result, whether or not it is executed."""
     request = msgspec.msgpack.decode(etcd.SignedRequest.FromString(message).request, type=Request)
     if roll(rng, 2):

@@ -24,7 +24,7 @@ from ostraka.simulation.cluster.member import SimulatedMember
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.arbitrary import arbitrary
 from ostraka.simulation.faults.byzantine_nodes import byzantine_nodes_of
-from ostraka.simulation.faults.false_replies import FalseWatch, answer_falsely
+from ostraka.simulation.faults.false_replies import FalseWatch, reply_falsely
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.transport.peers import wire
 
@@ -132,7 +132,7 @@ class FalseReplies(NodeAttack):
     def attack(self, world: Simulation, byzantine_node: SimulatedMember, group: Group) -> None:
         assert byzantine_node.server is not None, "its process runs"
         routes = byzantine_node.server.router.routes
-        routes[SIGNED_EXECUTE].unary = partial(answer_falsely, group, self._rng)
+        routes[SIGNED_EXECUTE].unary = partial(reply_falsely, group, self._rng)
         routes[SIGNED_WATCH].stream = partial(FalseWatch, group)
 
 

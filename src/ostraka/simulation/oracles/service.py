@@ -138,19 +138,19 @@ class ServiceOracle:
         assert sent <= limit, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
 
     def _check_latency(self, fault: CheckedFault) -> None:
-        usual, judged = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)
+        usual, checked = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)
         for call in self.calls:
             if call.called + call.lasted < fault.began:
                 usual[call.kind].append(call)
             elif call.called < fault.ended_at and (
                 fault.hits_all or (call.called >= fault.began + REACTION_TIME and call.node not in fault.victims)
             ):
-                judged[call.kind].append(call)
+                checked[call.kind].append(call)
         for kind in sorted(usual):
-            assert judged[kind], f"no {kind} has ended during the fault"
-            failed = [call for call in judged[kind] if call.error]
-            assert not failed, f"{len(failed)} of {len(judged[kind])} calls have failed, first {failed[0]}"
-            before, during = _percentile(usual[kind]), _percentile(judged[kind])
+            assert checked[kind], f"no {kind} has ended during the fault"
+            failed = [call for call in checked[kind] if call.error]
+            assert not failed, f"{len(failed)} of {len(checked[kind])} calls have failed, first {failed[0]}"
+            before, during = _percentile(usual[kind]), _percentile(checked[kind])
             assert during <= LATENCY_FACTOR * before + fault.added_latency, (
                 f"a {kind} takes {during / MILLISECOND:.1f} ms during the fault, and usually {before / MILLISECOND:.1f}"
             )

@@ -95,18 +95,18 @@ class SlowOrganisations(Verifying):
         if not self._has_bootstrap_file:
             self._try_for_a_second_identity()
         world.wait_until(lambda: self.oracle.is_enabled, "steps for users are done")
-        self._join(self._replace_the_traitor())
+        self._join(self._replace_byzantine_node())
 
     def _try_for_a_second_identity(self) -> None:
         world, (asked, victim, _) = self.world, self.world.nodes
-        self._ask(asked, victim, SECOND_IDENTITY)  # Anybody may do that, since there are no users yet.
+        self._request_replacement(asked, victim, SECOND_IDENTITY)  # Anybody may do that, since there are no users yet.
         self._may_enable_users = True
         world.wait_until(lambda: self.oracle.is_enabled, "steps for users are done")
-        self._ask(self._byzantine_node, victim, SECOND_IDENTITY)
+        self._request_replacement(self._byzantine_node, victim, SECOND_IDENTITY)
         world.run_for(ATTEMPT_TIME)
         assert victim in world.member_churn.members.voters, f"one organisation alone has replaced n{victim}"
 
-    def _replace_the_traitor(self) -> NodeId:
+    def _replace_byzantine_node(self) -> NodeId:
         """Ask f + 1 correct members, with restarts or a long pause between them. Returns the new member."""
         world = self.world
         for number, asked in enumerate(world.nodes[: faulty(len(world.member_churn.members.voters)) + 1]):
@@ -116,7 +116,7 @@ class SlowOrganisations(Verifying):
             elif number:
                 self._restart_all()
             world.counts["a primary that withholds its replacement"] += number > 0 and world.leads(self._byzantine_node)
-            new = self._ask(asked, self._byzantine_node, SUCCESSOR)
+            new = self._request_replacement(asked, self._byzantine_node, SUCCESSOR)
         if roll(self._steps, 2):
             self._restart_all()
         world.wait_until(lambda: new in world.member_churn.members.voters, "changes with f + 1 consents are made")
@@ -129,7 +129,7 @@ class SlowOrganisations(Verifying):
             world.crash(node)
             world.run_for(2 * world.config.settings.election_timeout)
 
-    def _ask(self, asked: NodeId, old: NodeId, key: int) -> NodeId:
+    def _request_replacement(self, asked: NodeId, old: NodeId, key: int) -> NodeId:
         """Ask a member for a replacement until it has consented, as an operator would. Returns the new id."""
         world, urls = self.world, (peer_url(key),)
         member, new = world.members[asked], signer_id(urls, key_of(key))
@@ -168,7 +168,7 @@ class SlowOrganisations(Verifying):
             if roster is not None and isinstance(joined := responses.add(CLUSTER, roster), JoinInfo):
                 believed.append(joined)
 
-        def ask_all() -> bool:
+        def request_rosters() -> bool:
             for roster in self._false_rosters(new):
                 world.counts["a false answer to a new member"] += 1
                 told(roster)
@@ -176,7 +176,7 @@ class SlowOrganisations(Verifying):
                 member.post(partial(lambda member: member.endpoint.tell_roster(told), member))
             return world.run_until(lambda: bool(believed), ATTEMPT_TIME)
 
-        world.wait_until(ask_all, "new members have got the list of members")
+        world.wait_until(request_rosters, "new members have got the list of members")
         assert believed[0].first == first.keys, f"n{new} has joined the cluster of a traitor: {believed[0]}"
         peers = {member.member: member.peer_urls for member in believed[0].members}
         birth = world.members[self._byzantine_node].birth

@@ -46,7 +46,7 @@ class SustainedPartition:
         world.run_for(ELECTION_TIME)
         revisions = {}
         for name, key in keys.items():
-            puts = self._ask_all("KV/Put", etcd.PutRequest(key=key), name)
+            puts = self._call_all("KV/Put", etcd.PutRequest(key=key), name)
             if working := [node for node, put in puts.items() if put.replies]:
                 revisions[name] = max(puts[node].replies[0].header.revision for node in working)
                 self._check_leases(pick(self._rng, working), name, key)
@@ -67,7 +67,7 @@ class SustainedPartition:
             others = [node for node in world.nodes if world.leads(node) or side[0] not in world.nodes]
         return [link for a in side for b in others if a != b for link in ((a, b), (b, a))]
 
-    def _ask_all(self, method: str, request: Any, keyspace: str = "") -> dict[NodeId, PlainCall]:
+    def _call_all(self, method: str, request: Any, keyspace: str = "") -> dict[NodeId, PlainCall]:
         begun = {node: self._calls.begin(node, method, request, keyspace) for node in self._calls.nodes}
         self._calls.finish(begun.values())
         return begun
@@ -92,7 +92,7 @@ class SustainedPartition:
     def _check_deleted_user(self) -> None:
         """Check that a deleted user gets no current data, also from a node that has not heard of the deletion."""
         calls = self._calls
-        deletions = self._ask_all("Auth/UserDelete", etcd.AuthUserDeleteRequest(name="guest"))
+        deletions = self._call_all("Auth/UserDelete", etcd.AuthUserDeleteRequest(name="guest"))
         if not any(deletion.replies for deletion in deletions.values()):
             return
         self._world.counts["a deleted user"] += 1

@@ -75,9 +75,9 @@ class Permissions(Transactions):
         if reply == _HIDDEN:
             # The first attempt had another user, or none. The client can't learn the outcome.
             self._world.counts["a hidden reply"] += 1
-            self._answer(attempt, None)
+            self._note_reply(attempt, None)
         elif (*name, reply) in replay.passing_refusals and replay.executed[name] != reply:
-            self._answer(attempt, None)  # A retry has had another result since.
+            self._note_reply(attempt, None)  # A retry has had another result since.
         else:
             super()._executed(attempt, reply, error)
 

@@ -227,7 +227,7 @@ class Registers:
                     f"{attempt}: answered with revision {done.revision}, but executed in {revision}"
                 )
                 self.served[attempt.node] = self.served.get(attempt.node, 0) + 1
-        self._answer(attempt, error)
+        self._note_reply(attempt, error)
 
     def _read_index_ready(self, attempt: Attempt, error: OstrakaError | None) -> None:
         """Check that a get returns a value that was executed."""
@@ -245,9 +245,9 @@ class Registers:
                 )
             if operation.epoch < self._world.epoch:
                 self._world.counts["a read across a change of leader"] += 1
-        self._answer(attempt, error)
+        self._note_reply(attempt, error)
 
-    def _answer(self, attempt: Attempt, error: OstrakaError | None) -> None:
+    def _note_reply(self, attempt: Attempt, error: OstrakaError | None) -> None:
         """Check that each request gets at most one reply."""
         assert not attempt.answered, f"{attempt}: answered a second time, with {error!r}"
         assert not attempt.node_died, f"{attempt}: answered after a crash of the node"

@@ -141,7 +141,7 @@ class Transactions(Registers):
             self._world.oracle.effects.propose(group, request, partial(self._executed, attempt))
         elif operation.serializable:
             self._query(attempt, operation.command)
-            self._answer(attempt, None)
+            self._note_reply(attempt, None)
         else:
             group.read_index(partial(self._read_index_ready, attempt))
 
@@ -164,7 +164,7 @@ class Transactions(Registers):
                 executed = self._world.oracle.replay.executed.get(name)
                 assert executed == reply, f"{attempt}: answered {reply!r}, but the result was {executed!r}"
                 self._served(attempt, operation, done)
-        self._answer(attempt, error)
+        self._note_reply(attempt, error)
 
     def _group(self, attempt: Attempt) -> Group:
         group = self._world.members[attempt.node].group
@@ -208,7 +208,7 @@ class Transactions(Registers):
             self._known_revision = max(self._known_revision, revision)
             if operation.epoch < self._world.epoch:
                 self._world.counts["a read across a change of leader"] += 1
-        self._answer(attempt, error)
+        self._note_reply(attempt, error)
 
     def _continue_client(self, attempt: Attempt) -> None:
         operation = attempt.operation

@@ -8,7 +8,7 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
-from ostraka.simulation.oracles.scripted_faults import Answers, LastCopies
+from ostraka.simulation.oracles.scripted_faults import LastCopies, ReplyChecker
 
 pytestmark = pytest.mark.medium
 
@@ -47,7 +47,7 @@ def test_a_clone_of_the_only_member_stops_although_its_catalog_is_older():
     ],
 )
 def test_the_judge_finds_wrong_answers(values, verdict):
-    answers = Answers()
+    answers = ReplyChecker()
     answers.read(1, {b"a": b"<1>", b"x": b"<1>"})
     answers.acknowledged(b"<2>")
     with pytest.raises(AssertionError, match=verdict):

@@ -20,7 +20,7 @@ marks_in: Final = re.compile(rb"<\d+>").findall
 _PREFIX_BYTES: Final = len(Descriptor().prefix(DEFAULT_GROUP))
 
 
-class Answers:
+class ReplyChecker:
     """The check that all nodes that answer show one database, in which each transaction is whole."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.node.sharding.routes import Done
 from ostraka.simulation.cluster.simulation import Simulation
-from ostraka.simulation.oracles.scripted_faults import Answers, Values
+from ostraka.simulation.oracles.scripted_faults import ReplyChecker, Values
 
 DEFAULT: Final = "default"
 SHARDED: Final = "sharded"
@@ -25,14 +25,14 @@ class MarkingClient:
     """Appends marks to keys of the default keyspace and of a sharded one: see `oracles.scripted_faults`."""
 
     def __init__(self, world: Simulation, rng: Rng) -> None:
-        self.oracles: dict[str, Answers] = {}  # By keyspace. Empty while replies may be wrong.
+        self.oracles: dict[str, ReplyChecker] = {}  # By keyspace. Empty while replies may be wrong.
         self._world: Final = world
         self._rng: Final = rng
         self._marks = 0
 
     def begin_checking(self) -> None:
         """Check all replies from now on."""
-        self.oracles = self.oracles or {DEFAULT: Answers(), SHARDED: Answers()}
+        self.oracles = self.oracles or {DEFAULT: ReplyChecker(), SHARDED: ReplyChecker()}
 
     def find_serving(self) -> list[tuple[NodeId, str]]:
         """The nodes and keyspaces that answer a read. All are asked at once, so their timeouts don't add up."""

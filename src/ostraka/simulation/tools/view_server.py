@@ -103,16 +103,16 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         """Answer a request of the browser."""
         if not self._is_own_request():
-            self._answer(HTTPStatus.FORBIDDEN, b"This URL is refused. Open the one that `ostraka` has printed.\n")
+            self._respond(HTTPStatus.FORBIDDEN, b"This URL is refused. Open the one that `ostraka` has printed.\n")
             return
         url = urlsplit(self.path)
         try:
             if response := self.server.answer(url.path, dict(parse_qsl(url.query, keep_blank_values=True))):
-                self._answer(HTTPStatus.OK, *response)
+                self._respond(HTTPStatus.OK, *response)
             else:
-                self._answer(HTTPStatus.NOT_FOUND, b"There is no such page.\n")
+                self._respond(HTTPStatus.NOT_FOUND, b"There is no such page.\n")
         except ValueError as error:
-            self._answer(HTTPStatus.BAD_REQUEST, f"{error}\n".encode())
+            self._respond(HTTPStatus.BAD_REQUEST, f"{error}\n".encode())
 
     def _is_own_request(self) -> bool:
         """False if a page of another origin has sent the request, or reaches this server under another name."""
@@ -124,7 +124,7 @@ class _Handler(BaseHTTPRequestHandler):
             and (origin is None or origin in [f"http://{host}" for host in hosts])
         )
 
-    def _answer(self, status: HTTPStatus, body: bytes, kind: str = "text/plain") -> None:
+    def _respond(self, status: HTTPStatus, body: bytes, kind: str = "text/plain") -> None:
         self.send_response(status)
         for name, value in HEADERS.items():
             self.send_header(name, value)

@@ -1,4 +1,4 @@
-"""Arbitrary values of a declared type, with many extreme ones."""
+"""Fuzzing: arbitrary values of a declared type, with many extreme ones."""
 
 from __future__ import annotations
 

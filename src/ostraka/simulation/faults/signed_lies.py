@@ -1,4 +1,4 @@
-"""False PBFT messages with valid signatures. A receiver can't detect them by checking the signature.
+"""Byzantine fuzzing: false PBFT messages with valid signatures, which a check of the signature does not detect.
 
 Follows:  Winter et al., "Randomized Testing of Byzantine Fault Tolerant Algorithms" (ByzzFuzz, OOPSLA '23): small
           changes of correct messages find most bugs. Here the changed messages have the Byzantine node's own signature.

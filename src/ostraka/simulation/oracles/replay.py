@@ -1,4 +1,4 @@
-"""Replay of all decided entries on the reference model. The cluster's results must equal the model's.
+"""Model-based checking: all decided entries are replayed on the reference model, and the results must be equal.
 
 Every reply, change and read of a simulated cluster is compared with `reference`, as in etcd's robustness tests. A
 comparison of the nodes with each other would not be enough: the database is deterministic, so a bug gives the same

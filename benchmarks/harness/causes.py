@@ -102,7 +102,7 @@ def await_leaders(cluster: Cluster) -> None:
 
     def knows_all_leaders() -> bool | None:
         seen = [_leaders_seen_by(node).current for node in cluster.nodes]
-        return all(each == seen[0] and all(each.values()) for each in seen) or None
+        return all(leaders == seen[0] and all(leaders.values()) for leaders in seen) or None
 
     until(knows_all_leaders, 0.1)
 

@@ -120,8 +120,8 @@ class Cluster(local.Cluster):
 def until(look: Callable[[], T | None], interval: float = 0.002) -> T:
     """Wait until `look` returns a value, and return that. Raises ClusterFailed."""
     give_up = time.monotonic() + MAX_WAIT
-    while (found := look()) is None:
+    while (outcome := look()) is None:
         if time.monotonic() > give_up:
             raise ClusterFailed(f"{look.__qualname__} had no result within {MAX_WAIT:.0f} s")
         time.sleep(interval)
-    return found
+    return outcome

@@ -102,8 +102,8 @@ class Driver:
             seen = msgspec.json.decode(self.ask(nodes, "status"), type=list[NodeStatus])
         except LoadFailed:
             return None
-        found = [Lead(each.endpoint, each.term) for each in seen if {other.leader for other in seen} == {each.member}]
-        return found[0] if found and len({each.term for each in seen}) == 1 else None
+        leads = [Lead(view.endpoint, view.term) for view in seen if {other.leader for other in seen} == {view.member}]
+        return leads[0] if leads and len({view.term for view in seen}) == 1 else None
 
     def fill(self, nodes: Sequence[MemberProcess]) -> None:
         """Write each key once, and wait until every node has all keys."""

@@ -84,9 +84,9 @@ def _rows(keys: int) -> Iterator[tuple[bytes, bytes]]:
         start, middle, after_key, end = templates[number // AT_ONCE]
         return b"".join((start, changes[number % AT_ONCE], middle, name, after_key, VALUES[number & 4095], end))
 
-    for each in sorted([(number * FACTOR % MODULUS) << 32 | number for number in range(keys)]):
-        name = key(each & 0xFFFFFFFF)
-        yield prefix + b"c" + name, row(each & 0xFFFFFFFF, name)
+    for packed in sorted([(number * FACTOR % MODULUS) << 32 | number for number in range(keys)]):
+        name = key(packed & 0xFFFFFFFF)
+        yield prefix + b"c" + name, row(packed & 0xFFFFFFFF, name)
     for number in range(keys):
         change_id = encode_change_id(2 + number // AT_ONCE, number % AT_ONCE)
         yield prefix + b"h" + change_id, row(number, key(number))

@@ -31,8 +31,8 @@ def zookeeper_flags(election_ports: Sequence[int], cluster: Cluster, node: Membe
     """The settings of its sample file. forceSync is on by default."""
     lines = ["tickTime=2000", "initLimit=10", "syncLimit=5", "maxClientCnxns=0", "admin.enableServer=false"]
     lines += [f"dataDir={node.data}", f"clientPortAddress={HOST}", f"clientPort={node.address.client}"]
-    for number, (each, port) in enumerate(zip(cluster.nodes, election_ports, strict=True), 1):
-        lines.append(f"server.{number}={HOST}:{each.address.peer}:{port}")
+    for number, (member, port) in enumerate(zip(cluster.nodes, election_ports, strict=True), 1):
+        lines.append(f"server.{number}={HOST}:{member.address.peer}:{port}")
     (node.data / "myid").write_text(str(cluster.nodes.index(node) + 1))
     (node.data / "zoo.cfg").write_text("\n".join(lines))
     return ["org.apache.zookeeper.server.quorum.QuorumPeerMain", str(node.data / "zoo.cfg")]

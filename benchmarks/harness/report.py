@@ -145,8 +145,8 @@ class Spread:
     @classmethod
     def of(cls, values: Iterable[float]) -> Spread:
         """The spread of at least one value."""
-        found = sorted(values)
-        return cls(statistics.median(found), found[0], found[-1])
+        ordered = sorted(values)
+        return cls(statistics.median(ordered), ordered[0], ordered[-1])
 
     def show(self, digits: int) -> str:
         text = f"{self.middle:,.{digits}f}"
@@ -183,21 +183,21 @@ class Results:
         self, row: str, system: str = OSTRAKA, other: str = ETCD, value: Callable[[Sample], float] = rate
     ) -> Spread | None:
         """The ratios of two systems' values, one for each round. None if they share no round, or a sample is void."""
-        ours, theirs = ({sample.round: sample for sample in self.of(each, row)} for each in (system, other))
+        ours, theirs = ({sample.round: sample for sample in self.of(name, row)} for name in (system, other))
         rounds = ours.keys() & theirs.keys()
         if not rounds or any(sample.void for sample in (*ours.values(), *theirs.values())):
             return None
         return Spread.of(value(ours[round_]) / value(theirs[round_]) for round_ in rounds)
 
     def cell(self, system: str, row: str, value: Callable[[Sample], float], digits: int) -> str:
-        found = self.spread(system, row, value)
-        if found is not None:
-            return found.show(digits)
+        spread = self.spread(system, row, value)
+        if spread is not None:
+            return spread.show(digits)
         return "VOID" if self.of(system, row) else UNKNOWN
 
     def median(self, system: str, row: str, value: Callable[[Sample], float], digits: int) -> str:
-        found = self.spread(system, row, value)
-        return UNKNOWN if found is None else f"{found.middle:,.{digits}f}"
+        spread = self.spread(system, row, value)
+        return UNKNOWN if spread is None else f"{spread.middle:,.{digits}f}"
 
     def void_reasons(self) -> list[str]:
         return [f"{s.row}, {s.system}, round {s.round}: VOID: {s.void}" for s in self.samples if s.void]
@@ -253,7 +253,7 @@ def brief_tables(results: Results, rows: Sequence[Row]) -> str:
     """Throughput, latency and CPU time, each in a table that is narrow enough for the manual."""
 
     def latency(system: str, row: Row) -> str:
-        return " / ".join(results.median(system, row.name, milliseconds(each), 1) for each in ("p50_us", "p99_us"))
+        return " / ".join(results.median(system, row.name, milliseconds(field), 1) for field in ("p50_us", "p99_us"))
 
     rates = []
     latencies = []

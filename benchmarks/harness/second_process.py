@@ -26,7 +26,7 @@ def await_second_process(node: MemberProcess) -> int:
 
     def listening_child() -> int | None:
         children = psutil.Process(node.pid).children()
-        return next((each.pid for each in children if count_sockets(each.pid, node, psutil.CONN_LISTEN)), None)
+        return next((child.pid for child in children if count_sockets(child.pid, node, psutil.CONN_LISTEN)), None)
 
     return until(listening_child, 0.1)
 

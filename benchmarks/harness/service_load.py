@@ -41,7 +41,7 @@ def requests_of_round(number: int, guests: int) -> dict[str, list[Request]]:
 
 
 def _insert(seat: int, guest: str) -> Request:
-    return Request("POST /bookings", lambda answer: answer is None, json.dumps({"seat": seat, "guest": guest}))
+    return Request("POST /bookings", lambda response: response is None, json.dumps({"seat": seat, "guest": guest}))
 
 
 def _get(seat: int) -> Request:

@@ -33,7 +33,7 @@ def measure(
     with ExitStack() as stack:
         runs = [stack.enter_context(_slices_of(cluster, driver, job, meter)) for cluster in clusters]
         rounds = [[run() for run in runs] for _ in range(1 + slices)]
-    return [list(each) for each in zip(*rounds[1:], strict=True)]
+    return [list(samples) for samples in zip(*rounds[1:], strict=True)]
 
 
 @contextmanager

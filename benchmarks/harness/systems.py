@@ -22,8 +22,8 @@ def find_etcd() -> System:
         if chosen:
             raise Missing(f"{program} is not a file: set BENCH_ETCD to the path of the program etcd")
         program = packaged("etcd")
-    said = subprocess.run([str(program), "--version"], capture_output=True, text=True, check=True).stdout
-    version, go = said.splitlines()[0].split()[-1], said.splitlines()[2].split()[-1]
+    output = subprocess.run([str(program), "--version"], capture_output=True, text=True, check=True).stdout
+    version, go = output.splitlines()[0].split()[-1], output.splitlines()[2].split()[-1]
     return System(ETCD, f"{version} ({go})", (str(program),))
 
 
@@ -66,8 +66,8 @@ def find_source() -> System | None:
     program = REPOSITORY / ".venv" / "bin" / "ostraka"
     if Path(sys.executable).parent == program.parent or not program.exists():
         return None
-    said = subprocess.run([str(program), "--version"], capture_output=True, text=True, check=True).stdout
-    return System(SOURCE, f"{said.split()[-1]}{commit()}", (str(program), "serve"))
+    output = subprocess.run([str(program), "--version"], capture_output=True, text=True, check=True).stdout
+    return System(SOURCE, f"{output.split()[-1]}{commit()}", (str(program), "serve"))
 
 
 def commit() -> str:

@@ -46,31 +46,31 @@ Comparison = tuple[Run, Run]
 
 def regressions(old: Run, new: Run) -> list[str]:
     """A sentence for each figure that is much worse in the new run."""
-    found = [
+    problems = [
         f"{job}: {new.failed_calls(job)} calls failed instead of {old.failed_calls(job)}"
         for job in new.jobs
         if new.failed_calls(job) > MAX_RATIO * old.failed_calls(job)
     ]
     if _has_left_out_work(old, new):
-        return found
-    found += higher_costs(old, new, MAX_RATIO)
+        return problems
+    problems += higher_costs(old, new, MAX_RATIO)
     for job, result in new.jobs.items():
         before = old.jobs[job].median
         if result.median >= max(MAX_SLOWDOWN * before, before + LATENCY_NOISE):
-            found.append(f"{job}: a median of {1000 * result.median:.0f} ms instead of {1000 * before:.0f}")
-    return found
+            problems.append(f"{job}: a median of {1000 * result.median:.0f} ms instead of {1000 * before:.0f}")
+    return problems
 
 
 def higher_costs(old: Run, new: Run, ratio: float = DEARER_RATIO) -> list[str]:
     """A sentence for each cost that has grown by this factor."""
     if _has_left_out_work(old, new):
         return []
-    found = []
+    problems = []
     if new.cpu >= max(ratio * old.cpu, old.cpu + CPU_NOISE):
-        found.append(f"{new.cpu:.2f} s of CPU time instead of {old.cpu:.2f}")
+        problems.append(f"{new.cpu:.2f} s of CPU time instead of {old.cpu:.2f}")
     if new.written >= max(ratio * old.written, old.written + WRITE_NOISE):
-        found.append(f"{new.written / 1e6:.2f} MB written instead of {old.written / 1e6:.2f}")
-    return found
+        problems.append(f"{new.written / 1e6:.2f} MB written instead of {old.written / 1e6:.2f}")
+    return problems
 
 
 def _has_left_out_work(old: Run, new: Run) -> bool:
@@ -98,9 +98,9 @@ def judge(comparison: Callable[[int], Comparison]) -> Verdict:
 
 def _new_errors(comparisons: Sequence[Comparison]) -> list[str]:
     """The jobs that had an error in any run of the new build, and in none of the old one. A rare error counts, too."""
-    found = []
+    problems = []
     for job in comparisons[0][1].jobs:
         failed = sum(new.failed_calls(job) for _, new in comparisons)
         if failed and not any(old.failed_calls(job) for old, _ in comparisons):
-            found.append(f"{job}: {failed} calls failed in {len(comparisons)} runs instead of 0")
-    return found
+            problems.append(f"{job}: {failed} calls failed in {len(comparisons)} runs instead of 0")
+    return problems

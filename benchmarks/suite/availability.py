@@ -99,8 +99,8 @@ async def converge(cluster: Proxied, written: dict[str, list[str]]) -> None:
     for endpoint in cluster.endpoints:
         async with AsyncClient([endpoint], timeout=CONVERGENCE_SECONDS) as client:
             for name in BUCKETS:
-                wanted = {(key.encode(), 1) for key in written[name]}
-                while not wanted <= {pair async for pair in client.bucket(name).scan()}:
+                expected = {(key.encode(), 1) for key in written[name]}
+                while not expected <= {pair async for pair in client.bucket(name).scan()}:
                     assert time.monotonic() < deadline, f"{endpoint} lacks acknowledged writes to {name}"
                     await asyncio.sleep(1)
 

@@ -32,7 +32,7 @@ def moments(rng: random.Random, count: int, clients: int) -> Iterator[tuple[int,
             effect = call + rng.randrange(50)
             now = effect + rng.randrange(50)
             plans.append((effect, client, call, now))
-    return ((client, call, answer) for _, client, call, answer in sorted(plans))
+    return ((client, call, returned) for _, client, call, returned in sorted(plans))
 
 
 def reads_and_writes(count: int, keys: int, clients: int) -> list[Operation]:
@@ -40,14 +40,14 @@ def reads_and_writes(count: int, keys: int, clients: int) -> list[Operation]:
     rng = random.Random("registers")
     cells: dict[int, int] = {}
     history = []
-    for client, call, answer in moments(rng, count, clients):
+    for client, call, returned in moments(rng, count, clients):
         key = rng.randrange(keys)
         if rng.getrandbits(1):
             cells[key] = rng.randrange(5)
-            history.append(Operation(client, "write", (key, cells[key]), None, call, answer))
+            history.append(Operation(client, "write", (key, cells[key]), None, call, returned))
         else:
-            history.append(Operation(client, "read", (key, None), (key, cells.get(key)), call, answer))
-    return sorted(history, key=lambda each: each.called)
+            history.append(Operation(client, "read", (key, None), (key, cells.get(key)), call, returned))
+    return sorted(history, key=lambda operation: operation.called)
 
 
 def transactions(count: int, clients: int) -> list[Operation]:
@@ -55,7 +55,7 @@ def transactions(count: int, clients: int) -> list[Operation]:
     rng = random.Random("lists")
     lists: dict[int, tuple[int, ...]] = {}
     history = []
-    for number, (client, call, answer) in enumerate(moments(rng, count, clients)):
+    for number, (client, call, returned) in enumerate(moments(rng, count, clients)):
         steps: list[tuple[str, int, object]] = []
         for index in range(1 + rng.randrange(4)):
             key = number // 200 * 5 + rng.randrange(5)
@@ -64,8 +64,8 @@ def transactions(count: int, clients: int) -> list[Operation]:
                 steps.append(("append", key, 10 * number + index))
             else:
                 steps.append(("r", key, lists.get(key, ())))
-        history.append(Operation(client, "txn", tuple(steps), tuple(steps), call, answer))
-    return sorted(history, key=lambda each: each.called)
+        history.append(Operation(client, "txn", tuple(steps), tuple(steps), call, returned))
+    return sorted(history, key=lambda operation: operation.called)
 
 
 def on_registers(history: Sequence[Operation]) -> list[Operation]:
@@ -74,7 +74,7 @@ def on_registers(history: Sequence[Operation]) -> list[Operation]:
     def last(steps: Any) -> Any:
         return tuple((f, key, value[-1:] or None) if f == "r" else ("w", key, (value,)) for f, key, value in steps)
 
-    return [msgspec.structs.replace(each, argument=last(each.argument), result=last(each.result)) for each in history]
+    return [msgspec.structs.replace(op, argument=last(op.argument), result=last(op.result)) for op in history]
 
 
 def with_a_stale_read(history: Sequence[Operation], stale: Callable[[Operation], object]) -> list[Operation]:
@@ -95,9 +95,9 @@ def shorter(transaction: Operation) -> object:
     return tuple((f, key, value[:-10]) if f == "r" and len(value) > 20 else (f, key, value) for f, key, value in steps)
 
 
-def measure(what: str, judge: Callable[[], bool | None], expected: bool) -> None:
+def measure(what: str, checker: Callable[[], bool | None], expected: bool) -> None:
     start = time.process_time()
-    holds = judge()
+    holds = checker()
     seconds = time.process_time() - start
     assert holds is expected, what
     print(f"| {what} | {'holds' if holds else 'violated'} | {seconds:.2f} |")
@@ -109,7 +109,7 @@ def main() -> None:
     print("|---|---|---:|")
     store = Independent(Register())
     plain = reads_and_writes(10_000, keys=10, clients=20)
-    wrong = with_a_stale_read(plain, lambda each: (each.result[0], 7) if each.f == "read" else None)  # type: ignore[index]
+    wrong = with_a_stale_read(plain, lambda op: (op.result[0], 7) if op.f == "read" else None)  # type: ignore[index]
     for history, holds in ((plain, True), (wrong, False)):
         measure(
             "linearizable: 10,000 operations on 10 keys by 20 clients",

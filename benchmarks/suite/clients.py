@@ -67,7 +67,7 @@ def measure(system: System, seconds: float, rounds: int) -> dict[tuple[str, int,
     """The medians of all rows over several rounds with a new server."""
     from ostraka.client import Client
 
-    found: dict[tuple[str, int, str], list[Row]] = {}
+    samples: dict[tuple[str, int, str], list[Row]] = {}
     with Cluster(system, 1) as cluster:
         endpoint = cluster.nodes[0].endpoint
         with Client([endpoint]) as client:
@@ -80,8 +80,8 @@ def measure(system: System, seconds: float, rounds: int) -> dict[tuple[str, int,
                         row = [sys.executable, "-m", __name__, "--seconds", str(seconds), "--drive"]
                         row += [name, endpoint, operation, str(callers)]
                         done = subprocess.run(row, stdout=subprocess.PIPE, text=True, timeout=60 + seconds, check=True)
-                        found.setdefault((operation, callers, name), []).append(Row(*json.loads(done.stdout)))
-    return {key: Row(*map(statistics.median, zip(*rows, strict=True))) for key, rows in found.items()}
+                        samples.setdefault((operation, callers, name), []).append(Row(*json.loads(done.stdout)))
+    return {key: Row(*map(statistics.median, zip(*rows, strict=True))) for key, rows in samples.items()}
 
 
 def table(server: str, rows: dict[tuple[str, int, str], Row]) -> str:
@@ -92,8 +92,8 @@ def table(server: str, rows: dict[tuple[str, int, str], Row]) -> str:
     ]
     for operation in OPERATIONS:
         for callers in CALLERS:
-            each = [rows[operation, callers, name] for name in CLIENTS]
-            shown = [f"{row.rate:,.0f}/s, {row.p50:.2f} / {row.p99:.2f} ms, {row.cpu:,.0f} µs" for row in each]
+            results = [rows[operation, callers, name] for name in CLIENTS]
+            shown = [f"{row.rate:,.0f}/s, {row.p50:.2f} / {row.p99:.2f} ms, {row.cpu:,.0f} µs" for row in results]
             lines.append(f"| {operation}, {callers} | " + " | ".join(shown) + " |")
     return "\n".join([*lines, ""])
 
@@ -115,8 +115,8 @@ def with_ostraka_asyncio(endpoint: str, operation: str, callers: int, seconds: f
                 await client.put(key_of(number), VALUE)
 
             async def get(number: int) -> None:
-                found = await client.get(key_of(number))
-                assert found is not None and len(found.value) == len(VALUE)
+                entry = await client.get(key_of(number))
+                assert entry is not None and len(entry.value) == len(VALUE)
 
             return await tasks(put if operation == "put" else get, callers, seconds)
 
@@ -149,8 +149,8 @@ def with_ostraka_threads(endpoint: str, operation: str, callers: int, seconds: f
             client.put(key_of(number), VALUE)
 
         def get(number: int) -> None:
-            found = client.get(key_of(number))
-            assert found is not None and len(found.value) == len(VALUE)
+            entry = client.get(key_of(number))
+            assert entry is not None and len(entry.value) == len(VALUE)
 
         return threads([put if operation == "put" else get] * callers, seconds)
 
@@ -160,8 +160,8 @@ def with_etcd3gw(endpoint: str, operation: str, callers: int, seconds: float) ->
 
     def ask_of(client: Any) -> Operation:
         def get(number: int) -> None:
-            (found,) = client.get(key_of(number))
-            assert len(found) == len(VALUE)
+            (value,) = client.get(key_of(number))
+            assert len(value) == len(VALUE)
 
         return (lambda number: client.put(key_of(number), VALUE)) if operation == "put" else get
 

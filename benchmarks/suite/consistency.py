@@ -46,11 +46,11 @@ def main() -> None:
                 progress(f"{level}, round {round_ + 1}: {sample.rate:,.0f}/s")
     print("| consistency | gets per second | µs of CPU: three members / client | ratio (lowest..highest) |")
     print("|---|---:|---:|---:|")
-    for level, found in rates.items():
+    for level, samples in rates.items():
         members, client = map(statistics.median, zip(*costs[level], strict=True))
-        ratios = sorted(one / linearizable for one, linearizable in zip(found, rates[NO_LEVEL], strict=True))
+        ratios = sorted(one / linearizable for one, linearizable in zip(samples, rates[NO_LEVEL], strict=True))
         print(
-            f"| {level} | {statistics.median(found):,.0f} | {members:.0f} / {client:.0f} | "
+            f"| {level} | {statistics.median(samples):,.0f} | {members:.0f} / {client:.0f} | "
             f"{statistics.median(ratios):.2f} ({ratios[0]:.2f}..{ratios[-1]:.2f}) |"
         )
 

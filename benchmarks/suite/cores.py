@@ -64,7 +64,7 @@ def read_members(cluster: SecuredCluster) -> list[int]:
 
 def busiest_us(clusters: Sequence[SecuredCluster], driver: Driver, job: Job, slices: int) -> list[list[float]]:
     """For each cluster, the microseconds per call of its busiest member in each slice."""
-    return [list(map(max, each)) for each in measure(clusters, driver, job, slices, read_members)]
+    return [list(map(max, samples)) for samples in measure(clusters, driver, job, slices, read_members)]
 
 
 def start(stack: ExitStack, system: System, driver: Driver, jobs: Iterable[Job]) -> SecuredCluster:
@@ -76,7 +76,7 @@ def start(stack: ExitStack, system: System, driver: Driver, jobs: Iterable[Job])
 
 
 def compare_with_etcd(others: Sequence[Build], driver: Driver, jobs: Sequence[Job], slices: int) -> None:
-    systems = [find_etcd(), find_ostraka(), *[each.system for each in others]]
+    systems = [find_etcd(), find_ostraka(), *[other.system for other in others]]
     other_lines: list[list[str]] = [[] for _ in others]
     with ExitStack() as stack:
         clusters = [start(stack, system, driver, jobs) for system in systems]

@@ -38,7 +38,7 @@ def counters(cluster: Cluster, name: str) -> list[int]:
 
 def fill(client: Client) -> None:
     for first in range(0, KEYS, KEYS_PER_TXN):
-        client.commit(Txn().then(*[Put(f"{PREFIX}{first + each:06}", bytes(100)) for each in range(KEYS_PER_TXN)]))
+        client.commit(Txn().then(*[Put(f"{PREFIX}{first + offset:06}", bytes(100)) for offset in range(KEYS_PER_TXN)]))
 
 
 def delete(cluster: Cluster, keyspace: str, prev_kv: bool) -> None:
@@ -80,10 +80,10 @@ def sharded(cluster: Cluster) -> None:
 
 
 def mirror(cluster: Cluster, keyspace: str = "") -> None:
-    def await_count(wanted: int) -> None:
+    def await_count(expected: int) -> None:
         def has_count() -> bool | None:
             try:
-                return copy.range(prefix=PREFIX, count_only=True).count == wanted or None
+                return copy.range(prefix=PREFIX, count_only=True).count == expected or None
             except OstrakaError:  # It refuses reads while it is loading.
                 return None
 
@@ -117,7 +117,7 @@ def sharded_mirror(cluster: Cluster) -> None:
 
 
 def main() -> None:
-    parts = {each.__name__.replace("_", "-"): each for each in (default, sharded, mirror, sharded_mirror)}
+    parts = {part.__name__.replace("_", "-"): part for part in (default, sharded, mirror, sharded_mirror)}
     parser = new_parser(__doc__)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     parser.add_argument("--members", type=int, default=1, help="each needs a core, or the waits are for one")

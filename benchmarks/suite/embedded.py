@@ -83,9 +83,9 @@ def measure(system: str, callers: int, seconds: float) -> float:
         for node in cluster.nodes:
             cluster.launch(node)
         time.sleep(seconds)
-        found = until(result, 0.1)
-    print(f"{system}, {callers} callers: {found[0]}", flush=True)
-    return float(found[1])
+        outcome = until(result, 0.1)
+    print(f"{system}, {callers} callers: {outcome[0]}", flush=True)
+    return float(outcome[1])
 
 
 def run_competitor(name: str, peers: list[str], callers: int, seconds: float) -> None:

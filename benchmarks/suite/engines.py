@@ -108,15 +108,15 @@ class InMemory:
 
     def lead(self) -> NodeId:
         """Let time pass until a leader is elected and known to the others."""
-        while not (leaders := [node for node, each in self.engines.items() if each.status().role == "leader"]):
+        while not (leaders := [node for node, engine in self.engines.items() if engine.status().role == "leader"]):
             self.pass_time()
         for _ in range(20):
             self.pass_time()
         return leaders[0]
 
     def pass_time(self) -> None:
-        due = {node: each.deadline for node, each in self.engines.items() if each.deadline is not None}
-        node = min(due, key=lambda each: (due[each], each))
+        due = {node: engine.deadline for node, engine in self.engines.items() if engine.deadline is not None}
+        node = min(due, key=lambda member: (due[member], member))
         self.now = max(self.now, due[node])
         self.tell(node, events.Wake())
 
@@ -196,17 +196,17 @@ def hashes_table() -> str:
 def cpu_by_batch(name: str, size: int, hashed: Sequence[Kind] = ()) -> list[str]:
     """CPU microseconds per request for each size in `BATCHES`."""
     group = InMemory(ENGINES[name], size, hashed)
-    leader, token, found = group.lead(), 0, []
+    leader, token, cells = group.lead(), 0, []
     for count in BATCHES:
         rounds = max(CPU_REQUESTS // (20 if ENGINES[name].signs else 1) // count, 20)
         began = time.process_time()
         for _ in range(rounds):
             group.now += MILLISECOND
-            group.tell(leader, events.Propose(tuple([(token + each, REQUEST) for each in range(count)])))
+            group.tell(leader, events.Propose(tuple([(token + offset, REQUEST) for offset in range(count)])))
             token += count
         cpu = (time.process_time() - began) / rounds / count * 1_000_000
-        found.append(f"{cpu:,.0f}" if cpu > 10 else f"{cpu:.1f}")
-    return found
+        cells.append(f"{cpu:,.0f}" if cpu > 10 else f"{cpu:.1f}")
+    return cells
 
 
 class Puts(NamedTuple):
@@ -229,9 +229,9 @@ def load_table(names: Sequence[str], size: int, callers: int, rounds: int, secon
                 sample = valid(driver.measure(name, Row(f"put-{callers}", "put", callers), round_, cluster.nodes))
                 results.setdefault(title, []).append(Puts(sample.rate, sample.cpu))
                 for clients in sorted({1, callers}) if signed and cluster.keys else ():
-                    found = asyncio.run(signed_puts(cluster, callers, clients, seconds))
-                    results.setdefault(f"{title}, verifying clients: {clients}", []).append(found)
-    medians = {title: Puts(*map(statistics.median, zip(*each, strict=True))) for title, each in results.items()}
+                    puts = asyncio.run(signed_puts(cluster, callers, clients, seconds))
+                    results.setdefault(f"{title}, verifying clients: {clients}", []).append(puts)
+    medians = {title: Puts(*map(statistics.median, zip(*runs, strict=True))) for title, runs in results.items()}
     base = next(iter(medians.values()))
     lines = [
         [title, f"{rate:,.0f}", f"{rate / base.rate:.2f}", f"{cpu:,.0f}", f"{cpu / base.cpu:.1f}"]
@@ -253,7 +253,7 @@ async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: flo
 
     async def load(duration: float) -> int:
         return sum(
-            await asyncio.gather(*[put(opened[each % clients], loop.time() + duration) for each in range(callers)])
+            await asyncio.gather(*[put(opened[caller % clients], loop.time() + duration) for caller in range(callers)])
         )
 
     keys = cluster.keys / CLUSTER_KEYS_FILE
@@ -275,16 +275,16 @@ def main() -> int:
     parser.add_argument("--rounds", type=positive_int, default=3)
     parser.add_argument("--seconds", type=positive, default=3.0)
     options = parser.parse_args()
-    wanted = options.only.split(",")
+    selected = options.only.split(",")
     names = options.engines.split(",")
-    sizes, callers = ([int(each) for each in some.split(",")] for some in (options.nodes, options.callers))
-    if "messages" in wanted:
+    sizes, callers = ([int(number) for number in some.split(",")] for some in (options.nodes, options.callers))
+    if "messages" in selected:
         print(messages_table(names, sizes) + "\n")
-    if "batches" in wanted:
+    if "batches" in selected:
         print(batches_table(names, sizes) + "\n")
         if "pbft" in names:
             print(hashes_table() + "\n")
-    if "load" in wanted or "signed" in wanted:
+    if "load" in selected or "signed" in selected:
         for size, count in product(sizes, callers):
-            print(load_table(names, size, count, options.rounds, options.seconds, "signed" in wanted) + "\n")
+            print(load_table(names, size, count, options.rounds, options.seconds, "signed" in selected) + "\n")
     return 0

@@ -67,8 +67,8 @@ client uses all nodes in turn, with Go's default garbage collection, in one long
 def main() -> int:
     options = parse_options()
     finders = {ETCD: find_etcd, OSTRAKA: find_ostraka, SOURCE: find_source}
-    found = [find() for name, find in finders.items() if options.only in (None, name)]
-    systems = [replace(system, tls=options.tls) for system in found if system is not None]
+    available = [find() for name, find in finders.items() if options.only in (None, name)]
+    systems = [replace(system, tls=options.tls) for system in available if system is not None]
     seconds = options.seconds / options.slices
     driver = Driver(build(), seconds, options.warmup, options.value, options.connections)
     if options.keys:
@@ -157,7 +157,7 @@ def measure_all(
                 await_idle(cluster.nodes, IDLE_CHECK_SECONDS)
                 running.append((cluster, ready))
             for row in rows:
-                if chosen := [each for each in running if takes_part(each[0].system, row, options)]:
+                if chosen := [pair for pair in running if takes_part(pair[0].system, row, options)]:
                     yield from measure_row(row, round_, 1 if setting == UNTUNED else options.slices, chosen)
 
 

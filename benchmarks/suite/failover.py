@@ -77,28 +77,30 @@ def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Wr
     until(lambda: leader_of(others, term))
     elected = time.monotonic() - killed
     until(lambda: writer.sent > ended or None)  # The old leader may have committed an earlier put.
-    found = Failover(elected, time.monotonic() - killed)
-    progress(f"  {leader.name} killed: another leads after {found.elected:.2f} s, serves after {found.served:.2f} s")
+    failover = Failover(elected, time.monotonic() - killed)
+    progress(
+        f"  {leader.name} killed: another leads after {failover.elected:.2f} s, serves after {failover.served:.2f} s"
+    )
     cluster.launch(leader)
     cluster.await_ready()
-    return found
+    return failover
 
 
 def elections(kills: int, system: System) -> list[Failover]:
     """Kill the leader `kills` times."""
-    found: list[Failover] = []
+    failovers: list[Failover] = []
     with Cluster(system, size_of(system.consensus, NODES)) as cluster:
         clients = {node: Client([node.endpoint], timeout=0.5) for node in cluster.nodes}
         writer = Writer(cluster.endpoints, timeout=0.25)  # etcd does not answer a put that went to a dead leader.
         writer.start()
         for _ in range(kills):
             time.sleep(2 * ELECTION_TIMEOUT)
-            found.append(fail_over(cluster, clients, writer))
+            failovers.append(fail_over(cluster, clients, writer))
         writer.stopping = True
         writer.join(10)
         for client in clients.values():
             client.close()
-    return found
+    return failovers
 
 
 def elections_table(kills: int, systems: Mapping[str, System]) -> str:
@@ -109,8 +111,8 @@ def elections_table(kills: int, systems: Mapping[str, System]) -> str:
     ]
     for name, system in systems.items():
         progress(f"elections, {name}")
-        found = elections(kills, system)
-        columns = [f"{statistics.median(times):.3f} / {max(times):.3f}" for times in zip(*found, strict=True)]
+        failovers = elections(kills, system)
+        columns = [f"{statistics.median(times):.3f} / {max(times):.3f}" for times in zip(*failovers, strict=True)]
         lines.append(f"| {name} | {columns[0]} | {columns[1]} |")
     return "\n".join(lines)
 

@@ -95,15 +95,15 @@ async def print_costs() -> None:
         rng = random.Random(1)
         for kind, serializable in (("serializable", True), ("linearizable", False)):
             asked = [etcd.RangeRequest(key=rng.choice(KEYS), serializable=serializable) for _ in range(CALLS)]
-            messages = [each.SerializeToString() for each in asked]
+            messages = [request.SerializeToString() for request in asked]
             for at_once in (16, 2):
-                each = await cost(router, "/etcdserverpb.KV/Range", messages, at_once)
-                print(f"{kind} get, {at_once:2} in a read   {each:6.2f} µs", flush=True)
+                micros = await cost(router, "/etcdserverpb.KV/Range", messages, at_once)
+                print(f"{kind} get, {at_once:2} in a read   {micros:6.2f} µs", flush=True)
         for level in ("linearizable", "session", "eventual"):
             for at_once in (16, 2):
                 metadata = {"ostraka-consistency": level}
-                each = await cost(router, "/etcdserverpb.KV/Range", messages, at_once, metadata)
-                print(f"get at the level {level}, {at_once:2} in a read   {each:6.2f} µs", flush=True)
+                micros = await cost(router, "/etcdserverpb.KV/Range", messages, at_once, metadata)
+                print(f"get at the level {level}, {at_once:2} in a read   {micros:6.2f} µs", flush=True)
         server.stop()
         await running
         server.close()

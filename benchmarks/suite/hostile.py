@@ -216,9 +216,9 @@ ATTACKS = [
 @cache
 def prepared(attack: Attack) -> list[bytes]:
     """The data of each connection, generated before the attack, as attackers have their own machines."""
-    said = attack.script()
+    script = attack.script()
     chunks, size = [], 0
-    while size < PREPARED_BYTES and (chunk := b"".join(islice(said, 50))):
+    while size < PREPARED_BYTES and (chunk := b"".join(islice(script, 50))):
         chunks.append(chunk)
         size += len(chunk)
     return chunks
@@ -382,7 +382,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", default="", help="names of attacks, or parts of them")
     options = parser.parse_args()
-    wanted = options.only.split(",")
+    selected = options.only.split(",")
     with Cluster(find_ostraka(), flags=("--log-level", "error")) as cluster:
         node = cluster.leader()
         with Client([node.endpoint]) as client:
@@ -391,7 +391,7 @@ def main() -> int:
         print("| attack | p50 / p99 ms, CPU µs | beside idle work | attacked | p99, times | MiB more | sent away |")
         print("|---|---|---|---|---:|---:|---:|", flush=True)
         for attack in ATTACKS:
-            if any(part in attack.name for part in wanted):
+            if any(part in attack.name for part in selected):
                 print(measure(attack, node, options.seconds, options.rounds), flush=True)
                 cluster.check()
     return 0

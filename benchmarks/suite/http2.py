@@ -102,8 +102,8 @@ def blocks(timed: bool) -> Callable[[], int]:
     made = [block(f"{4_999_999 - n}u" if timed else None) for n in range(2000)]
 
     def run() -> int:
-        for each in made:
-            reader.read(each, REQUESTS)
+        for block in made:
+            reader.read(block, REQUESTS)
         return len(made)
 
     return run
@@ -116,8 +116,8 @@ def traced_blocks() -> Callable[[], int]:
     made = [block("5S", trace=f"00-{n:032x}-{n:016x}-01") for n in range(MAX_CACHED_BLOCKS + 1)]
 
     def run() -> int:
-        for each in made:
-            reader.read(each, REQUESTS)
+        for block in made:
+            reader.read(block, REQUESTS)
         return len(made)
 
     return run

@@ -118,19 +118,19 @@ def alternate(clusters: list[Loaded], rounds: int) -> list[list[Sample]]:
 
 
 async def print_costs(clusters: list[Loaded], rounds: int) -> None:
-    for each in clusters:
-        await each.warm_up()
+    for cluster in clusters:
+        await cluster.warm_up()
     costs = []
-    for each, (sample,) in zip(clusters, await asyncio.to_thread(alternate, clusters, rounds), strict=True):
+    for cluster, (sample,) in zip(clusters, await asyncio.to_thread(alternate, clusters, rounds), strict=True):
         costs.append(sum(sample.node_cpu_us) / puts_of(sample) / NODES)
-        print(f"{each.keys:,} keys: {costs[-1]:.1f} µs per member and put, {each.memory_mib()} MiB")
+        print(f"{cluster.keys:,} keys: {costs[-1]:.1f} µs per member and put, {cluster.memory_mib()} MiB")
     print(f"The larger table needs {costs[0] / costs[1]:.2f} times the CPU time.", flush=True)
 
 
 async def compare(keys: int, rounds: int) -> None:
     driver = Driver(build(), ROUND_SECONDS, warmup=0.1)
     async with AsyncExitStack() as stack:
-        clusters = [await start(each, driver, stack) for each in (keys, KEYS)]
+        clusters = [await start(size, driver, stack) for size in (keys, KEYS)]
         await print_costs(clusters, rounds)
         restarts = [f"{await clusters[0].restart_seconds(member):.1f} s" for member in range(NODES)]
         print("After SIGKILL, a restarted member of the larger cluster is healthy in", ", ".join(restarts), flush=True)

@@ -70,7 +70,7 @@ class Writers:
 
         def caller(index: int) -> None:
             for first in range(index * count, self.keys, CALLERS * count):
-                puts = [Put(key(each), self.value(each)) for each in range(first, min(first + count, self.keys))]
+                puts = [Put(key(number), self.value(number)) for number in range(first, min(first + count, self.keys))]
                 if not self._send(self.client.txn().then(*puts).commit):
                     raise LoadFailed(f"a transaction has failed: {self.failures}")
 
@@ -198,7 +198,7 @@ class Jobs:
 
     def _await_caught_up(self, node: MemberProcess) -> None:
         """Wait until a member has all writes that had ended before it was asked."""
-        others = [each.endpoint for each in self.cluster.nodes if each is not node]
+        others = [other.endpoint for other in self.cluster.nodes if other is not node]
         with Client(others) as ahead, Client([node.endpoint]) as behind:
             self._repeat(lambda: ahead.status().revision <= behind.status().revision, node)
 

@@ -96,7 +96,7 @@ def meanwhile(node: MemberProcess, work: Callable[[], object]) -> str:
     took: list[float] = []
     done = threading.Event()
 
-    def ask() -> None:
+    def probe() -> None:
         with Client([node.endpoint], timeout=60) as client:
             while not done.is_set():
                 began = time.perf_counter()
@@ -104,7 +104,7 @@ def meanwhile(node: MemberProcess, work: Callable[[], object]) -> str:
                 client.get("other")
                 took.append((time.perf_counter() - began) / 2)
 
-    other = threading.Thread(target=ask)
+    other = threading.Thread(target=probe)
     other.start()
     began = time.perf_counter()
     work()

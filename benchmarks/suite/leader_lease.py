@@ -43,9 +43,11 @@ def reads_table(rounds: int, seconds: float) -> str:
         by_way = [samples.get((row.name, way), []) for way in WAYS]
         if not all(by_way):
             continue
-        rates = [statistics.median(sample.rate for sample in each) for each in by_way]
-        waits = [" / ".join(f"{median_of(each, name) / 1000:.1f}" for name in ("p50_us", "p99_us")) for each in by_way]
-        cpu = " / ".join(f"{statistics.median(sample.cpu for sample in each):.0f}" for each in by_way)
+        rates = [statistics.median(sample.rate for sample in samples) for samples in by_way]
+        waits = [
+            " / ".join(f"{median_of(samples, name) / 1000:.1f}" for name in ("p50_us", "p99_us")) for samples in by_way
+        ]
+        cpu = " / ".join(f"{statistics.median(sample.cpu for sample in samples):.0f}" for samples in by_way)
         lines.append(
             f"| {row.name} | {rates[0]:,.0f} | {rates[1]:,.0f} | {rates[1] / rates[0]:.2f} "
             f"| {waits[0]} | {waits[1]} | {cpu} |"

@@ -63,7 +63,9 @@ class ManyNodes:
         self.wait(2 * SECOND)
         leader: Any = next(world.members[node] for node in world.nodes if world.leads(node))
         self.group_nodes = tuple(first_nodes(leader.keyspaces.placer.overview(), groups, 3))
-        create = CreatePlacedKeyspace("bench", tuple(b"%04d" % each for each in range(1, groups)), 3, self.group_nodes)
+        create = CreatePlacedKeyspace(
+            "bench", tuple(b"%04d" % number for number in range(1, groups)), 3, self.group_nodes
+        )
         leader.post(partial(leader.group.propose, Request(encode(create)), lambda reply, error: None))
         world.network.on_send = self._count_frame
         for member in world.members.values():
@@ -125,7 +127,7 @@ class ManyNodes:
             coordinator = keyspace.coordinator
             work: Any = coordinator.execute(request) if isinstance(request, Put) else coordinator.read(request)
             self.world.members[node].post(partial(keyspace.run, work, partial(done, self.world.now)))
-            self.until(partial(lambda wanted: len(times) == wanted, count))
+            self.until(partial(lambda expected: len(times) == expected, count))
             self.wait(2 * ROUND_TRIP)
         return median(times)
 

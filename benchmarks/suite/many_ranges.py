@@ -35,7 +35,7 @@ def main() -> None:
 
 
 def starts(cluster: Cluster, ranges: int, groups: int, keys: int) -> None:
-    cluster.create_sharded("many", groups, [f"{each:03d}" for each in range(1, ranges)])
+    cluster.create_sharded("many", groups, [f"{number:03d}" for number in range(1, ranges)])
     print(f"without data: {memory(cluster)}", flush=True)
     began = time.perf_counter()
     asyncio.run(fill(cluster.endpoints, ranges, keys))
@@ -95,7 +95,7 @@ async def all_serve(nodes: Sequence[MemberProcess], ranges: int, began: float) -
     async def all_ranges(node: MemberProcess) -> float:
         async with AsyncClient([node.endpoint], timeout=60, keyspace="many") as client:
             await serves(client, "000/new")  # At first one caller waits: many would take CPU time from the members.
-            await asyncio.gather(*(serves(client, f"{each:03d}/new") for each in range(1, ranges)))
+            await asyncio.gather(*(serves(client, f"{number:03d}/new") for number in range(1, ranges)))
             return time.perf_counter() - began
 
     return await asyncio.gather(*map(all_ranges, nodes))

@@ -59,7 +59,7 @@ def measure(cluster: Cluster, driver: Driver, load: str) -> str:
     for text, count in Counter(careless["errors"]).most_common(3):
         progress(f"{count} careless calls: {text}")
     beside, completed = careful.result(), careless["completed"]
-    medians = " | ".join(f"{usual[each] / 1000:.1f} → {beside[each] / 1000:.1f}" for each in ("put_us", "get_us"))
+    medians = " | ".join(f"{usual[field] / 1000:.1f} → {beside[field] / 1000:.1f}" for field in ("put_us", "get_us"))
     return (
         f"{usual_rate:.0f} | {careless['sent'] / usual_rate:.1f} | {completed:.0f} | {medians} | "
         f"{beside['errors']} of {beside['calls']} | {beside['lost_locks']}"

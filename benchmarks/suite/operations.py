@@ -85,4 +85,4 @@ def main() -> None:
         for row, text in ROWS.items():
             if row in options.only or row in WRITING_ROWS:
                 base, *used = (cluster.cpu_seconds(row) for cluster in clusters)
-                print(f"| {text} | {base:.2f} |", *(f"{each / base:.2f} |" for each in used), flush=True)
+                print(f"| {text} | {base:.2f} |", *(f"{cost / base:.2f} |" for cost in used), flush=True)

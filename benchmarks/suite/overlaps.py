@@ -48,5 +48,5 @@ def main() -> None:
                 spread.append(measure(sharded, replace(driver, options=(f"-keyspace={name}",)), load))
             sharded.ostraka("keyspace", "delete", name, "--yes")
             base, cpu = (median(sample.cpu for sample in samples) for samples in (default, spread))
-            longest = max(each.load.max_us for each in spread if each.load is not None) / 1000
+            longest = max(sample.load.max_us for sample in spread if sample.load is not None) / 1000
             print(f"| {load.text} | {base:,.0f} | {cpu:,.0f} | {cpu / base:.1f} | {longest:,.0f} |", flush=True)

@@ -25,12 +25,12 @@ OUTSTANDING = (64, 256, 1024, 4096)
 
 def handled(node: MemberProcess) -> dict[str, int]:
     """The number of finished puts for each status."""
-    found = re.findall(
+    counts = re.findall(
         r'^grpc_server_handled_total{grpc_code="(\w+)",.*grpc_method="Put".*} (\S+)$',
         node.fetch("/metrics", 30)[1],
         re.M,
     )
-    return {code: int(float(count)) for code, count in found}
+    return {code: int(float(count)) for code, count in counts}
 
 
 def load(node: MemberProcess, body: Path, outstanding: int, connections: int, seconds: int) -> str:
@@ -51,8 +51,8 @@ def load(node: MemberProcess, body: Path, outstanding: int, connections: int, se
         str(body),
     ]
     command += ["-H", "content-type: application/grpc", "-H", "te: trailers", f"{node.client_url}/etcdserverpb.KV/Put"]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    took = re.search(r"^time for request: +(\S+) +(\S+) +(\S+)", said, re.M)
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    took = re.search(r"^time for request: +(\S+) +(\S+) +(\S+)", output, re.M)
     after = handled(node)
     counts = {code: count - before.get(code, 0) for code, count in after.items() if count != before.get(code, 0)}
     refused = ", ".join(f"{count} {code}" for code, count in counts.items() if code != "OK") or "none"

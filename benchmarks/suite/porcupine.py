@@ -167,7 +167,7 @@ def history(step: Step | None, count: int, clients: int, unanswered: float, wron
     states = []
     events = []
     process = list(range(clients))
-    for number, (client, call, answer) in enumerate(moments(rng, count, clients)):
+    for number, (client, call, returned) in enumerate(moments(rng, count, clients)):
         states.append(copy.deepcopy(state))
         late = wrong and number > count * 9 // 10 and client == 0
         now = states[number - 100] if late else state
@@ -182,8 +182,8 @@ def history(step: Step | None, count: int, clients: int, unanswered: float, wron
         if unanswered and rng.random() < unanswered:
             process[client] += clients
         else:
-            events.append((answer, 1, process[client], f, "ok", told))
-    for _, _, client, f, kind, value in sorted(events, key=lambda each: each[:3]):
+            events.append((returned, 1, process[client], f, "ok", told))
+    for _, _, client, f, kind, value in sorted(events, key=lambda event: event[:3]):
         yield json.dumps({"type": kind, "process": client, "f": f, "value": value})
 
 
@@ -241,8 +241,8 @@ def measure(model: str, file: str, porcupine: str, options: argparse.Namespace) 
                 search = text.partition("search: ")[2].split()[0]
             verdicts.add(verdict)
             searches[name].append(1000 * float(search))
-    least = [min(each, default=None) for each in (*searches.values(), *wholes.values())]
-    cells = [f"> {options.seconds * 1000:,}" if each is None else f"{each:,.1f}" for each in least]
+    least = [min(times, default=None) for times in (*searches.values(), *wholes.values())]
+    cells = [f"> {options.seconds * 1000:,}" if millis is None else f"{millis:,.1f}" for millis in least]
     if least[0] is not None and least[1] is not None:
         ratios = [ours / theirs for theirs, ours in zip(*searches.values(), strict=False)]
         cells.insert(2, f"{least[1] / least[0]:.1f} ({min(ratios):.1f} to {max(ratios):.1f})")

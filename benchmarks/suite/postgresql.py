@@ -71,8 +71,8 @@ def compare(clients: dict[str, Measure], rounds: int, only: list[str]) -> None:
     for operation in python_calls.REPETITIONS:
         if not any(word in operation for word in only):
             continue
-        found = [[measure(operation) for measure in clients.values()] for _ in range(rounds)]
-        medians = map(statistics.median, zip(*found, strict=True))
+        samples = [[measure(operation) for measure in clients.values()] for _ in range(rounds)]
+        medians = map(statistics.median, zip(*samples, strict=True))
         print(
             f"| {operation} |", *("|" if math.isnan(median) else f"{median:,.0f} |" for median in medians), flush=True
         )

@@ -37,7 +37,7 @@ JOBS = {
 def read_processes(cluster: SecuredCluster) -> list[int]:
     """The CPU time of the member's event loop, and of its second process if it has one. Raises LoadFailed."""
     [node] = cluster.nodes
-    additional = [each.pid for each in psutil.Process(node.pid).children()]
+    additional = [child.pid for child in psutil.Process(node.pid).children()]
     times = [main_thread_cpu_us(node.pid), *map(cpu_us, additional)]
     if additional and count_sockets(node.pid, node, psutil.CONN_ESTABLISHED):
         raise LoadFailed("a client is connected to the first process")

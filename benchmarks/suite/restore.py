@@ -50,11 +50,11 @@ def restore_snapshots(builds: Sequence[System], driver: Driver, data: Data, vers
     )
     print("|---|---:|---:|---:|---:|")
     for system in systems:
-        costs = [each[system] for each in measured]
+        costs = [by_system[system] for by_system in measured]
         seconds = median(cost.seconds for cost in costs)
         command = median(cost.command_cpu for cost in costs)
         start = median(cost.start_cpu for cost in costs)
-        ratio = ratio_cell([cost.cpu for cost in costs], [each[etcd].cpu for each in measured])
+        ratio = ratio_cell([cost.cpu for cost in costs], [by_system[etcd].cpu for by_system in measured])
         print(first_cell(system), f"{seconds:.1f} | {command:.2f} | {start:.2f} | {'–' if system == etcd else ratio} |")
     print(flush=True)
 
@@ -84,7 +84,7 @@ def restore_backup(system: System, data: Data, backups: Path) -> Sequence[str]:
         await_idle(cluster.nodes, POSTPONED_WITHIN)
         served = (sum(map(node_cpu_us, cluster.nodes)) - before) / 1e6
         require_keys(cluster, data)
-    return [f"{each:.1f} |" for each in (seconds, command, served)]
+    return [f"{duration:.1f} |" for duration in (seconds, command, served)]
 
 
 def main() -> None:

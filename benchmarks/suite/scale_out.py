@@ -207,7 +207,9 @@ def fill(cluster: Cluster, keys: int, size: int, together: int) -> None:
     with Client([cluster.nodes[0].client_url], keyspace="sharded", timeout=60) as client:
         for number in range(keys // together):
             first = number % groups * GROUP_KEYS + number // groups * together
-            client.commit(Txn().then(*[Put(f"bench/{first + each:08}", os.urandom(size)) for each in range(together)]))
+            client.commit(
+                Txn().then(*[Put(f"bench/{first + offset:08}", os.urandom(size)) for offset in range(together)])
+            )
 
 
 def megabytes(directory: Path) -> int:

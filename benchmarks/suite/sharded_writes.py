@@ -55,7 +55,7 @@ def main() -> None:
     options = parser.parse_args()
     driver = Driver(build(), options.seconds, 0.2)
     systems = {name: find_etcd() if name == "etcd" else find_ostraka() for name in options.systems}
-    systems |= {each: replace(find_ostraka(), command=(each, "serve")) for each in options.program}
+    systems |= {program: replace(find_ostraka(), command=(program, "serve")) for program in options.program}
     with ExitStack() as stack:
         clusters = []
         for name, system in systems.items():
@@ -75,7 +75,8 @@ def main() -> None:
             progress(load.text)
             slices = [[measure(*pair, load) for pair in clusters] for _ in range(options.slices)]
             results[load.text] = [
-                sorted(each, key=lambda sample: sample.cpu)[len(each) // 2] for each in zip(*slices, strict=True)
+                sorted(samples, key=lambda sample: sample.cpu)[len(samples) // 2]
+                for samples in zip(*slices, strict=True)
             ]
     print_tables(list(systems), results)
 

@@ -111,7 +111,7 @@ async def measure(cluster: Cluster, keyspace: str, fault: Fault, victims: list[M
     """The figures of one row."""
     async with AsyncExitStack() as clients:
         # Each owner lists another endpoint first.
-        turns = [cluster.endpoints[each % 3 :] + cluster.endpoints[: each % 3] for each in range(OWNERS + 1)]
+        turns = [cluster.endpoints[turn % 3 :] + cluster.endpoints[: turn % 3] for turn in range(OWNERS + 1)]
         writer, *owners = [await clients.enter_async_context(AsyncClient(turn, keyspace=keyspace)) for turn in turns]
         locks = [owner.lock(f"{PREFIXES[n % len(PREFIXES)]}/lock{n}", ttl=TTL) for n, owner in enumerate(owners)]
         for lock in locks:
@@ -124,8 +124,8 @@ async def measure(cluster: Cluster, keyspace: str, fault: Fault, victims: list[M
             task.cancel()
             node.signal(signal.SIGCONT)
             await slow_syncs(0, node)
-    late = [each for each in during if each.began >= REACTION_TIME]
-    failed = f"{sum(each.has_failed for each in late)} of {len(late)}"
+    late = [call for call in during if call.began >= REACTION_TIME]
+    failed = f"{sum(call.has_failed for call in late)} of {len(late)}"
     return f"{latencies(usual)} | {latencies(late)} | {failed} | {lost}"
 
 

@@ -51,7 +51,7 @@ def main() -> None:
             slices = [
                 [capacity(cluster, driver, row, way, *more) for cluster, way in columns] for _ in range(options.slices)
             ]
-            medians = [median(each) for each in zip(*slices, strict=True)]
+            medians = [median(samples) for samples in zip(*slices, strict=True)]
             print(f"| {name} |", *(f"{median:,.0f} ({median / medians[0]:.2f}) |" for median in medians), flush=True)
 
 

@@ -36,7 +36,7 @@ class Replica:
         """The status of the answer. None: there is none."""
         with suppress(OSError, HTTPException), closing(HTTPConnection(*self.socket.getsockname(), 60)) as connection:
             connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
-            answer = connection.getresponse()
-            if (path, answer.status) == ("/orders", 200):
-                self.orders.append(json.load(answer))
-            return answer.status
+            response = connection.getresponse()
+            if (path, response.status) == ("/orders", 200):
+                self.orders.append(json.load(response))
+            return response.status

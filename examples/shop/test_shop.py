@@ -79,7 +79,7 @@ def customers_order(replicas):
     for name, stock in STOCK.items():
         while replicas[0].post("/products", name=name, cents=3000, stock=stock) not in (200, 409):
             assert replicas[0].process.poll() is None
-    answers, is_over = {}, threading.Event()
+    statuses, is_over = {}, threading.Event()
 
     def order(customer):
         rng = Random(customer)
@@ -87,12 +87,12 @@ def customers_order(replicas):
             key = UUID(int=rng.getrandbits(128))
             body = {"customer": str(customer), "product": rng.choice(["tea", *STOCK]), "quantity": rng.randint(1, 4)}
             for _ in range(rng.randint(1, 2)):  # Some requests are repeated. Workers must finish the others.
-                answers[key] = rng.choice(replicas).post("/orders", id=str(key), note=key.hex, **body)
+                statuses[key] = rng.choice(replicas).post("/orders", id=str(key), note=key.hex, **body)
 
     with ThreadPoolExecutor(CUSTOMERS) as threads:
         customers = threads.map(order, range(CUSTOMERS))
         try:
-            yield answers
+            yield statuses
         finally:
             is_over.set()
         list(customers)  # Raises their errors.
@@ -104,7 +104,7 @@ def await_orders(replica):
 
 
 def test_stock_orders_payments_and_mails_agree(ostraka_cluster, replicas):
-    with customers_order(replicas) as answers:
+    with customers_order(replicas) as statuses:
         for member, replica in zip(ostraka_cluster.nodes, replicas, strict=True):
             await_orders(replica)
             ostraka_cluster.kill(member)
@@ -112,7 +112,7 @@ def test_stock_orders_payments_and_mails_agree(ostraka_cluster, replicas):
             replica.start()
             await_orders(replica)
             ostraka_cluster.restart()
-    require_agreement(ostraka_cluster.client(timeout=30), answers)  # The last member is still starting.
+    require_agreement(ostraka_cluster.client(timeout=30), statuses)  # The last member is still starting.
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ def test_a_deploy_and_its_rollback_lose_no_field_and_skip_no_step(ostraka_cluste
     client = ostraka_cluster.client()
     orders = client.collection("orders", second.Order, key="id", indexes=["customer", "buyer"])
     late = second.Purchase(UUID(int=1), "ann", "tea", 1, note=UUID(int=1).hex)
-    with customers_order(replicas) as answers:
+    with customers_order(replicas) as statuses:
         await_orders(replicas[0])
         deploy(replicas, tmp_path)
         orders.rewrite("copy-customer", lambda order: replace(order, buyer=order.customer))
@@ -153,7 +153,7 @@ def test_a_deploy_and_its_rollback_lose_no_field_and_skip_no_step(ostraka_cluste
     assert checkout.status(client, str(late.id)).state == "waiting"
     replicas[0].kill()
     replicas[0].start(tmp_path)  # It gets no requests, and finishes the waiting runs.
-    require_agreement(client, answers)
+    require_agreement(client, statuses)
 
     noted = {UUID(order["id"]) for replica in replicas for order in replica.orders if order.get("note")}
     assert noted and all(orders.get(key).note == key.hex for key in {late.id, *noted})
@@ -161,8 +161,8 @@ def test_a_deploy_and_its_rollback_lose_no_field_and_skip_no_step(ostraka_cluste
         if order.note and order.state == "paid":
             invoice = client.get(f"invoices/{order.id}")
             assert (invoice.value.decode(), invoice.version) == (order.id.hex, 1)
-    found = {order.id: buyer for buyer in set(renamed.values()) for order in orders.find(buyer=buyer)}
-    assert found.items() >= renamed.items()
+    buyers = {order.id: buyer for buyer in set(renamed.values()) for order in orders.find(buyer=buyer)}
+    assert buyers.items() >= renamed.items()
 
 
 def test_a_slow_step_overlaps_neither_itself_nor_its_undo_during_restarts(ostraka_cluster, tmp_path):
@@ -189,14 +189,14 @@ def test_a_slow_step_overlaps_neither_itself_nor_its_undo_during_restarts(ostrak
     assert {key: [event for run, event, _ in events() if run == key] for key in expected} == expected
 
 
-def require_agreement(client, answers):
+def require_agreement(client, statuses):
     until(lambda: {run.state for run in checkout.runs(client)} <= {"done", "undone"})
     until(lambda: not Queue(client, "mails").length() and client.get_prefix("revenue/").kvs)
 
     orders = list(client.collection("orders", Order, key="id", indexes=["customer"]).scan())
     paid = {order.id: order for order in orders if order.state == "paid"}
     assert {order.state for order in orders} == {"paid", "cancelled"}
-    assert all(status in (200 if key in paid else 409, 503, None) for key, status in answers.items())
+    assert all(status in (200 if key in paid else 409, 503, None) for key, status in statuses.items())
     for name, stock in STOCK.items():
         sold = sum(order.quantity for order in paid.values() if order.product == name)
         assert client.collection("products", Product, key="name").get(name).stock == stock - sold >= 0

@@ -384,7 +384,7 @@ class Buckets:
     def _configure(self, driver: BucketDriver) -> None:
         known = self.known()
         assert known.ring is not None, "the first bucket creates the ring, which is never deleted"
-        current = [each for each in self.everyone() if each not in known.ring.lost]
+        current = [node_id for node_id in self.everyone() if node_id not in known.ring.lost]
         for node in sorted(set(current).difference(self._group.meta.members.everyone())):
             self._host.links.need(node)
         version = self._group.query(ReadStatus()).cluster_version

@@ -176,7 +176,7 @@ def ticket_of(
         len(command.success) > 2 * MAX_PART_KEYS
         or txn_error(command)
         or is_read_only(command)
-        or (listing is None and any(each.range_end for each in command.compares))
+        or (listing is None and any(comparison.range_end for comparison in command.compares))
     ):
         return None
     else:

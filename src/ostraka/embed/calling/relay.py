@@ -72,7 +72,7 @@ class Relay:
         key = hash_of(encode(question))
         replies: dict[int, bytes] = {}
 
-        def ask(answered: Callable[[bytes], None]) -> None:
+        def send_question(answered: Callable[[bytes], None]) -> None:
             self._waiting[key] = _Question(answered, replies)
             self._propose(question)
 
@@ -81,7 +81,7 @@ class Relay:
                 if clock.now() >= deadline:
                     raise TimedOut(self._deploys.blocker())
                 with suppress(TimedOut):
-                    reply: bytes | None = yield within(clock, min(timeout, deadline - clock.now()), Wait(ask))
+                    reply: bytes | None = yield within(clock, min(timeout, deadline - clock.now()), Wait(send_question))
                     return decode_results(reply) if reply else None
                 timeout *= 2
         finally:

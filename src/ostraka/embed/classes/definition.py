@@ -233,21 +233,21 @@ def _encoded_default(parameter: inspect.Parameter) -> bytes:
     return b""
 
 
-def is_declared(found: Difference) -> bool:
+def is_declared(difference: Difference) -> bool:
     """True if this part has an annotation."""
-    return Any not in classes_of(found.types)
+    return Any not in classes_of(difference.types)
 
 
-def _can_be_corrected(found: Difference) -> bool:
+def _can_be_corrected(difference: Difference) -> bool:
     try:
-        encode_corrections([found])
+        encode_corrections([difference])
     except ValueError:
         return False
-    return fields_of(type(found.after)) is None  # A method that declares a class must not get a dict.
+    return fields_of(type(difference.after)) is None  # A method that declares a class must not get a dict.
 
 
-def _loses_fields(found: Difference) -> bool:
-    own, declared = (fields_of(type(value)) for value in (found.before, found.after))
+def _loses_fields(difference: Difference) -> bool:
+    own, declared = (fields_of(type(value)) for value in (difference.before, difference.after))
     return own is not None and declared is not None and not own.keys() <= declared.keys()
 
 

@@ -294,10 +294,10 @@ def read_by(node: ast.AST, namespace: dict[str, Any]) -> Iterator[tuple[str, ...
 
 def _quoted_types(node: ast.AST) -> Iterator[ast.AST]:
     annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
-    for each in ast.walk(annotation) if annotation else ():
-        if isinstance(each, ast.Constant) and isinstance(each.value, str):
+    for part in ast.walk(annotation) if annotation else ():
+        if isinstance(part, ast.Constant) and isinstance(part.value, str):
             with suppress(SyntaxError, ValueError):
-                yield ast.parse(each.value, mode="eval")
+                yield ast.parse(part.value, mode="eval")
 
 
 def _is_plain_log_call(node: ast.AST, namespace: dict[str, Any]) -> bool:

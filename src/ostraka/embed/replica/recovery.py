@@ -75,21 +75,21 @@ class Recovery:
     def is_alone(self) -> bool:
         return len(member_ids(self._table)) <= 1
 
-    def may_keep_repeated(self, found: FoundStop, executor: Executor, journal: Journal) -> bool:
+    def may_keep_repeated(self, last_stop: FoundStop, executor: Executor, journal: Journal) -> bool:
         """True if the executor, which has repeated the calls up to the stop, does not need the saved state.
 
         The repeated state is preferred, since its sets have the same order as on the other members. But if a fee was
         edited since the stop, the repeated calls have charged another amount than their callers were told.
         """
-        saved = found.checkpoint.snapshots
-        if found.is_edited and self._mode.rules is Rules.OWN_CODE:
+        saved = last_stop.checkpoint.snapshots
+        if last_stop.is_edited and self._mode.rules is Rules.OWN_CODE:
             saved = self._with_foreign_fields(saved)
 
         # Only a header tells which attributes and fields are new, and the stop's state always has one.
         lacks_header = journal.checkpoint_size > 0 and not journal.checkpoint_code
-        if found.is_edited and lacks_header and self.is_alone():
+        if last_stop.is_edited and lacks_header and self.is_alone():
             return False
-        return _has_reached(executor, found.stop, saved)
+        return _has_reached(executor, last_stop.stop, saved)
 
     def _with_foreign_fields(self, saved: dict[str, Snapshot]) -> dict[str, Snapshot]:
         """The states at another code's stop. The repeated calls have skipped the fields that this code lacks."""

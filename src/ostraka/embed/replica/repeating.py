@@ -44,10 +44,10 @@ class JournalRepeater:
     def run(self, recovery: Recovery, stops: StopRows) -> list[bytes]:
         """Repeat all rows. Returns the replies to the last one, if it has no envelopes."""
         rows = list(self._journal.rows.journal())
-        found = recovery.last_stop(stops, self._journal) if self._executor.executes else None
-        if found is not None:
-            self._reach_stop(recovery, found, rows[: found.stop.rows])
-            rows = rows[found.stop.rows :]
+        last_stop = recovery.last_stop(stops, self._journal) if self._executor.executes else None
+        if last_stop is not None:
+            self._reach_stop(recovery, last_stop, rows[: last_stop.stop.rows])
+            rows = rows[last_stop.stop.rows :]
         for key, row in rows:
             requests = self._repeat(key, row)
             self._executor.check_outcome(key)
@@ -57,21 +57,21 @@ class JournalRepeater:
             raise self._executor.failure
         return self._last_replies
 
-    def _reach_stop(self, recovery: Recovery, found: FoundStop, rows: list[tuple[bytes, bytes]]) -> None:
+    def _reach_stop(self, recovery: Recovery, last_stop: FoundStop, rows: list[tuple[bytes, bytes]]) -> None:
         """Reach the state of the last clean stop, whatever this code does with the calls before it."""
         key = b""
         for key, row in rows:
             self._repeat(key, row)
-        if found.stop.position != NO_POSITION:
-            self._journal.note_stop(found.checkpoint.size())
+        if last_stop.stop.position != NO_POSITION:
+            self._journal.note_stop(last_stop.checkpoint.size())
 
-        keeps_repeated = recovery.may_keep_repeated(found, self._executor, self._journal)
+        keeps_repeated = recovery.may_keep_repeated(last_stop, self._executor, self._journal)
         if keeps_repeated or not recovery.is_alone():  # Code with other effects must not run beside the earlier one.
             self._executor.check_outcome(key)
         if not keeps_repeated:
             self._journal.continue_from_stop()
             self._confirmed.discard()
-            self._executor.continue_from_stop(found.stop, found.checkpoint)
+            self._executor.continue_from_stop(last_stop.stop, last_stop.checkpoint)
 
     def _has_missed_checkpoint(self, requests: list[bytes]) -> bool:
         if self._mode.rules is not Rules.ACTIVE_CODE or self._mode.replays or not self._executor.executes:

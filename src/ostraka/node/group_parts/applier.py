@@ -95,7 +95,7 @@ class Applier:
         for position, entry in enumerate(effect.entries):
             if may_pause and position and began > until:
                 if self._may_pause(effect, position):
-                    rest = tuple([each for each in effect.named if each.index >= entry.index])
+                    rest = tuple([item for item in effect.named if item.index >= entry.index])
                     self._set_unapplied(effects.Commit(effect.entries[position:], rest))
                     clock.call_soon(partial(self._host.attempt, partial(self._continue_applying, True)))
                     break

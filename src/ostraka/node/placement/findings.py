@@ -104,17 +104,17 @@ def _weak_buckets(overview: Overview) -> Iterator[Finding]:
     members = len(overview.ring.members)
     is_single = len({view.node.machine for view in overview.nodes.values()}) == 1
     for bucket in overview.buckets:
-        present = min(bucket.replicas, members)
+        current = min(bucket.replicas, members)
         wanted = bucket.wanted_replicas or bucket.replicas
-        what = f"replicas are missing in the bucket {bucket.name}, which has {present}"
+        what = f"replicas are missing in the bucket {bucket.name}, which has {current}"
         update = f"`ostraka bucket update {bucket.name} --replicas"
-        if present < min(wanted, members):
+        if current < min(wanted, members):
             advice = f"run {update} {wanted}`, with higher quorums if reads must see all earlier writes"
             yield Finding("replicas", f"{what} of {wanted}, since its quorums would not overlap with more", advice)
-        elif present < wanted and not (is_single and bucket.min_replicas == 1):
-            yield Finding("replicas", f"{what} of {wanted}", f"add machines to the ring, or run {update} {present}`")
-        elif not bucket.wanted_replicas and present < min(DEFAULT_REPLICAS, members):
-            advice = f"once all nodes are upgraded, run {update} {DEFAULT_REPLICAS}`, or give {present} to keep it so"
+        elif current < wanted and not (is_single and bucket.min_replicas == 1):
+            yield Finding("replicas", f"{what} of {wanted}", f"add machines to the ring, or run {update} {current}`")
+        elif not bucket.wanted_replicas and current < min(DEFAULT_REPLICAS, members):
+            advice = f"once all nodes are upgraded, run {update} {DEFAULT_REPLICAS}`, or give {current} to keep it so"
             yield Finding("replicas", f"{what}, and does not grow with the cluster", advice)
 
 

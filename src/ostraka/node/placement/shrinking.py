@@ -22,5 +22,5 @@ def surplus_groups(keyspace: Keyspace, placements: Placements, nodes: Sequence[N
     if staying in (0, len(nodes)) or keyspace.number not in placements.keyspaces:
         return ()
     first = placements.keyspaces[keyspace.number].first_groups
-    founders = {node for group in keyspace.groups[:first] for node in placements.groups[group].founders}
-    return keyspace.groups[max(staying, min(first, first * staying // len(founders))) :]
+    initial_nodes = {node for group in keyspace.groups[:first] for node in placements.groups[group].founders}
+    return keyspace.groups[max(staying, min(first, first * staying // len(initial_nodes))) :]

@@ -123,9 +123,9 @@ class LeveledReads:
     def _applied(self) -> None:
         """Serve the reads whose revision has just been applied."""
         if self._has_revision(self._lowest):
-            for read in [each for each in self._waiting if each.level.revision <= self._seen_revision]:
+            for read in [waiter for waiter in self._waiting if waiter.level.revision <= self._seen_revision]:
                 self._end(read, None)
-            self._lowest = min([each.level.revision for each in self._waiting], default=0)
+            self._lowest = min([waiter.level.revision for waiter in self._waiting], default=0)
 
     def _request_revision(self, read: _WaitingRead) -> None:
         self._group.read_index(partial(self._has_newest, read))

@@ -39,10 +39,10 @@ def open_log(
     try:
         wal, replay = Wal.open(disk, identity, hard_state_records, size)
     except Corruption as damage:
-        found = read_identity(disk)
-        if found is None:
+        stored_identity = read_identity(disk)
+        if stored_identity is None:
             raise
-        copy.belong(found)
+        copy.belong(stored_identity)
         if copy.damage:
             raise Corruption(
                 f"{damage}; and {copy.damage}, so this member can't know what it has promised: {REJOIN_ADVICE}"
@@ -50,7 +50,7 @@ def open_log(
         for group_id, kept in copy.groups.items():
             if not kept.can_recover_log:
                 raise Corruption(f"{damage}; {REJOIN_ADVICE}") from damage
-            require_other_quorum(host, copy, group_id, found.member, damage)
+            require_other_quorum(host, copy, group_id, stored_identity.member, damage)
         again = all(kept.log_damage for kept in copy.groups.values())
         for group_id, kept in copy.groups.items():
             copy.keep(group_id, msgspec.structs.replace(kept, log_damage=kept.log_damage or str(damage)))

@@ -101,7 +101,10 @@ class Accounts:
                 account.capped_until = 0
 
     def _close_idle(self) -> None:
-        by_use = sorted(self.open.values(), key=lambda it: (it.waiting > 0, it.connections > 0, it.charged_at))
+        by_use = sorted(
+            self.open.values(),
+            key=lambda candidate: (candidate.waiting > 0, candidate.connections > 0, candidate.charged_at),
+        )
         for account in by_use[: len(by_use) // 4 + 1]:
             account.is_closed = True
             del self.open[account.kind, account.name]

@@ -286,5 +286,5 @@ class _Caller:
         if results:
             self.send(results)
 
-    def send(self, answers: list[tuple[int, bytes]]) -> None:
-        self._host.network.send(self._node, wire.encode(wire.Replies(self.session, self.nonce, self._sent, answers)))
+    def send(self, replies: list[tuple[int, bytes]]) -> None:
+        self._host.network.send(self._node, wire.encode(wire.Replies(self.session, self.nonce, self._sent, replies)))

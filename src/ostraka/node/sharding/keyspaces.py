@@ -180,8 +180,8 @@ class Keyspaces:
     def _end_old_permissions(self, done: Callable[[], None]) -> Waits[None]:
         auth: AuthState = self._group.query(ReadAuth())
         version, deadline = auth.version, self._host.clock.now() + self._timeout
-        for name in [each.name for each in self.known()] if auth.enabled and auth.version else []:
-            while name not in self._open and name in [each.name for each in self.known()]:  # It is about to open.
+        for name in [listed.name for listed in self.known()] if auth.enabled and auth.version else []:
+            while name not in self._open and name in [listed.name for listed in self.known()]:  # It is about to open.
                 if self._host.clock.now() >= deadline:
                     return
                 yield Pause(OPENING_PAUSE)
@@ -217,8 +217,8 @@ class Keyspaces:
             self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, holdings)))
 
     def _forget_deleted(self) -> None:
-        numbers = {each.number for each in self.known()}
-        for keyspace in [each for each in self._open.values() if each.keyspace.number not in numbers]:
+        numbers = {listed.number for listed in self.known()}
+        for keyspace in [opened for opened in self._open.values() if opened.keyspace.number not in numbers]:
             del self._open[keyspace.keyspace.name]
             keyspace.end()
 
@@ -239,7 +239,7 @@ class Keyspaces:
     def _delete_replicas(self) -> None:
         """End the replicas that this node no longer has, and return their disk space."""
         for keyspace in self.open():
-            for group in [each for each in keyspace.groups.values() if self._followed.has_removed(each)]:
+            for group in [replica for replica in keyspace.groups.values() if self._followed.has_removed(replica)]:
                 keyspace.remove_replica(group.id)
         self._removed.follow(self._followed)
         # A compaction rewrites all files. So a draining node makes only one, after its last replica has left.
@@ -262,9 +262,9 @@ class Keyspaces:
         groups = {}
         for group, machine in machines(keyspace, first, replication.first_groups if replication else 0).items():
             if group in holdings.replicas and group not in host.groups and group not in self._removed.kept:
-                founders = Members(placements.groups[group].founders if replication else keyspace.voters)
+                initial_members = Members(placements.groups[group].founders if replication else keyspace.voters)
                 settings, since = self._group_settings(group), holdings.replicas[group]
-                groups[group] = host.open_group(group, self._consensus, machine, founders, settings, since)
+                groups[group] = host.open_group(group, self._consensus, machine, initial_members, settings, since)
                 groups[group].catch_up()
         if keyspace.name in self._open:
             for opened in groups.values():
@@ -304,7 +304,7 @@ class Keyspaces:
             keyspace.checks.note_version()
             keyspace.check_detours()
             keyspace.check_mirror()
-        for keyspace in [each for each in self.open() if each.is_leader]:
+        for keyspace in [opened for opened in self.open() if opened.is_leader]:
             if not keyspace.is_closed:
                 has_space = not self.placer.lacks_space(keyspace.keyspace, ())
                 is_sound = not corrupt_members(self._group.query(ReadStatus()))

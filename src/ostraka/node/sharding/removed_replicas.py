@@ -65,14 +65,14 @@ class RemovedReplicas:
         host, attempts, has_seen_loss = self._host, 0, False
         while self.kept.get(group) == log:
             applied, era = self._last_entry(group)
-            answer: bytes | None = None
+            response: bytes | None = None
             if others := [node for node in self._nodes_of(group) if node != host.identity.member]:
                 request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0, era_at=applied))
                 callee = host.links.calls.to(others[attempts % len(others)])
-                answer = yield Wait(partial(callee.call, group, request, CALL_TIMEOUT))
+                response = yield Wait(partial(callee.call, group, request, CALL_TIMEOUT))
             if self.kept.get(group) != log:
                 return
-            if answer and (result := decode_result(answer)) is not None and result.fate is Fate.DONE:
+            if response and (result := decode_result(response)) is not None and result.fate is Fate.DONE:
                 # New entries take the indexes of lost ones. So after one loss, only an equal era is a proof.
                 other = _decode_era(result.body) if result.body else None
                 is_same = not has_seen_loss if era is None or other is None else era == other

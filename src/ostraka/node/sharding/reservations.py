@@ -101,12 +101,12 @@ class Reservations:
         """True if the reservation with this id waits for its contenders."""
         return reservation in self.by_id and not self.by_id[reservation].is_held
 
-    def when_granted(self, reservation: bytes, answer: Callable[[], None]) -> None:
+    def when_granted(self, reservation: bytes, on_granted: Callable[[], None]) -> None:
         """Call `answer` when an applied reservation is granted, or has ended."""
         if self.is_queued(reservation):
-            self.by_id[reservation].waiting.append(answer)
+            self.by_id[reservation].waiting.append(on_granted)
         else:
-            answer()
+            on_granted()
 
     def when_free(self, command: Command | None, propose: Callable[[], None]) -> None:
         """Call `propose` when the current holders of the command's written keys have ended.
@@ -145,7 +145,7 @@ class Reservations:
         self._unblocked[new] = None
 
     def _grant(self) -> None:
-        for reservation in sorted(self._unblocked, key=lambda each: each.age):
+        for reservation in sorted(self._unblocked, key=lambda waiter: waiter.age):
             if not reservation.is_held and not any(each.blocks(reservation) for each in reservation.contenders):
                 reservation.is_held, reservation.deadline = True, self._clock.now() + RESERVATION_TIMEOUT
                 for contender in reservation.contenders:

@@ -369,14 +369,16 @@ class GroupRoute:
                     best, best_rank = node, rank
         return best
 
-    def _on_response(self, step: _OpenStep, node: NodeId, ranges: tuple[OwnedRange, ...], answer: bytes | None) -> None:
+    def _on_response(
+        self, step: _OpenStep, node: NodeId, ranges: tuple[OwnedRange, ...], response: bytes | None
+    ) -> None:
         """`ranges`: the range map whose digest the call has named."""
-        if step.action is Action.PROPOSE and step.call is not None and answer != NO_REPLICA:
+        if step.action is Action.PROPOSE and step.call is not None and response != NO_REPLICA:
             # A timeout counts, too, and so doubles the next one. Otherwise no answer of a slow group would be in time.
             self._commit_time = max(self._host.clock.now() - step.call.began, self._commit_time * 7 // 8)
-        fate = Fate.UNKNOWN if answer is None else Fate.REFUSED
-        if answer:
-            result = decode_result(answer)
+        fate = Fate.UNKNOWN if response is None else Fate.REFUSED
+        if response:
+            result = decode_result(response)
             self._note_rollback(step, node, result)
             self._note_leader(node, result)
             if result.fate is Fate.DONE:

@@ -192,10 +192,10 @@ class SnapshotPull:
     def _ask(self, everybody: bool) -> None:
         """Request the next chunks, from the current source or from all."""
         self._arrived.clear()
-        pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
+        chunks = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
         free_bytes = self.free_bytes if self._after is None else None
         request = wire.ChunkRequest(
-            self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, free_bytes
+            self._group, self._number, self.meta.index, self.meta.epoch, self._after, chunks, free_bytes
         )
         for source in self._sources if everybody else self._sources[:1]:
             self._host.network.send(source, wire.encode(request), Channel.BULK)

@@ -111,8 +111,8 @@ class EarlierCommands:
 
     def _prepare_batch(self, command: PrepareBatch) -> Reply:
         """Lock the keys of many transactions as those of one. It counts as the oldest, since it waits for no lock."""
-        if known := self._shard.earlier_reply(command.txn):
-            return known
+        if earlier := self._shard.earlier_reply(command.txn):
+            return earlier
         reads: list[bytes] = []
         writes: dict[bytes, Write] = {}
         refused: list[int] = []
@@ -164,8 +164,8 @@ class EarlierCommands:
 
         The result is wrong if another transaction has locks on these keys. So the locks are checked before it is used.
         """
-        if known := self._shard.earlier_reply(command.txn):
-            return known
+        if earlier := self._shard.earlier_reply(command.txn):
+            return earlier
         asked = command.command
         if isinstance(command, ExecuteIfSmall):
             limit = max(self._rows_to_try, deletions.MIN_ROWS)

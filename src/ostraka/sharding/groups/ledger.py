@@ -243,7 +243,7 @@ class Ledger(GroupMachine):
         match query:
             case ReadClock():
                 if self._snapshot is None:
-                    needed = {group: each.needed for group, each in self._groups.items()}
+                    needed = {group: group_state.needed for group, group_state in self._groups.items()}
                     state, is_finished = self._state, FINISHED_FENCE in self._mirror.fences
                     self._snapshot = Snapshot(
                         state.clock, needed, self._ranges.all(), state.forgotten, self._permissions, is_finished

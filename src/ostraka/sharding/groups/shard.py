@@ -233,8 +233,8 @@ class Shard(GroupMachine):
             case ReadKeys():
                 return self._read_keys(query)
             case ListKeys():
-                present = self._first_keys(query.range, query.limit)
-                return sorted({*present, *self._locks.keys_with_intents(query.range)})[: query.limit]
+                existing = self._first_keys(query.range, query.limit)
+                return sorted({*existing, *self._locks.keys_with_intents(query.range)})[: query.limit]
             case ReadChanges():
                 return self._holdings.refusal(query.ranges, READABLE) or self._change_page(query)
             case ReadLoad():
@@ -392,8 +392,8 @@ class Shard(GroupMachine):
         locks, reads, writes = self._locks, command.reads, _in_order(command.writes)
         deleted = [deletion.keys for deletion in command.deletions]
         refused = self.earlier_reply(command.txn) or self.not_lockable([*reads, *deleted], writes)
-        if found := refused or self.busy((), writes) or self._waiter_before(command, writes, deleted):
-            return found
+        if blocker := refused or self.busy((), writes) or self._waiter_before(command, writes, deleted):
+            return blocker
         if not all(write.key for write in writes):
             return error_messages.EMPTY_KEY
         contenders = sorted(locks.holders_in(deleted).union(*map(locks.writers, reads)))
@@ -418,12 +418,12 @@ class Shard(GroupMachine):
 
     def _lock_batch(self, command: LockBatch) -> Reply:
         """Lock the keys of many transactions as those of one. It counts as the oldest, since it waits for no lock."""
-        known = self.earlier_reply(command.txn)
-        if isinstance(known, BatchPrepared):  # The locks have kept the pairs unchanged, so they were not stored.
-            locked = [part for part in command.parts if part.place not in known.refused]
-            return BatchLocked(known.index, known.refused, {}, self._wanted_pairs(locked))
-        if known is not None:
-            return known
+        earlier = self.earlier_reply(command.txn)
+        if isinstance(earlier, BatchPrepared):  # The locks have kept the pairs unchanged, so they were not stored.
+            locked = [part for part in command.parts if part.place not in earlier.refused]
+            return BatchLocked(earlier.index, earlier.refused, {}, self._wanted_pairs(locked))
+        if earlier is not None:
+            return earlier
         checked = self._check_batch(command)
         if len(checked.refused) == len(command.parts):
             return checked

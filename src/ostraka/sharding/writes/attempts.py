@@ -257,7 +257,11 @@ class _Attempt:
             for reply in replies:
                 if not isinstance(reply, Prepared | Busy):
                     return reply
-            blocked = [(group, each) for group, each in zip(missing, replies, strict=True) if isinstance(each, Busy)]
+            blocked = [
+                (group, response)
+                for group, response in zip(missing, replies, strict=True)
+                if isinstance(response, Busy)
+            ]
             for group, busy in blocked:
                 if self._has_queues or (len(commands) > 1 and self._is_younger(busy)):
                     self.busy_group = group

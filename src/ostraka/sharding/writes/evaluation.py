@@ -153,11 +153,11 @@ class Evaluation:
         for group, some in indexes.items():
             query = ReadKeys([keys[index] for index in some], [at] * len(some), self._snapshot.needed.get(group, 0))
             yield from await_needed(group, self._snapshot, at)
-            answers: FoundKeys = yield RunQuery(group, query)
-            self._share.add(size_of([pairs[0] for pairs in answers if pairs]))
+            response: FoundKeys = yield RunQuery(group, query)
+            self._share.add(size_of([pairs[0] for pairs in response if pairs]))
             if self._share.used > results.MAX_RESULT_BYTES:
                 return RESULTS_TOO_LARGE
-            for position, pairs in zip(some, answers, strict=True):
+            for position, pairs in zip(some, response, strict=True):
                 if pairs is not None:
                     responses[position] = RangeDone(at, pairs, False, len(pairs))
                     continue

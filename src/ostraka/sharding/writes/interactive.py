@@ -134,12 +134,12 @@ class Committer:
         is_reserved: bool,
     ) -> Work[Committed]:
         start, locked = request.start, dict.fromkeys(reads)
-        found = yield from self._last_writes(snapshot, start, writes, locked)
-        if found == COMPACTED:
+        last_writes = yield from self._last_writes(snapshot, start, writes, locked)
+        if last_writes == COMPACTED:
             return (yield from self._earlier_result(request, TooLate()))
-        if isinstance(found, Failure):
-            raise Refused(found.message)
-        values, deletions = found.values, found.deletions
+        if isinstance(last_writes, Failure):
+            raise Refused(last_writes.message)
+        values, deletions = last_writes.values, last_writes.deletions
         # Without reads, the snapshot may be old, and a range that is empty in it may have keys by now.
         if not (values or deletions) and (has_read or not writes):
             return Committed(start)  # All that it has read is from one snapshot.
@@ -163,7 +163,7 @@ class Committer:
             done = yield from commit
             assert isinstance(done, Outcome | TxnDone), f"a commit has ended with {done}"
             timestamp = done.revision if isinstance(done, TxnDone) else done.timestamp
-            return Committed(timestamp, found.omitted + list(values.values()).count(None))
+            return Committed(timestamp, last_writes.omitted + list(values.values()).count(None))
         finally:
             for key in entered:  # A deletion may change nothing.
                 self._attempts.queues.leave(key, 0 if values[key] is None else timestamp)
@@ -252,10 +252,10 @@ class Committer:
         is_final = isinstance(reply, Changed) and is_one_key(reply.range)
         if request and not is_final and self._attempts.knows(Feature.REQUEST_ABORTS):
             yield from propose(self._ledger, AbortRequest(request, start))
-        found = (yield RunQuery(self._ledger, ReadRequest(request, first_start))) if request else None
-        if isinstance(found, ExecutedBefore):
-            return Committed(found.timestamp)
-        if found is not None:
+        earlier = (yield RunQuery(self._ledger, ReadRequest(request, first_start))) if request else None
+        if isinstance(earlier, ExecutedBefore):
+            return Committed(earlier.timestamp)
+        if earlier is not None:
             raise OutcomeUnknown(
                 "the transaction may have been executed: it began so long ago that the cluster has forgotten its "
                 "outcome; read the data to find out"

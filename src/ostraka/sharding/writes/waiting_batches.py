@@ -73,7 +73,7 @@ class WaitingBatches:
         hold up all other tickets until the time limit. For the same reason, an overdue ticket never returns there.
         """
         overlapping = [self._by_key[key] for key in keys if key in self._by_key]
-        choices = [each for each in overlapping if each not in self._common]
+        choices = [candidate for candidate in overlapping if candidate not in self._common]
         may_join_common = self._queuing.is_on() and not ticket.is_overdue
         if may_join_common:
             choices += self._common

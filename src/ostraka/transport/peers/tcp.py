@@ -407,7 +407,7 @@ class TcpNetwork:
         if link.channel == Channel.CONSENSUS and link.peer in self._unreported:
             self._report_down(link.peer)
         self._links[key] = link
-        outsiders = [each for each in self._links.values() if each.peer not in self.members]
+        outsiders = [other for other in self._links.values() if other.peer not in self.members]
         for oldest in outsiders[:-MAX_OUTSIDER_LINKS] if self.keys is not None else ():
             oldest.close()
         self.log_problem(link.name, "")

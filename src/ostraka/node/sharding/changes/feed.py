@@ -178,7 +178,7 @@ class ChangeFeed:
             return
         recent = self._recent
         recent.append(stretch)
-        while len(recent) > MAX_RECENT_STRETCHES or sum([each.size for each in recent]) > MAX_RECENT_BYTES:
+        while len(recent) > MAX_RECENT_STRETCHES or sum([kept.size for kept in recent]) > MAX_RECENT_BYTES:
             del recent[0]
 
     # The history: see `HistoryReader`.

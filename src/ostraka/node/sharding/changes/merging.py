@@ -175,7 +175,7 @@ class Merge:
         """Remove and return what all cursors have read, at most up to this revision."""
         first = self.first
         before_gaps = [gap.first - 1 for gap in self.gaps if gap.first > first]  # Their watches still get these.
-        last = min([last, *before_gaps, *[each.upto for each in self._cursors]])
+        last = min([last, *before_gaps, *[group_cursor.upto for group_cursor in self._cursors]])
         if last < first:
             return None
         runs = []

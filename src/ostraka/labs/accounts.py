@@ -249,7 +249,9 @@ class Accounts(Clients):
                     step = work.throw(error)
                     continue
                 if isinstance(step, RunQuery) and isinstance(step.query, commands.ReadOutcomes):
-                    self._messages.extend([("ledger", f"n{node}", Label(_words(each))) for each in result if each])
+                    self._messages.extend(
+                        [("ledger", f"n{node}", Label(_words(message))) for message in result if message]
+                    )
                 step = work.send(result)
         except StopIteration as end:
             return end.value
@@ -279,15 +281,15 @@ def _as_step(command: object, reply: object) -> tuple[object, object]:
     return step, next((busy for _, busy in reply.blocked.values()), commands.Changed(commands.ALL_KEYS[0]))
 
 
-def _words(said: Any) -> str:
+def _words(message: Any) -> str:
     """A command or a reply in a few words."""
-    match said:
+    match message:
         case commands.Prepare():
-            writes = [f"{write.key.decode()}={bytes_of(write.value).decode()}" for write in said.writes]
+            writes = [f"{write.key.decode()}={bytes_of(write.value).decode()}" for write in message.writes]
             return f"Prepare({', '.join(writes)})"
         case commands.Outcome(timestamp):
             return f"committed at {timestamp}" if timestamp else "aborted"
         case commands.ExecutedBefore(timestamp):
             return f"executed before, at {timestamp}"
         case _:
-            return type(said).__name__
+            return type(message).__name__

@@ -77,7 +77,7 @@ def _equivocate(cluster: SimulatedCluster) -> Iterator[Step]:
     _tell_two_stories(cluster, byzantine, others)
     cluster.put(byzantine, "coin", "ada")
     cluster.until(
-        lambda: all(any("coin" in each.content for each in cluster.shown(node).log) for node in (one, *others))
+        lambda: all(any("coin" in entry.content for entry in cluster.shown(node).log) for node in (one, *others))
     )
     yield cluster.explain(
         f"Now n{byzantine} lies: it wants to spend one coin twice. It tells n{one} that the coin belongs to Ada, and "
@@ -117,7 +117,7 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
         node=first,
         messages=["ViewChange"],
     )
-    cluster.until(lambda: call.done and all(each.committed for node in honest for each in cluster.shown(node).log))
+    cluster.until(lambda: call.done and all(entry.committed for node in honest for entry in cluster.shown(node).log))
     yield cluster.explain(
         f"n{cluster.leader()} is the primary of the new view. It must propose the prepared entries again, and sends "
         "the others a proof that it does so. All correct members execute the same entry, so the coin is spent only "

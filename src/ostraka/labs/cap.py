@@ -98,15 +98,15 @@ class RealCluster:
         with Client([endpoint], timeout=CUT_OFF_TIMEOUT if is_alone and needs_majority else TIMEOUT) as client:
             self._recorder.observe(client, name)
             try:
-                answer, ok = _words(call(client)), True
+                outcome, ok = _words(call(client)), True
             except OstrakaError as error:
-                answer, ok = type(error).__name__, False
+                outcome, ok = type(error).__name__, False
         verb, _, what = asks.partition(" ")
         if verb == "get":
-            self._answers[node][what] = answer if ok else "refused"
-        self._scenes.delivered(f"n{node}", name, Label(f"{what if verb == 'get' else verb}:", answer, ok))
+            self._answers[node][what] = outcome if ok else "refused"
+        self._scenes.delivered(f"n{node}", name, Label(f"{what if verb == 'get' else verb}:", outcome, ok))
         self._capture()
-        return answer
+        return outcome
 
     def skip(self) -> None:
         """Leave the events since the last step out of the picture."""
@@ -157,19 +157,19 @@ class RealCluster:
         return Violation(self, "answers to clients", rule)
 
 
-def _words(answer: Any) -> str:
+def _words(response: Any) -> str:
     """An answer in a few words."""
-    match answer:
+    match response:
         case None:
             return "nothing"
         case KeyValue():
-            return answer.value.decode()
+            return response.value.decode()
         case bytes():
-            return answer.decode()
+            return response.decode()
         case set() | frozenset() | list() | tuple():
-            return ", ".join(sorted(map(_words, answer))) or "nothing"
+            return ", ".join(sorted(map(_words, response))) or "nothing"
         case _:
-            return str(answer)
+            return str(response)
 
 
 def play(sink: Sink) -> Iterator[Step]:
@@ -246,14 +246,14 @@ def _merge(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
 
 
 def _await_equal(
-    cluster: RealCluster, nodes: Sequence[NodeId], asks: str, call: Callable[[Client], Any], wanted: str | None = None
+    cluster: RealCluster, nodes: Sequence[NodeId], asks: str, call: Callable[[Client], Any], expected: str | None = None
 ) -> str:
     """Ask these members until they give the same answer: the wanted one, or any but "nothing"."""
     deadline = time.monotonic() + WAIT_TIMEOUT
     while True:
-        answer, *others = {cluster.ask(node, asks, call) for node in nodes}
-        if not others and answer != "nothing" and wanted in (None, answer):
-            return answer
+        outcome, *others = {cluster.ask(node, asks, call) for node in nodes}
+        if not others and outcome != "nothing" and expected in (None, outcome):
+            return outcome
         if time.monotonic() > deadline:
             raise TimeoutError(f"`{asks}` did not get the expected answer in {WAIT_TIMEOUT:.0f} s: run the lab again")
         time.sleep(0.2)

@@ -349,10 +349,10 @@ class SimulatedCluster:
         links = {(one, other) for one in self.nodes for other in self.nodes if one != other}
         self._set_cut({link for link in links if not set(link) <= set(nodes)})
 
-    def _set_cut(self, wanted: set[Link]) -> None:
-        self.world.network.heal(self._cut - wanted)
-        self.world.network.cut(sorted(wanted - self._cut))
-        self._cut = wanted
+    def _set_cut(self, links: set[Link]) -> None:
+        self.world.network.heal(self._cut - links)
+        self.world.network.cut(sorted(links - self._cut))
+        self._cut = links
 
     def connect_all(self) -> None:
         self.connect_only(*self.nodes)

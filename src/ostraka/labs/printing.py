@@ -86,7 +86,7 @@ def table_of(actors: Sequence[Actor]) -> list[list[str]]:
     """One row for each actor that has a state, after a row with the names of the columns."""
     rows = []
     for actor in actors:
-        log = ", ".join([f"{each.index} {each.content} ({each.epoch})" for each in actor.log[-SHOWN_ENTRIES:]])
+        log = ", ".join([f"{entry.index} {entry.content} ({entry.epoch})" for entry in actor.log[-SHOWN_ENTRIES:]])
         if actor.facts:
             state = {} if actor.role == "down" else {**actor.facts, "log": log}
             rows.append({"": actor.name, "role" if actor.kind == "member" else "state": actor.role, **state})

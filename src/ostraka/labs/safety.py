@@ -127,7 +127,7 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
         messages=["Vote", "Append"],
     )
     yield from _count_copies(
-        cluster, (first, second, next(each for each in (third, *rest) if each != contender)), contender
+        cluster, (first, second, next(node for node in (third, *rest) if node != contender)), contender
     )
 
 

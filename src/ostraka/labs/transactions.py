@@ -46,7 +46,7 @@ def _open_accounts(sink: Sink) -> tuple[SimulatedCluster, Accounts]:
     cluster.until(accounts.is_ready)
     accounts.observe()
     opened = [accounts.open_account(leader, account) for account in ACCOUNTS]
-    cluster.until(lambda: all(each.is_over for each in opened))
+    cluster.until(lambda: all(txn.is_over for txn in opened))
     read = accounts.read(leader, "bank")
     cluster.until(lambda: read.is_over)
     cluster.run_for(100 * MILLISECOND)

@@ -32,7 +32,7 @@ class LabRun:
 
     def __init__(self, lab: Lab, exercise: str = "") -> None:
         """Raises ValueError if the lab has no such exercise."""
-        chosen = next((each for each in lab.exercises if each.name == exercise), None)
+        chosen = next((candidate for candidate in lab.exercises if candidate.name == exercise), None)
         if exercise and chosen is None:
             raise ValueError(f"this lab has no exercise {exercise!r}")
         self.exercise: Final = chosen

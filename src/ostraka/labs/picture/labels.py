@@ -55,7 +55,7 @@ class Labels:
             case paxos.Prepare():
                 return ballot_name(message.ballot)
             case paxos.Promise():
-                accepted = _contents([each.value for each in message.accepted])
+                accepted = _contents([pvalue.value for pvalue in message.accepted])
                 return ballot_name(message.ballot) + (accepted and f", has {accepted}")
             case pbft.PrePrepare():
                 return self._contents.setdefault(digest_of(message.entry), content_of(message.entry))

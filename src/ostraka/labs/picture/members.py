@@ -90,14 +90,14 @@ class MemberStates:
     def _multipaxos(self, node: NodeId, role: str, replica: PaxosReplica) -> Actor:
         log = [
             Cell(
-                each.value.index,
+                pvalue.value.index,
                 content,
-                f"ballot {ballot_name(each.ballot)}",
-                committed=each.value.index <= replica.chosen,
-                unsaved=role == "leader" and each.value.index in replica.unsaved,  # Followers update this late.
+                f"ballot {ballot_name(pvalue.ballot)}",
+                committed=pvalue.value.index <= replica.chosen,
+                unsaved=role == "leader" and pvalue.value.index in replica.unsaved,  # Followers update this late.
             )
-            for each in replica.log.after(replica.log.base)
-            if (content := content_of(each.value))
+            for pvalue in replica.log.after(replica.log.base)
+            if (content := content_of(pvalue.value))
         ]
         facts = {"promised": ballot_name(replica.promised), "chosen up to": str(replica.chosen)}
         tally = self._tally("promises", node, role, replica.promised)
@@ -114,7 +114,7 @@ class MemberStates:
     def _tally(self, name: str, node: NodeId, role: str, epoch: int | Ballot) -> Tally | None:
         if role not in ("candidate", "leader"):
             return None
-        voters = sorted([voter for each, voter in self._voters[node] if each == epoch])
+        voters = sorted([voter for voted_in, voter in self._voters[node] if voted_in == epoch])
         return Tally(name, [node, *voters], len(self._world.members) // 2 + 1)
 
 
@@ -148,7 +148,7 @@ def entries_of(replica: Any) -> Sequence[Entry]:
     if isinstance(replica, PbftReplica):
         return [slot.decided for _, slot in replica.log.after(replica.log.base) if slot.decided is not None]
     assert isinstance(replica, PaxosReplica)
-    return [each.value for each in replica.log.after(replica.log.base)]
+    return [pvalue.value for pvalue in replica.log.after(replica.log.base)]
 
 
 def content_of(entry: Entry) -> str:

@@ -139,9 +139,9 @@ class SceneRecorder:
                 call = ClientCall(event.client, f"n{event.node}", event.asks)
                 self.delivered(call.client, call.member, Label(call.asks))
             else:
-                answer = Label(event.how, ok=bool(event.done))
-                call = replace(self._calls[event.id], answer=answer)
-                self.delivered(call.member, call.client, answer)
+                reply = Label(event.how, ok=bool(event.done))
+                call = replace(self._calls[event.id], answer=reply)
+                self.delivered(call.member, call.client, reply)
             self._calls[event.id] = call
             self._scenes.append(Scene(now, calls={event.id: call}))
         self._of_clients.clear()
@@ -151,6 +151,6 @@ class SceneRecorder:
         """Return all since the last clip. Messages that are on their way continue in the next one."""
         clip = Clip(self.subject, [*self._scenes, Scene(now)], self.flights)
         self._scenes = [Scene(now, dict(self.actors), dict(self._calls), self._cut)]
-        self._in_flight.update({number: replace(each, start=None) for number, each in self._in_flight.items()})
+        self._in_flight.update({number: replace(flight, start=None) for number, flight in self._in_flight.items()})
         self.flights = list(self._in_flight.values())
         return clip

@@ -103,9 +103,9 @@ def _label(message: events.Message) -> Label:
     if not isinstance(message, Message):
         return Label(name, fields="Ostraka sends this for a client. Your code does not see it.")
     values = asdict(message)
-    answers = [value for value in values.values() if isinstance(value, bool)]
+    flags = [value for value in values.values() if isinstance(value, bool)]
     fields = ", ".join(f"{field}={value!r}" for field, value in values.items())
     term = f"term {values['term']}" if "term" in values else ""
-    if len(answers) != 1:
+    if len(flags) != 1:
         return Label(name, term, None, fields)
-    return Label(name, f"{term} {'✓' if answers[0] else '✕'}", answers[0], fields)
+    return Label(name, f"{term} {'✓' if flags[0] else '✕'}", flags[0], fields)

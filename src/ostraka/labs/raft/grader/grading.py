@@ -30,7 +30,7 @@ class FailedRun(NamedTuple):
     replay: Callable[[], FailedRun | None]  # Makes the same run again, with the reader's output and breakpoints.
 
     def story(self) -> list[str]:
-        lines = [f"{seconds(each.at):>9}  {each.text}" for each in self.cluster.story]
+        lines = [f"{seconds(line.at):>9}  {line.text}" for line in self.cluster.story]
         return lines if len(lines) <= STORY_LINES else [f"{'':9}  ...", *lines[-STORY_LINES:]]
 
     def table(self) -> list[list[str]]:

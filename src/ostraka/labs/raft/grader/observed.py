@@ -109,18 +109,18 @@ class ObservedCluster(DirectedCluster):
             self._restored(n, state_of(replica.member, State()), is_first=member.incarnation == 1)
         try:
             with guarded(f"n{n}"):
-                wanted = super().step(member, happened)
+                issued = super().step(member, happened)
             state = state_of(replica.member, self.states[n])
         except Mistake:
             if replica.handling is not None:
                 self.tell(f"n{n} gets {type(replica.handling).__name__}: {trace.fields_of(replica.handling)}")
             self.states[n] = state_of(replica.member, self.states[n])  # An invalid attribute is the likelier cause.
             raise
-        if member.saving or any(isinstance(effect, effects.Save) for effect in wanted):
+        if member.saving or any(isinstance(effect, effects.Save) for effect in issued):
             # A commit that follows a save does not count before the save is durable.
             state = state._replace(commit=min(state.commit, max(self.states[n].commit, replica.status().commit)))
         self._changed(n, state)
-        return wanted
+        return issued
 
     def _restored(self, n: NodeId, state: State, is_first: bool) -> None:
         before = self.states[n]
@@ -142,7 +142,7 @@ class ObservedCluster(DirectedCluster):
         if state.term != before.term:
             self._term_began_at[n] = self.now
         if state.role == "leader" and (before.role, before.term) != ("leader", state.term):
-            voters = [each for each, other in self.states.items() if (other.term, other.voted_for) == (state.term, n)]
+            voters = [voter for voter, other in self.states.items() if (other.term, other.voted_for) == (state.term, n)]
             votes = f", with the votes of {names(voters)}" if len(voters) > 1 else ""
             self.tell(f"n{n} becomes the leader of term {state.term}{votes}.")
         committed = len(self.rules.committed)

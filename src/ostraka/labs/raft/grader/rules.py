@@ -161,7 +161,7 @@ class Rules:
             )
         counting = "A candidate needs the votes of more than half of all members, each given in its present term."
         if first != n:
-            of_first, of_second = (names(self._voters(state.term, each)) for each in (first, n))
+            of_first, of_second = (names(self._voters(state.term, leader)) for leader in (first, n))
             raise Mistake(
                 f"{both} In this term, voted_for has been {first} at {of_first}, and {n} at {of_second}.",
                 "A member votes for at most one candidate in a term: each vote sets voted_for, and only a higher term "
@@ -191,10 +191,10 @@ class Rules:
             )
         for index in range(kept, len(state.log)):
             entry = state.log[index]
-            found = (entry, state.log[index - 1].term)
-            other, *expected = self._entries.setdefault((index, entry.term), (n, *found))
+            actual = (entry, state.log[index - 1].term)
+            other, *expected = self._entries.setdefault((index, entry.term), (n, *actual))
             is_from_leader = other == self._leaders.get(entry.term, (n if state.role == "leader" else 0,))[0]
-            if tuple(expected) != found or not is_from_leader:
+            if tuple(expected) != actual or not is_from_leader:
                 raise Mistake(
                     f"n{n} stores an entry of term {entry.term} at index {index}, but up to there its log differs from "
                     "that of this term's leader.",

@@ -63,8 +63,8 @@ def _write_through_a_kill(cluster: Cluster) -> Iterator[str]:
         return subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
     def write(nodes: list[MemberProcess], victim: MemberProcess | None = None) -> None:
-        wanted, deadline = len(acknowledged) + WRITES, time.monotonic() + TIMEOUT
-        while len(acknowledged) < wanted:
+        target, deadline = len(acknowledged) + WRITES, time.monotonic() + TIMEOUT
+        while len(acknowledged) < target:
             value = f"value-{next(numbers)}"
             put = call(nodes, "put", f"lesson/{value}", value)
             if victim is not None:

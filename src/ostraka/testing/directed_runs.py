@@ -45,7 +45,7 @@ class DirectedCluster(EngineCluster):
     def in_role(self, role: str, among: Collection[NodeId]) -> NodeId:
         """One of these members that has this role; 0: none."""
         engines = [self.members[n].engine for n in among]
-        return next((each.id for each in [e.status() for e in engines if e is not None] if each.role == role), 0)
+        return next((status.id for status in [e.status() for e in engines if e is not None] if status.role == role), 0)
 
     def await_role(self, role: str, among: Collection[NodeId], milliseconds: int = MAX_WAIT) -> NodeId:
         """Run until one of these members has this role, and return it; 0: the time has passed."""
@@ -66,10 +66,10 @@ class DirectedCluster(EngineCluster):
 
     def release(self, sender: NodeId, to: NodeId) -> None:
         """Deliver the delayed messages of one link, even if it is cut by now."""
-        due = [each for each in self.delayed if each[:2] == (sender, to)]
-        self.delayed = [each for each in self.delayed if each[:2] != (sender, to)]
-        for each in due:
-            self.receive(*each)
+        due = [held for held in self.delayed if held[:2] == (sender, to)]
+        self.delayed = [held for held in self.delayed if held[:2] != (sender, to)]
+        for held in due:
+            self.receive(*held)
 
     def arrive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
         if sender in self.slow_senders:

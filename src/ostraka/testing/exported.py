@@ -35,14 +35,14 @@ class ExportedDatabases:
         for line in lines:
             with suppress(ValueError):  # The disk was full.
                 noted.append(json.loads(line))
-        found = []
+        matches = []
         for environment in sorted(self._environments):
             with suppress(ValueError, ConfigurationError):  # Nobody can use an invalid address.
                 exported = self._address_in(*environment)
                 endpoints = self._endpoints(exported)
                 shown = exported if isinstance(exported, str) else ",".join(exported)
-                found += [(shown, test) for test, address in noted if endpoints & self._endpoints(address)]
-        return found
+                matches += [(shown, test) for test, address in noted if endpoints & self._endpoints(address)]
+        return matches
 
     def _address_in(self, endpoints: str, config: str) -> str | list[str]:
         """The absolute path of a directory, or endpoints. Raises ValueError, ConfigurationError."""

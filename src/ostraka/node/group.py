@@ -272,7 +272,7 @@ class Group(Driver):
         self.add_event(event(token))
 
     def query(self, query: Query[QueryResult]) -> QueryResult:
-        """Read the applied state of this node at once. The answer is serializable, and may be stale."""
+        """Read the applied state of this node at once. The result is serializable, and may be stale."""
         result: QueryResult = self.machine.read(query, self.table)
         return result
 
@@ -445,7 +445,7 @@ class Group(Driver):
     def _note_applied(self) -> None:
         """Serve the reads that waited for the applied entries, and have their changes stored."""
         self.read_waiters.serve(self.applied)
-        if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
+        if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the responses are sent first.
             self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
         self._flusher.commit_later(self)  # In any case, so that `Flusher.commit_tables` includes this table.
         # This event can wait for the next turn, so it does not schedule one.

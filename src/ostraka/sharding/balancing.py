@@ -130,7 +130,7 @@ class Balancer:
             return
         owners = {owned.owners[-1][1] for owned in ranges}
         self._filling |= set(data) - owners
-        query = ReadLoad(STORED_SAMPLES if self._filling else 1)  # Without a sample, the answer has no size.
+        query = ReadLoad(STORED_SAMPLES if self._filling else 1)  # Without a sample, the result has no size.
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
         by_group = dict(zip(data, loads, strict=True))
         sizes = {group: load.size for group, load in by_group.items()}

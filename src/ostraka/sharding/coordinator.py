@@ -92,7 +92,7 @@ class Coordinator:
     # ---- Reads -------------------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Work[Snapshot]:
-        """The newest snapshot. It includes all transactions whose clients had an answer before this call."""
+        """The newest snapshot. It includes all transactions whose clients had a response before this call."""
         return reads.fresh_snapshot(self.ledger)
 
     def read(self, query: Range, at: Timestamp = 0) -> Work[RangeDone | Failure]:

@@ -76,7 +76,7 @@ KNOWN: Final = -1
 """In place of the timestamp of a read: the newest one that this node knows."""
 
 MOVE_PAUSE: Final[Duration] = 2 * MILLISECOND
-"""The first pause before a request is repeated because its keys are moving. Each further pause is twice as long."""
+"""The first pause before a request is repeated because its keys are moving. Each later pause is twice as long."""
 
 MAX_MOVE_PAUSE: Final[Duration] = 64 * MILLISECOND
 """The maximum length of such a pause."""
@@ -123,7 +123,7 @@ def at_known_snapshot(
 
 
 def fresh_snapshot(ledger: GroupId) -> Work[Snapshot]:
-    """The newest snapshot. It includes all transactions whose clients had an answer before this call.
+    """The newest snapshot. It includes all transactions whose clients had a response before this call.
 
     Raises NotExecuted if the ledger is closed, because another keyspace may have the name by now.
     """

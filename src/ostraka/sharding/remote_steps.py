@@ -47,7 +47,7 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
     c.Enqueue,
     c.ListKeys,
 )
-"""Each query that `RunQuery` may carry, except `ReadClock`. Its place here is its number."""
+"""Each query that `RunQuery` may carry, except `ReadClock`. Its position here is its number."""
 
 
 def _result_type(query: Any) -> Any:
@@ -77,9 +77,9 @@ class RemoteStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ranges: bytes  # The digest of the range map that the caller has.
     body: bytes  # The command or query.
     query: int  # The number of the query.
-    # While the answer is True, the replica waits for up to this time. It holds a proposal no longer, unless this is 0.
+    # While the result is True, the replica waits for up to this time. It holds a proposal no longer, unless this is 0.
     wait: Duration
-    era_at: Index = 0  # Not 0: the answer is the era of this entry, which `node.sharding.removed_replicas` compares.
+    era_at: Index = 0  # Not 0: the result is the era of this entry, which `node.sharding.removed_replicas` compares.
 
 
 class Fate(IntEnum):

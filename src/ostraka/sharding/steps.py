@@ -62,10 +62,10 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 
 
 class RunQuery(msgspec.Struct, frozen=True, gc=False):
-    """Query the applied state of the replica of a group. Result: the answer.
+    """Query the applied state of the replica of a group. Result: that of the query.
 
     It may wait, and raises NotExecuted if no replica answers. `remote_steps.QUERIES` must list the query.
-    The result of a `yield` has no type: use `ask`, or annotate the answer where a further generator costs too much.
+    The result of a `yield` has no type: use `ask`, or annotate the answer where an additional generator costs too much.
     """
 
     group: GroupId
@@ -88,7 +88,7 @@ class Pause(msgspec.Struct, frozen=True, gc=False):
 class Released(msgspec.Struct, frozen=True, gc=False):
     """Wait until a transaction has no locks in the replica of a group, but not longer than `duration`.
 
-    Result: True if it has none, that is, the answer to `HasLocks` is False.
+    Result: True if it has none, that is, the result of `HasLocks` is False.
     """
 
     group: GroupId
@@ -184,7 +184,7 @@ def all_of(works: Iterable[Work[Result]]) -> Work[list[Result]]:
 
 
 def ask(group: GroupId, query: Query[QueryResult], is_current: bool = False) -> Work[QueryResult]:
-    """Query a group. `is_current`: the answer shows all that was committed before."""
+    """Query a group. `is_current`: the result shows all that was committed before."""
     if is_current:
         yield ReadIndex(group)
     result: QueryResult = yield RunQuery(group, query)

@@ -219,11 +219,11 @@ class Execution:
 
     def __init__(self, pairs: Pairs, start: Timestamp) -> None:
         """`start`: a timestamp before the batch's commit."""
-        self.results: Final[dict[int, Response]] = {}  # By place. The other tickets are skipped.
+        self.results: Final[dict[int, Response]] = {}  # By position. The other tickets are skipped.
         self.unchanged: Final[list[int]] = []
         self.dependent: Final[list[int]] = []
         self.unused: Final[list[int]] = []
-        self.leased: Final[list[tuple[int, bytes, Leased]]] = []  # Each executed put with a lease, and its place.
+        self.leased: Final[list[tuple[int, bytes, Leased]]] = []  # Each executed put with a lease, and its position.
         self._pairs: Final = pairs
         self._start: Final = start
         self._written: Final[set[bytes]] = set()

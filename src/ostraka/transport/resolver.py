@@ -1,4 +1,4 @@
-"""Connections to host names, where a lookup without an answer delays no other name.
+"""Connections to host names, where a lookup without a response delays no other name.
 
 Event loops look names up in a small pool of threads, and a lookup keeps its thread after its caller has given up. So
 the retries for one dead name would fill the pool. Here each name has at most one lookup, in a thread of its own.

@@ -1,4 +1,4 @@
-"""Staggered attempts to connect: if one gets no answer, the next one starts beside it.
+"""Staggered attempts to connect: if one gets no response, the next one starts beside it.
 
 Follows:  RFC 8305, "Happy Eyeballs", §5.
 Departs:  the pauses grow, since all attempts may go to one busy server.

@@ -68,7 +68,7 @@ class Voters(NamedTuple):
                 break  # The chain is forged. Checking all of it could take seconds.
             if number == 0 and None in votes:  # No change has the key of a member that the first one removes.
                 signers.add(voters.signer_of(signed, votes[None]))
-            # A plain list may lack a key, or have further ones. All other steps may pass through retired keys.
+            # A plain list may lack a key, or have additional ones. All other steps may pass through retired keys.
             is_from_list = voters is self and not self.is_from_bootstrap
             if len(signers - {None}) > (voters.faulty if is_from_list else 2 * voters.faulty):
                 current = frozenset([key for node, key in meta.members.keys if node in meta.members.voters])

@@ -1,7 +1,7 @@
 """Results for callers at a member that doesn't run the active code. It asks the other members through the log.
 
 That takes two more entries than a call usually does, but only during a deploy. A read is executed at the entry of its
-question, so it is linearizable. With PBFT, f + 1 voters must give the same answer.
+question, so it is linearizable. With PBFT, f + 1 voters must give the same response.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait, Waits, within
 from ostraka.transport.peers.wire import MAX_FRAME
 
-FIRST_TIMEOUT: Final[Duration] = 200 * MILLISECOND  # For an answer. It doubles with each repetition of the question.
-MAX_SILENCE: Final[Duration] = SECOND  # Without an answer for this time, the active code may not run anywhere.
+FIRST_TIMEOUT: Final[Duration] = 200 * MILLISECOND  # For a response. It doubles with each repetition of the question.
+MAX_SILENCE: Final[Duration] = SECOND  # Without a response for this time, the active code may not run anywhere.
 MAX_RESPONSE_BYTES: Final = MAX_FRAME // 2
 RESULTS_LOST: Final = "the call may have been executed, but no member has its result"
 

@@ -1,4 +1,4 @@
-"""A member's answers to the calls of clients and of other workers: see `remote`."""
+"""A member's responses to the calls of clients and of other workers: see `remote`."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ def warn_of_outside_inputs(classes: Iterable[type]) -> None:
 
 def _locations(cls: type) -> Iterator[str]:
     is_library = Walk(cls.__module__).is_library
-    pending: list[tuple[str, Any]] = [("", cls)]  # Each value with the place that refers to it.
+    pending: list[tuple[str, Any]] = [("", cls)]  # Each value with the location that refers to it.
     seen = set()
     for location, value in pending:
         kind = type(value)  # `isinstance` would evaluate lazy proxies.
@@ -115,7 +115,7 @@ def _scope_of(function: FunctionType) -> dict[str, Any]:
 
 def _named_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     """The values that some code names. For `os.environ.get`, these are all three."""
-    if code.co_qualname.startswith("__create_fn__"):  # A generated method of a dataclass has no place.
+    if code.co_qualname.startswith("__create_fn__"):  # A generated method of a dataclass has no location.
         return
     scope = {name: bound for name, bound in scope.items() if name not in code.co_varnames + code.co_cellvars}
     steps = [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]

@@ -28,6 +28,6 @@ class Offer:
             if transfer.complete_offer() is not None:
                 return
             missing = transfer.missing(own)
-            # Each member works at another place, so that few parts are sent twice.
+            # Each member works at another position, so that few parts are sent twice.
             number = missing[len(missing) * offers.index(own) // len(offers)]
             yield propose(SendObjects(own.member, own.step, self._parts[number]))

@@ -1,7 +1,7 @@
 """Detection of clones: two processes run with copies of one data directory, and could vote twice.
 
 A new process that calls while its node still has a link may simply have been restarted. So it has to wait while the
-linked process is probed. An answer proves that both run. Each then calls its own peer URL, and the one that reaches
+linked process is probed. A response proves that both run. Each then calls its own peer URL, and the one that reaches
 itself stays. If both or neither do, the older one stays. So all peers choose the same process.
 
 Evidence: tests/node/test_lineages.py, tests/server/process/membership/test_lineages.py.
@@ -21,7 +21,7 @@ from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport.peers.wire import Greeting, Probe, Rejection, encode
 
 PROBE_TIMEOUT: Final[Duration] = 2 * SECOND
-"""The time without an answer after which the new process replaces the linked one."""
+"""The time without a response after which the new process replaces the linked one."""
 REPORT_TIME: Final[Duration] = 300 * SECOND
 """The time for which a clone is reported after its last call. A supervisor may start it again."""
 

@@ -117,7 +117,7 @@ class Eras:
         return is_admitted
 
     def _differs(self, message: ConsensusMessage, end: Index) -> bool:
-        """True if the message names an era that this replica does not have at the same place, up to this index."""
+        """True if the message names an era that this replica does not have at the same position, up to this index."""
         for era in reversed((*message.earlier, message.era)):
             if era is not None and era.first <= end:
                 own = self.era_at(end)

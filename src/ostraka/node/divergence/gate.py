@@ -118,7 +118,7 @@ class PeerGate:
         return 0 if record is None else record.disk
 
     def _catch_up(self) -> Waits[None]:
-        while asked := dict(self._ahead):  # A greeting from after the request may rightly be newer than the answer.
+        while asked := dict(self._ahead):  # A greeting from after the request may rightly be newer than the response.
             with suppress(NotExecuted, OutcomeUnknown):
                 yield Wait(self._catalog.read_index)
                 for peer, greeting in asked.items():

@@ -27,7 +27,7 @@ from ostraka.sharding.steps import Work
 from ostraka.sharding.tears import Tear, find_tear
 
 RETRY_PAUSE: Final[Duration] = 250 * MILLISECOND
-"""The pause before a check is repeated that got no answer, or has found a tear."""
+"""The pause before a check is repeated that got no response, or has found a tear."""
 
 WAY_OUT: Final = (
     "stop the nodes, and give them their newest disks again; if those are lost, save the keyspace with "

@@ -19,7 +19,7 @@ from ostraka.node.turns import Turns
 MAX_APPLY_TIME = TURN_TIME  # After this time, applying pauses before the next entry.
 MAX_PAUSED_ENTRIES: Final = 1024
 MAX_PAUSED_BYTES: Final = 8 << 20
-"""Applying does not pause before more than this. The engine would accept further entries, and they would pile up."""
+"""Applying does not pause before more than this. The engine would accept more entries, and they would pile up."""
 
 _NO_CALLERS: Final[dict[int, tuple[Token, ...]]] = {}
 

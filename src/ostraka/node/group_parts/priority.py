@@ -1,4 +1,4 @@
-"""A replica's wish to lead its group. Placement sets it, and sickness and a stop override it."""
+"""A replica's wish to lead its group. Placement sets it, and degradation and a stop override it."""
 
 from __future__ import annotations
 

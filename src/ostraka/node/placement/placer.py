@@ -141,7 +141,7 @@ class Placer:
     def has_full_node(self, holders: Iterable[NodeId], can_move: bool, alarmed: Sequence[NodeId]) -> bool:
         """True if data on these nodes must not grow.
 
-        The planner decides that. An alarm is faster, and counts if the data has no other place, or if the default
+        The planner decides that. An alarm is faster, and counts if the data has no other location, or if the default
         group would fail with the full members.
         """
         members = self._catalog.meta.members.everyone()

@@ -28,7 +28,7 @@ class Account:
         self.received = 0  # Bytes of requests.
         self.sent = 0  # Bytes of replies and events.
         self.refused = 0  # Calls that were refused for a shortage, or for its cap.
-        self.abandoned = 0  # Calls that it had given up before their answer, mostly at their deadline.
+        self.abandoned = 0  # Calls that it had given up before their response, mostly at their deadline.
         self.waiting = 0  # Calls that wait for admission now.
         self.connections = 0
         self.cap = 0.0  # The largest part of the node's time that it may use; 0: any.

@@ -4,7 +4,7 @@ Each call is carried out at most once. Otherwise the callee could refuse a propo
 So a caller first gets a *nonce*, and numbers its frames. The callee accepts each number once, and only with the last
 nonce that it has given to this caller. A restart makes all nonces invalid.
 
-All calls of a turn to one node share a frame, and so do the answers. Only `WINDOW_BYTES` are on their way in each
+All calls of a turn to one node share a frame, and so do the replies. Only `WINDOW_BYTES` are on their way in each
 direction, so that calls can neither fill the memory nor delay the consensus messages on the same connection for long.
 
 Evidence: tests/node/remote/test_calls.py.
@@ -25,23 +25,23 @@ from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport.peers import wire
 
 WINDOW_BYTES: Final = 4 << 20
-"""Size of the unanswered calls to a node, or of the unconfirmed answers to it, above which further ones wait."""
+"""Size of the unanswered calls to a node, or of the unconfirmed replies to it, above which later ones wait."""
 MAX_WAITING_REPLIES: Final = 100_000
-"""Maximum number of answers that wait for one caller. Further ones are lost."""
+"""Maximum number of replies that wait for one caller. Later ones are lost."""
 REMEMBERED_FRAMES: Final = 256
 """A frame may be dropped if this number of later frames have overtaken it."""
 CHECK_INTERVAL: Final[Duration] = 100 * MILLISECOND
 """The time between two searches for calls that have timed out, and between two requests for a nonce."""
 
 NO_REPLICA: Final = b""
-"""The answer to a call that has certainly not reached a replica of its group, and never will."""
+"""The reply to a call that has certainly not reached a replica of its group, and never will."""
 
 Respond = Callable[[Callable[[], bytes]], None]
-"""Gets a function that builds the answer. It is called when the answer can be sent, so a large one never waits."""
+"""Gets a function that builds the reply. It is called when the reply can be sent, so a large one never waits."""
 
 
 class PeerCall:
-    """A call that waits for its answer."""
+    """A call that waits for its reply."""
 
     __slots__ = ("answered", "began", "deadline", "group", "is_queued", "request", "requester")
 
@@ -92,7 +92,7 @@ class PeerCalls:
             self._callees[peer].end_session()
 
     def received(self, sender: NodeId, frame: wire.Calls | wire.Replies) -> None:
-        """Raises `msgspec.DecodeError` for an invalid call or answer."""
+        """Raises `msgspec.DecodeError` for an invalid call or reply."""
         if isinstance(frame, wire.Replies):
             if sender in self._callees:
                 self._callees[sender].received(frame)
@@ -118,13 +118,13 @@ class Callee:
         self._host: Final = host
         self._node: Final = node
         self._need_link: Final = need_link
-        self._session = host.rng.getrandbits(62)  # Answers for an earlier process have another one.
+        self._session = host.rng.getrandbits(62)  # Replies for an earlier process have another one.
         self._nonce = 0
         self._frames = self._calls = 0  # The last numbers that were used.
         self._queued = deque[PeerCall]()
         self._sent: Final[dict[int, PeerCall]] = {}
         self._sent_bytes = 0
-        self._received = self._confirmed = 0  # Bytes of answers in this session.
+        self._received = self._confirmed = 0  # Bytes of replies in this session.
         self._heard_at = self._asked_at = host.clock.now() - CHECK_INTERVAL
         self._flush_is_due = False
         self._alarm: Final = Task(host, self._watch_deadlines)
@@ -149,7 +149,7 @@ class Callee:
         answered: Callable[[bytes | None], None],
         requester: Requester | None = None,
     ) -> PeerCall:
-        """Send a call after this turn. `answered` gets the answer, or None: it may be carried out, also later."""
+        """Send a call after this turn. `answered` gets the reply, or None: it may be carried out, also later."""
         now = self._host.clock.now()
         call = PeerCall(group, request, now, now + timeout, answered, requester)
         self._queued.append(call)
@@ -244,7 +244,7 @@ class Callee:
 
 
 class _Caller:
-    """Another node, and the answers to the calls of its current session."""
+    """Another node, and the replies to the calls of its current session."""
 
     def __init__(self, host: HostCore, node: NodeId, session: int) -> None:
         self.session: Final = session
@@ -253,7 +253,7 @@ class _Caller:
         self._node: Final = node
         self._numbers: Final = [0] * REMEMBERED_FRAMES  # The highest accepted number with each remainder.
         self._waiting: Final = deque[tuple[int, Callable[[], bytes]]]()
-        self._sent = self._confirmed = 0  # Bytes of answers.
+        self._sent = self._confirmed = 0  # Bytes of replies.
         self._flush_is_due = False
 
     def accepts(self, frame: wire.Calls) -> bool:

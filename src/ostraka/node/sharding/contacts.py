@@ -30,7 +30,7 @@ class Contacts:
         self._routes: Final = routes
         self._host: Final = routes.host
         self._run: Final = run
-        self._silent_since: Final[dict[GroupId, Instant]] = {}  # The start of the first probe without an answer.
+        self._silent_since: Final[dict[GroupId, Instant]] = {}  # The start of the first probe without a response.
         self._next_probe: Final[dict[GroupId, Instant]] = {}
 
     def silence(self, group: GroupId) -> Duration:

@@ -62,7 +62,7 @@ class LocalReplica:
         self._checks: Final = checks
         self._sampler: Final = Sampler(host.clock.now())
         self._reads: Final = Sampler(host.clock.now())
-        self._waiting: Final[dict[Any, dict[Ready, None]]] = {}  # By the query whose answer must become False.
+        self._waiting: Final[dict[Any, dict[Ready, None]]] = {}  # By the query whose result must become False.
         self._voter_in: Members | None = None  # The last applied configuration at which this replica was a voter.
         self._ranges: tuple[OwnedRange, ...] = ()
         self._digest = b""  # That of `_ranges`.
@@ -137,7 +137,7 @@ class LocalReplica:
         return True
 
     def prepare(self, seen: Index, query: Any, wait: Duration, ready: Ready) -> None:
-        """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""
+        """Call `ready` when the entry `seen` is applied, and then the query's result is False or `wait` has passed."""
         if self.has_ended:
             ready(NotExecuted("the replica has left this node"))
         elif type(query) is ReadProgress:

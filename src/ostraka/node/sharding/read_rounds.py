@@ -23,7 +23,7 @@ MAX_ROUND_WAIT: Final[Duration] = 250 * MILLISECOND
 
 
 class Round:
-    """The identity of a round, and the time from which its answers are overdue."""
+    """The identity of a round, and the time from which its responses are overdue."""
 
     def __init__(self, began: Instant) -> None:
         self.began: Final = began
@@ -42,7 +42,7 @@ class ReadRounds:
         self._under_way = 0
         self._last = Round(0)
         self._awaited: Final[set[GroupId]] = set()  # The groups that have not answered the last round yet.
-        self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
+        self._silent: Final[set[GroupId]] = set()  # Groups whose response is overdue. They must not delay other groups.
         self._replies: list[Callable[[], None]] = []
         self._timer: Timer | None = None  # None: nothing waits for the last round.
         self._callers: Final = ReturningCallers()

@@ -26,7 +26,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.clock import Clock
 
 RESERVATION_TIMEOUT: Final[Duration] = 2 * SECOND  # Maximum time to await a reservation, and again to hold it.
-MAX_RESERVATIONS: Final = 256  # Further transactions run without one.
+MAX_RESERVATIONS: Final = 256  # Additional transactions run without one.
 MAX_PASSES: Final = 16  # Younger contenders that may go first. With none, most keys would be idle behind a few waiters.
 MAX_RANGES: Final = 256  # Above this number of keys and ranges, neighbours are joined with all keys between them.
 MAX_KEY_BYTES: Final = 256  # A longer key stands for all keys with the same beginning.
@@ -102,7 +102,7 @@ class Reservations:
         return reservation in self.by_id and not self.by_id[reservation].is_held
 
     def when_granted(self, reservation: bytes, on_granted: Callable[[], None]) -> None:
-        """Call `answer` when an applied reservation is granted, or has ended."""
+        """Call `on_granted` when an applied reservation is granted, or has ended."""
         if self.is_queued(reservation):
             self.by_id[reservation].waiting.append(on_granted)
         else:
@@ -130,7 +130,7 @@ class Reservations:
         propose()
 
     def _reserve(self, command: ReserveKeys) -> None:
-        """Add a reservation. A repeated one changes its keys, and keeps its place and deadline."""
+        """Add a reservation. A repeated one changes its keys, and keeps its position and deadline."""
         new = self.by_id.get(command.id)
         if new is None:
             if len(self.by_id) >= MAX_RESERVATIONS:

@@ -216,7 +216,7 @@ class GroupRoute:
         self.seen = max(self.seen, index)
 
     def ask_now(self, query: Any, needed: Index = 0) -> Any:
-        """The answer to a query, or `MUST_WAIT`. `needed`: an entry that a data group must have applied."""
+        """The result of a query, or `MUST_WAIT`. `needed`: an entry that a data group must have applied."""
         if type(query) is ReadLoad or (self._group not in self._passed and not self._reads_own_disk()):
             return MUST_WAIT
         replica = self.local()
@@ -231,7 +231,7 @@ class GroupRoute:
         return ledger.local() is not None and not ledger.has_been_current
 
     def ask(self, query: Any, wait: Duration, done: Done) -> None:
-        """Answer a query. `wait`: while the answer is True, wait for up to this time."""
+        """Result a query. `wait`: while the result is True, wait for up to this time."""
         if type(query) is ReadClock:
             self._share(Action.READ_CLOCK, done)
         else:

@@ -321,7 +321,7 @@ class _Run(Resumable):
         return MUST_WAIT
 
     def _wait_while(self, route: GroupRoute, query: Any, duration: Duration) -> Any:
-        """Begin a step whose result is True as soon as the answer to a query is False."""
+        """Begin a step whose result is True as soon as a query returns False."""
         if route.ask_now(query) is False:
             return True
         number = self.number

@@ -1,7 +1,7 @@
 """The snapshots of one group: those that it holds for other members, and the one that it pulls and installs.
 
 A pull fills the next generation of the group's state (`state_location`). Installing it makes that generation the
-present one. `node.snapshots.transfer` has the protocol between the members.
+current one. `node.snapshots.transfer` has the protocol between the members.
 """
 
 from __future__ import annotations

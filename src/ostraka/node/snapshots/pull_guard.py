@@ -72,7 +72,7 @@ class PullGuard:
         return max(usable, min((free + self._received) // 3, self._old_size) - self._received)
 
     def missing_space(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> int:
-        """Note an answer. Returns the free bytes that the pull needs if it must end now, and otherwise 0."""
+        """Note a response. Returns the free bytes that the pull needs if it must end now, and otherwise 0."""
         if sender not in self._sources:
             return 0
         if isinstance(frame, wire.NoChunk):

@@ -1,7 +1,7 @@
 """Transfer of snapshots between nodes: one node holds a snapshot, the other pulls it chunk by chunk.
 
 A chunk is a run of rows in key order, with a CRC32C. The puller requests the chunks after its last key. So a lost, late
-or doubled answer costs only a repetition, and the transfer resumes after a broken connection. Snapshots are held in
+or doubled response costs only a repetition, and the transfer resumes after a broken connection. Snapshots are held in
 memory only: after a crash of either side, another one is pulled from the beginning.
 
 The size of a chunk is bounded, and so is the time for which it blocks an event loop. The number of chunks for each
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from ostraka.storage.table.table import Table
 
 MAX_CHUNK_ROWS: Final = 2000  # Rows in one chunk at most; reading a row takes about a microsecond.
-MAX_CHUNKS_PER_REQUEST: Final = 16  # Maximum chunks in one answer. It bounds the memory of both sides.
-REQUEST_TIME: Final[Duration] = SECOND  # The time that a request's further chunks may add.
+MAX_CHUNKS_PER_REQUEST: Final = 16  # Maximum chunks in one response. It bounds the memory of both sides.
+REQUEST_TIME: Final[Duration] = SECOND  # The time that a request's additional chunks may add.
 CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time without progress after which a chunk is requested again.
 CHUNK_TIMEOUT_BYTES: Final = 4 << 20  # Above this size of the largest row, the timeout grows in proportion to the row.
 UNUSED_TIMEOUT: Final[Duration] = 60 * SECOND  # A snapshot without requests for this time is released.
@@ -116,12 +116,12 @@ class SnapshotPull:
         self._after: bytes | None = None
         self._answers = False  # True if the current source has answered.
         self._refused = False  # True if a source no longer holds this snapshot.
-        # The answers to the open request, by the key after which they continue. They may overtake each other.
+        # The responses to the open request, by the key after which they continue. They may overtake each other.
         self._arrived: Final[dict[bytes | None, wire.Chunk | wire.NoChunk]] = {}
         self._wake: Callable[[], None] = lambda: None
 
     def received(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> None:
-        """Keep an answer, if it belongs to the open request."""
+        """Keep a response, if it belongs to the open request."""
         if frame.pull != self._number or sender not in self._sources or self.complete:
             return
         is_current, has_capacity = sender == self._sources[0], len(self._arrived) < MAX_CHUNKS_PER_REQUEST
@@ -201,7 +201,7 @@ class SnapshotPull:
             self._host.network.send(source, wire.encode(request), Channel.BULK)
 
     def _next_response(self) -> Waits[wire.Chunk | wire.NoChunk | None]:
-        """The answer that continues the table. None: it is missing or damaged.
+        """The response that continues the table. None: it is missing or damaged.
 
         Wait longer if bytes arrive: they belong to the chunk, or to those of other groups before it.
         """
@@ -299,7 +299,7 @@ class CertifiedPull(SnapshotPull):
         """Verify these rows and add them to the table, as far as they belong to listed pieces. Raises WrongPiece."""
         size = sum([len(key) + len(value) for key, value in pairs])
         if not last and size < self._host.flush_policy.chunk_bytes and len(pairs) < MAX_CHUNK_ROWS:
-            raise WrongPiece  # With tiny answers, a faulty member could delay the transfer for ever.
+            raise WrongPiece  # With tiny responses, a faulty member could delay the transfer for ever.
         before = self._after or b""
         for key, value in pairs:
             if key <= before:

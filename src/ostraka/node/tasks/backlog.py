@@ -1,7 +1,7 @@
 """Backlogs: one rule that lets all background work catch up, and tells when it does not.
 
 A backlog *keeps up* while its work makes progress, and it is no larger than at any time since its first seconds. So one
-large job keeps up, however long it takes. A backlog that is behind gets three answers, one after the other:
+large job keeps up, however long it takes. A backlog that is behind gets three remedies, one after the other:
 
 1. Its task gets a larger share of the event loop.
 2. If it still grows, the writers of its keyspace are slowed.

@@ -1,4 +1,4 @@
-"""Queries of a data group, each after the class of its answer. They are never replicated."""
+"""Queries of a data group, each after the class of its result. They are never replicated."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ostraka.sharding.commands.replies import GroupOutcome, NotMine
 
 
 class FoundAt(Reply, frozen=True, tag=77):
-    """The answer to `ReadAt`, which is final unless one of the `holders` committed at or before the timestamp."""
+    """The result of `ReadAt`, which is final unless one of the `holders` committed at or before the timestamp."""
 
     kvs: tuple[KeyValue, ...]  # At least those that can be within the limit, and one more.
     count: int  # The number of all keys in the part of the range that was read.
@@ -27,11 +27,11 @@ class FoundAt(Reply, frozen=True, tag=77):
 
 
 class FoundBackwards(FoundAt, frozen=True, tag=99):
-    """The answer to a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse a further field."""
+    """The result of a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse a further field."""
 
 
 class FoundPacked(FoundAt, frozen=True, tag=98):
-    """The answer to a `ReadAt` that packs. It has no `kvs`."""
+    """The result of a `ReadAt` that packs. It has no `kvs`."""
 
     packed: bytes = b""  # See `database.ranges.pages.Page`.
 
@@ -72,7 +72,7 @@ class ListKeys(msgspec.Struct, Query[list[bytes]], frozen=True, gc=False):
 
 
 class ChangePage(Reply, frozen=True, tag=78):
-    """The answer to `ReadChanges`. It is empty if the first revision is compacted."""
+    """The result of `ReadChanges`. It is empty if the first revision is compacted."""
 
     changes: list[tuple[KeyValue, KeyValue | None, Sub]]  # Each version with the previous one. Version 0: a deletion.
     upto: Timestamp  # The changes are complete up to this revision.
@@ -99,7 +99,7 @@ class ReadChanges(msgspec.Struct, Query[ChangePage | NotMine], frozen=True, gc=F
 
 
 class GroupLoad(msgspec.Struct, frozen=True, gc=False):
-    """The answer to `ReadLoad`. The state machine knows only `stored`; its node adds the rest."""
+    """The result of `ReadLoad`. The state machine knows only `stored`; its node adds the rest."""
 
     stored: list[bytes]
     size: int = 0  # Approximate bytes of the group's data.
@@ -167,7 +167,7 @@ class ListHeldRanges(msgspec.Struct, Query[HeldRanges], frozen=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, gc=False):
-    """The answer to `ReadProgress`. `prepared`, `last_commit`: as in `rows.ShardState`."""
+    """The result of `ReadProgress`. `prepared`, `last_commit`: as in `rows.ShardState`."""
 
     held: HeldRanges
     prepared: Index | None

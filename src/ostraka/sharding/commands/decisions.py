@@ -114,10 +114,10 @@ class DecideBatch(Command, frozen=True, tag=13):
     decide: Decide
     permissions: Unsigned  # The same as `DecideIfPermitted.version`.
     count: Sub
-    skipped: tuple[int, ...]  # The places of the transactions that are not prepared in all their groups.
+    skipped: tuple[int, ...]  # The positions of the transactions that are not prepared in all their groups.
     own: tuple[Part, ...]  # The parts in the ledger's own ranges, as in `PrepareAndDecide`.
-    requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
-    leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...] = ()  # Each with the places and the size of its puts.
+    requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By position: request id, start and first start.
+    leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...] = ()  # Each with the positions and the size of its puts.
 
 
 class DecideBatchWithSpans(DecideBatch, frozen=True, tag=35):
@@ -135,14 +135,14 @@ class CommitBatch(Command, frozen=True, tag=101):
     decide: Decide
     permissions: Unsigned  # The same as `DecideIfPermitted.version`.
     count: Sub
-    skipped: tuple[int, ...]  # The places of the transactions that the coordinator has not executed.
-    unchanged: tuple[int, ...]  # The places of those that change no key.
-    dependent: tuple[int, ...]  # The places of those that have read a write of an earlier one.
+    skipped: tuple[int, ...]  # The positions of the transactions that the coordinator has not executed.
+    unchanged: tuple[int, ...]  # The positions of those that change no key.
+    dependent: tuple[int, ...]  # The positions of those that have read a write of an earlier one.
     unused: tuple[Sub, ...]  # The writes of the branches that were not taken.
     own: tuple[BatchPart, ...]  # The ledger's parts without locks. Wanted keys must be unchanged since the batch began.
-    requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
-    sessions: dict[int, Terms]  # By place: the request of a session, and its result.
-    leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...]  # Each with the places and the size of its puts.
+    requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By position: request id, start and first start.
+    sessions: dict[int, Terms]  # By position: the request of a session, and its result.
+    leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...]  # Each with the positions and the size of its puts.
     spans: dict[LeaseId, Spans]  # As in `Terms`.
 
 

@@ -65,7 +65,7 @@ class ReadLeases(msgspec.Struct, Query[dict[int, LeaseState]], frozen=True, gc=F
 
 
 class DueLeases(msgspec.Struct, frozen=True, gc=False):
-    """The answer to `ReadDueLeases`. `more`: others may be due. `total`: the number of all leases."""
+    """The result of `ReadDueLeases`. `more`: others may be due. `total`: the number of all leases."""
 
     due: tuple[LeaseId, ...]
     more: bool

@@ -1,4 +1,4 @@
-"""Queries of the ledger, each after the class of its answer. They are never replicated."""
+"""Queries of the ledger, each after the class of its result. They are never replicated."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ostraka.sharding.commands.replies import BatchCommitted, BatchOutcome, Exec
 
 
 class Snapshot(msgspec.Struct, frozen=True, gc=False):
-    """The answer to `ReadClock`: all that is needed to read at this timestamp, or to begin a transaction."""
+    """The result of `ReadClock`: all that is needed to read at this timestamp, or to begin a transaction."""
 
     timestamp: Timestamp
     needed: dict[GroupId, Index]  # A replica must have applied each group's entry before it may answer reads.
@@ -70,7 +70,7 @@ class ReadLastCommit(msgspec.Struct, Query[tuple[TxnId | None, int | None]], fro
 
 
 class MirrorProgress(msgspec.Struct, frozen=True):
-    """The answer to `ReadMirrorProgress`. mirror.proto explains the fields."""
+    """The result of `ReadMirrorProgress`. mirror.proto explains the fields."""
 
     state: MirrorState
     revision: Timestamp

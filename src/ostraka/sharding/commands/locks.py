@@ -49,7 +49,7 @@ class PrepareBatch(Command, frozen=True, tag=32):
     """
 
     txn: TxnId
-    parts: tuple[Part, ...]  # In the order of their places.
+    parts: tuple[Part, ...]  # In the order of their positions.
 
 
 class LockBatch(Command, Query[BatchLocked], frozen=True, tag=102):
@@ -60,7 +60,7 @@ class LockBatch(Command, Query[BatchLocked], frozen=True, tag=102):
     """
 
     txn: TxnId
-    parts: tuple[BatchPart, ...]  # In the order of their places.
+    parts: tuple[BatchPart, ...]  # In the order of their positions.
 
 
 class Execute(Command, Query[Tried | Failure], frozen=True, tag=21):

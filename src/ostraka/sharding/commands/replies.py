@@ -32,7 +32,7 @@ class Outcome(Reply, frozen=True, tag=50):
 
 
 class BatchOutcome(Outcome, frozen=True, tag=56):
-    """A batch has committed: each transaction at `timestamp` plus its place, unless this place is `skipped`."""
+    """A batch has committed: each transaction at `timestamp` plus its position, unless this position is `skipped`."""
 
     skipped: tuple[int, ...]
 
@@ -41,8 +41,8 @@ class BatchCommitted(Outcome, frozen=True, tag=104):
     """The reply to `CommitBatch`. `timestamp`: that of its first change; `before` if it has none."""
 
     before: Timestamp  # The clock before the batch.
-    skipped: tuple[int, ...]  # The places of the transactions that were not executed, in their order.
-    unchanged: tuple[int, ...]  # The places of the other ones without a change, in their order.
+    skipped: tuple[int, ...]  # The positions of the transactions that were not executed, in their order.
+    unchanged: tuple[int, ...]  # The positions of the other ones without a change, in their order.
     unused: tuple[Sub, ...]  # As in `CommitBatch`.
 
 
@@ -102,7 +102,7 @@ class TooManyKeys(Reply, frozen=True, tag=72):
 
 
 class BatchPrepared(Reply, frozen=True, tag=70):
-    """A batch has its locks, except for the parts at the `refused` places. `index`: as in `Prepared`."""
+    """A batch has its locks, except for the parts at the `refused` positions. `index`: as in `Prepared`."""
 
     index: Index
     refused: tuple[int, ...]
@@ -170,7 +170,7 @@ SkipReason = Skip | tuple[bytes, Busy]
 
 
 class BatchExplained(Reply, frozen=True, tag=222):
-    """The outcome of a batch, and the reason for each place that the ledger has skipped. Reasons are not stored."""
+    """The outcome of a batch, and the reason for each position that the ledger has skipped. Reasons are not stored."""
 
     outcome: BatchCommitted
     reasons: dict[int, SkipReason]

@@ -15,7 +15,7 @@ from ostraka.sharding.groups.locks import contains
 ROW_BYTES: Final = 2 << 10
 """The size with which each change counts towards the limit of a page, besides its key and values."""
 MAX_PREVIOUS_BYTES: Final = 64 << 20
-"""Size of the previous values in one revision above which further ones are `UNREAD`."""
+"""Size of the previous values in one revision above which later ones are `UNREAD`."""
 
 
 def _history(table: TableView, first: Timestamp, last: Timestamp, sub: int = 0) -> Iterator[tuple[bytes, bytes]]:

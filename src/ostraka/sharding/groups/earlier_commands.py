@@ -62,7 +62,7 @@ from ostraka.sharding.groups.registry import Registry
 from ostraka.sharding.groups.rows import LedgerState, PreparedTxn, ShardState
 
 MAX_ENTRY_DELETED_BYTES = 16 << 20
-"""Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail.
+"""Size of the keys that the commands of one entry try to delete, above which later `ExecuteWithinLimits` fail.
 
 It also limits the prepared writes of a group, since one `Resolve` may turn all of them into versions.
 """

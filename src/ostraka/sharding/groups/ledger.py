@@ -211,7 +211,7 @@ class Ledger(GroupMachine):
             self._groups = {group: DataGroup(changed=0) for group in self._first_groups}
             self._changed_groups = set(self._groups)
         self._ranges = RangeMap(table, OwnedRange, self._first_ranges)
-        self._snapshot: Snapshot | None = None  # The answer to `ReadClock`, once it was asked after an entry.
+        self._snapshot: Snapshot | None = None  # The result of `ReadClock`, once it was asked after an entry.
         self._outcomes, self._requests = AgingRows(table, b"t"), AgingRows(table, b"f")
         self._aborted_requests = AgingRows(table, b"r")
         leases = Leases(TrackedTable(table))
@@ -310,7 +310,7 @@ class Ledger(GroupMachine):
 
         `permissions`: the version of users and roles at which the transaction's permissions were checked.
 
-        An executed request is recognised even if this attempt is too old. Otherwise its client would get the answer
+        An executed request is recognised even if this attempt is too old. Otherwise its client would get the reply
         that nothing was done.
         """
         request = command.request

@@ -176,7 +176,7 @@ class Registry:
         self._table.put(_ending_key(lease), b"%d" % timestamp)
 
     def states(self, leases: tuple[LeaseId, ...] | None) -> dict[LeaseId, LeaseState]:
-        """The answer to `ReadLeases`."""
+        """The result of `ReadLeases`."""
         return {
             lease: LeaseState(
                 record.ttl,

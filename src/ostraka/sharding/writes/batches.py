@@ -127,7 +127,7 @@ class Batches:
     def join(self, tickets: list[Ticket]) -> Work[None]:
         """Add tickets to the next batch, and wait for it. Then each tells its outcome, also after TimedOut.
 
-        `permissions.permitted` sees only the first ticket. Further ones must have their version of users and roles.
+        `permissions.permitted` sees only the first ticket. Later ones must have their version of users and roles.
         """
         batch = self._batch_for(tickets[0])
         first, keys = len(batch.tickets), batch.keys

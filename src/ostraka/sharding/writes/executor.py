@@ -98,7 +98,7 @@ class Executor:
     def _write_then_read(self, command: Txn, shortened: Txn) -> Work[Response | Failure]:
         """Commit a transaction without its last reads, and answer those at the commit's timestamp.
 
-        The answers are the same, but need no locks. So the callers of etcd's `Mutex` have no conflicts, and a count
+        The results are the same, but need no locks. So the callers of etcd's `Mutex` have no conflicts, and a count
         does not read its keys.
         """
         done = yield from self._write(shortened, None, None)

@@ -87,7 +87,7 @@ class WaitingBatches:
         return batch
 
     def wait(self, batch: Batch, blocker: Blocker, decision_time: Duration) -> Work[None]:
-        """Wait until the batch should try to lock its keys. It takes further tickets meanwhile."""
+        """Wait until the batch should try to lock its keys. It takes more tickets meanwhile."""
         try:
             yield Pause(0)  # For the other tickets that were refused together.
             if batch in self._common:

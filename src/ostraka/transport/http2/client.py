@@ -31,7 +31,7 @@ STREAMS_BEFORE_SETTINGS: Final = 100
 """Maximum number of open calls until the server's MAX_CONCURRENT_STREAMS arrives. (RFC 9113 §6.5.2: at least 100)"""
 
 MAX_QUEUED_CALLS: Final = 10_000
-"""Maximum number of calls that wait because the server accepts no more at a time. Further calls are refused."""
+"""Maximum number of calls that wait because the server accepts no more at a time. Additional calls are refused."""
 
 _NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
@@ -52,7 +52,7 @@ class Caller(Protocol):
     """The application's side of a streaming call: it receives the messages and the outcome."""
 
     def on_message(self, message: bytes) -> None:
-        """The next message has arrived. After `call.pause()`, further messages wait."""
+        """The next message has arrived. After `call.pause()`, later messages wait."""
 
     def on_end(self, outcome: Outcome) -> None:
         """The call has ended. No other method is called after this one."""
@@ -292,7 +292,7 @@ class ClientConnection(Connection[ClientCall]):
         self._max_header_bytes = 1 << 24  # Maximum size of a header block, until the server's setting arrives.
         self._queue: deque[ClientCall] = deque()
         self._abandoned_bytes = 0  # Requests of cancelled calls, which may still be in the network's buffers.
-        self._first_id_after_abandoned = 0  # An answer on this stream or a later one shows that they have arrived.
+        self._first_id_after_abandoned = 0  # A response on this stream or a later one shows that they have arrived.
 
     def unary(
         self,

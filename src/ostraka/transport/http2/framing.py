@@ -72,7 +72,7 @@ class FrameReader:
     def headers_arrived(self, stream_id: int, ends: bool, data: bytes, start: int, end: int) -> int:
         """A complete header block has arrived: `data[start:end]`. `ends`: it has the flag END_STREAM.
 
-        Returns the position of the next frame in `data`: `end`, or a later one if further frames were processed, too.
+        Returns the position of the next frame in `data`: `end`, or a later one if more frames were processed, too.
         """
         raise NotImplementedError
 

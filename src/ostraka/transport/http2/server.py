@@ -42,7 +42,7 @@ from ostraka.transport.http2.headers import (
 from ostraka.transport.http2.stream import CLOSED, HALF_CLOSED_LOCAL, HALF_CLOSED_REMOTE, Inbox, Stream
 
 MAX_STREAMS: Final = 1_000
-"""Maximum number of open calls on a connection. Further calls get REFUSED_STREAM, and are safe to repeat."""
+"""Maximum number of open calls on a connection. Additional calls get REFUSED_STREAM, and are safe to repeat."""
 
 MAX_REQUEST_BYTES: Final = 2 << 20
 """Maximum size of a received message in bytes: etcd's 1.5 MiB for a request, and 512 KiB for other fields."""
@@ -113,7 +113,7 @@ class Receiver(Protocol):
     """The handler of one streaming call."""
 
     def on_message(self, message: bytes) -> None:
-        """The next message has arrived. After `call.pause()`, further messages wait."""
+        """The next message has arrived. After `call.pause()`, later messages wait."""
 
     def on_half_close(self) -> None:
         """The client sends no more messages. The call stays open until `call.finish()`."""
@@ -245,7 +245,7 @@ class ServerCall(Stream):
 
     @property
     def over(self) -> bool:
-        """True if the call was finished or cancelled. Further messages are ignored."""
+        """True if the call was finished or cancelled. Later messages are ignored."""
         return bool(self.state & (HALF_CLOSED_LOCAL | CLOSED))
 
     @property
@@ -670,7 +670,7 @@ class ServerConnection(Connection[ServerCall]):
         """Count an open call that the client resets. Raises ConnectionFault if there are too many.
 
         The server may already work on the request of a reset call. So a client that resets its calls quickly could
-        cause more work at a time than `MAX_STREAMS` allows. Calls with an answer don't count. Calls that are reset at
+        cause more work at a time than `MAX_STREAMS` allows. Calls with a response don't count. Calls that are reset at
         their deadline have a higher limit, because many calls may have the same one.
         """
         if stream.answered:

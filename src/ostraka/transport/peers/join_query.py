@@ -20,7 +20,7 @@ from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import explain
 from ostraka.transport.urls import endpoint, ip_address
 
-RESPONSE_TIMEOUT: Final = 6.0  # Seconds until the answer. The asked member may have to wait for a leader.
+RESPONSE_TIMEOUT: Final = 6.0  # Seconds until the response. The asked member may have to wait for a leader.
 _MAX_RESPONSE_BYTES: Final = 1 << 20
 
 

@@ -82,7 +82,7 @@ class PeerConnection(asyncio.Protocol):
         self._handshake_timer: asyncio.TimerHandle | None = None
         self._keepalive: Keepalive | None = None  # None before the handshake, and with a peer of an earlier release.
         self.name = "a peer"  # The peer's URL if it is known, for the log.
-        self._refused = False  # True after the peer was refused. Its further frames are ignored.
+        self._refused = False  # True after the peer was refused. Its later frames are ignored.
         self.hello_accepted = False  # True for an accepted connection after the caller's first hello.
         self.peer_configured: Index = 0  # The log index of the peer's configuration.
 
@@ -165,7 +165,7 @@ class PeerConnection(asyncio.Protocol):
             self._transport.close()
 
     def close_as_refused(self) -> None:
-        """Ignore all further frames, and close the connection: at once if this member has opened it."""
+        """Ignore all later frames, and close the connection: at once if this member has opened it."""
         self._refused = True
         if self.is_caller or self._transport is None:
             self.close()

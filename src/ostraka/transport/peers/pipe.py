@@ -32,7 +32,7 @@ MAX_HELD_BYTES: Final = 256 << 10  # If a tunnel's protocol leaves more input un
 HEARTBEAT_INTERVAL = 1.0  # Seconds.
 
 # A frame has its kind, the number of its tunnel, the size of its body, and the body. The kinds:
-_OPEN: Final = 0  # The body is a `ClientHello`. The answer is _ACCEPT or _CLOSE.
+_OPEN: Final = 0  # The body is a `ClientHello`. The response is _ACCEPT or _CLOSE.
 _ACCEPT: Final = 1
 _DATA: Final = 2
 _PAUSE: Final = 3  # The receiver sends no more data until _RESUME.
@@ -115,7 +115,7 @@ class Pipe(asyncio.Protocol):
         report = {"message": "a client's tunnel has failed", "exception": error, "transport": tunnel}
         self.loop.call_exception_handler(report)
         if tunnel is None:
-            self.send(_CLOSE, number)  # The other side may wait for the answer to its _OPEN.
+            self.send(_CLOSE, number)  # The other side may wait for the response to its _OPEN.
         else:
             tunnel.end(error)
 

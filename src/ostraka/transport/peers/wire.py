@@ -112,7 +112,7 @@ FOR_CLIENT: Final = 0xFE
 
 
 class ClientHello(Hello, frozen=True):
-    """A node opens a connection for one of its clients. After the answer, it is like one to the clients' port."""
+    """A node opens a connection for one of its clients. After the response, it is like one to the clients' port."""
 
     user: str = ""  # The CommonName in the client's verified certificate.
     address: str = ""
@@ -179,11 +179,11 @@ class ChunkRequest(Frame, frozen=True, gc=False, tag=2):
     """A request for the next chunks of a snapshot."""
 
     group: GroupId
-    pull: int  # The requester's number for this transfer. The answer repeats it.
+    pull: int  # The requester's number for this transfer. The response repeats it.
     index: Index
     epoch: int
     after: bytes | None  # The chunk begins after this key. None: at the beginning.
-    pieces: int = 1  # The maximum number of chunks in the answer. Releases up to 0.4.0 always send one.
+    pieces: int = 1  # The maximum number of chunks in the response. Releases up to 0.4.0 always send one.
     room: int | None = None  # The free bytes of the requester, in its first request. Releases up to 0.5.0 ignore them.
 
 
@@ -201,7 +201,7 @@ class Chunk(Frame, frozen=True, gc=False, tag=3):
 
 
 class NoChunk(Frame, frozen=True, gc=False, tag=4):
-    """The answer to `ChunkRequest` if the sender doesn't have this snapshot, or if it would not fit."""
+    """The response to `ChunkRequest` if the sender doesn't have this snapshot, or if it would not fit."""
 
     group: GroupId
     pull: int
@@ -242,7 +242,7 @@ class CheckDisk(Frame, frozen=True, gc=False, tag=6):
 
 
 class DiskChecked(Frame, frozen=True, gc=False, tag=7):
-    """The answer to `CheckDisk`, from a linearizable read of the registered disks."""
+    """The response to `CheckDisk`, from a linearizable read of the registered disks."""
 
     group: GroupId
     refusal: str  # Names the other disk that is registered; "" if there is none.
@@ -307,7 +307,7 @@ class RequestEnded(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CatalogRows(Frame, frozen=True, gc=False, tag=31):
-    """The answer to `CatalogRequest`."""
+    """The response to `CatalogRequest`."""
 
     group: GroupId
     life: int  # That of the question.
@@ -327,7 +327,7 @@ class Probe(Frame, frozen=True, gc=False, tag=32):
     life: int
     caller: int  # The incarnation of the other process.
     is_answer: bool = False
-    is_at_url: bool | None = None  # In the answer: see `Greeting`.
+    is_at_url: bool | None = None  # In the response: see `Greeting`.
 
 
 class AuthVersion(Frame, frozen=True, gc=False, tag=60):

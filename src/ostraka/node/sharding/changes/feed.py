@@ -200,7 +200,7 @@ class ChangeFeed:
                         self._passes.append(merge)  # A wider pass would read all keys up to the history's end.
                     self._keep(old)
                     return self._page(old, first, max_changes, max_bytes)
-                selection = self._everything()  # Otherwise new watches could outdate each answer.
+                selection = self._everything()  # Otherwise new watches could outdate each result.
         if cohort.is_new:  # Only the groups can tell if its start is compacted.
             self._requested = Merge(selection, first, is_live=False)
         elif (kept := self._kept(first, selection)) is not None:

@@ -225,8 +225,8 @@ class Proxied(Cluster):
         reader, writer = await asyncio.open_connection(sock=caller)
         with contextlib.suppress(OSError, asyncio.IncompleteReadError), contextlib.closing(writer):
             hello = await read_hello(reader)
-            said = wire.decode_hello(hello[wire.LENGTH_BYTES :])
-            sender = self._name_of(said.member)
+            greeting = wire.decode_hello(hello[wire.LENGTH_BYTES :])
+            sender = self._name_of(greeting.member)
             await self._until_open((sender, node.name))
             try:
                 inward, outward = await asyncio.open_connection(HOST, self._ports[node.name])
@@ -238,7 +238,7 @@ class Proxied(Cluster):
                 response = await read_hello(inward)
                 await self._until_open((node.name, sender))
                 writer.write(response)
-                if said.channel not in (wire.NEWCOMER, wire.FOR_CLIENT):
+                if greeting.channel not in (wire.NEWCOMER, wire.FOR_CLIENT):
                     confirmation = await read_hello(reader)
                     await self._until_open((sender, node.name))
                     outward.write(confirmation)

@@ -341,8 +341,8 @@ def _result(attempt: Attempt, response: Any) -> str:
     if isinstance(attempt.command, commands.Range):
         return ", ".join(short_text(pair.value) for pair in response.kvs[:MAX_VALUES]) or f"{response.count} keys"
     if attempt.path == buckets.GET:
-        found: Any = buckets.plain(response.value) if response.HasField("value") else ()
-        values = [found] if isinstance(found, bytes | int) else sorted(found)[:MAX_VALUES]
+        content: Any = buckets.plain(response.value) if response.HasField("value") else ()
+        values = [content] if isinstance(content, bytes | int) else sorted(content)[:MAX_VALUES]
         return ", ".join(short_text(value) if isinstance(value, bytes) else str(value) for value in values) or "nothing"
     return "done"
 

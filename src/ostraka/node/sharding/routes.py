@@ -231,7 +231,7 @@ class GroupRoute:
         return ledger.local() is not None and not ledger.has_been_current
 
     def ask(self, query: Any, wait: Duration, done: Done) -> None:
-        """Result a query. `wait`: while the result is True, wait for up to this time."""
+        """Run a query. `wait`: while the result is True, wait for up to this time."""
         if type(query) is ReadClock:
             self._share(Action.READ_CLOCK, done)
         else:

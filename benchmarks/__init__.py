@@ -1,1 +1,1 @@
-"""The benchmarks. `python -m benchmarks` lists their rows."""
+"""The benchmarks. `python -m benchmarks` lists them."""

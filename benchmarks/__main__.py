@@ -1,7 +1,7 @@
 """Runs one benchmark: `python -m benchmarks ROW [OPTIONS]`, from the root of the repository.
 
 `ROW --help` shows its method and options. It measures the Ostraka of this Python, and the etcd in BENCH_ETCD or that of
-`make etcd`. `make bench ROWS="etcd operations"` runs several rows with the compiled build.
+`make etcd`. `make bench ROWS="etcd operations"` runs several benchmarks with the compiled build.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ A page names the command of each table. Everything between these two lines is re
     <!-- make figures: ROW OPTIONS -->
     <!-- end of figures -->
 
-If a row fails, its old table stays, and the other rows still run.
+If a benchmark fails, its old table stays, and the others still run.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from benchmarks.harness.usage import describe_machine, is_machine_busy
 END = "<!-- end of figures -->"
 BEGIN = re.compile(r"^<!-- make figures: (.+) -->$", re.MULTILINE)
 TABLE = re.compile(r"^\|.*\n\|[-:|]+\n(?:\|.*\n)+", re.MULTILINE)
-QUIET_TIMEOUT = 20  # Seconds in which the machine must become quiet, before and after a row.
+QUIET_TIMEOUT = 20  # Seconds in which the machine must become quiet, before and after a benchmark.
 
 
 class NotMeasured(Exception):
-    """A row has no valid figures. The text gives the reason."""
+    """A benchmark has no valid figures. The text gives the reason."""
 
 
 @dataclass(frozen=True)
 class Block:
-    """The place of one row's tables in a page."""
+    """The position of one benchmark's tables in a page."""
 
     page: Path
     command: str
@@ -59,7 +59,7 @@ def find_blocks(folder: Path) -> list[Block]:
 
 
 def tables_in(output: str) -> str:
-    """The Markdown tables in a row's output. Raises NotMeasured."""
+    """The Markdown tables in a benchmark's output. Raises NotMeasured."""
     tables = "\n".join(TABLE.findall(output))
     if not tables or "VOID" in tables:
         raise NotMeasured("it has printed no valid table")
@@ -83,7 +83,7 @@ def await_quiet_machine() -> None:
 
 
 def measure(command: str) -> str:
-    """Run a row. Returns its tables, with a caption. Raises NotMeasured."""
+    """Run a benchmark. Returns its tables, with a caption. Raises NotMeasured."""
     commit = current_commit()
     await_quiet_machine()
     program = [sys.executable, "-m", "benchmarks", *shlex.split(command)]

@@ -1,1 +1,1 @@
-"""The parts that rows share: clusters, the driver of the load program, measurements and reports."""
+"""The parts that benchmarks share: clusters, the driver of the load program, measurements and reports."""

@@ -110,7 +110,7 @@ class Driver:
         self.ask(nodes, "fill", f"-keys={self.keys}", f"-value={self.value}")
 
     def measure(self, system: str, row: Row, round_: int, cluster_nodes: Sequence[MemberProcess]) -> Sample:
-        """Run one row in a single slice."""
+        """Run one benchmark in a single slice."""
         with self.start(system, row, round_, cluster_nodes) as measurement:
             measurement.run_slice()
             return measurement.finish()
@@ -119,7 +119,7 @@ class Driver:
     def start(
         self, system: str, row: Row, round_: int, cluster_nodes: Sequence[MemberProcess]
     ) -> Iterator[Measurement]:
-        """Start the load program for one row. It sends no load before the first slice."""
+        """Start the load program for one benchmark. It sends no load before the first slice."""
         nodes, lead = self.leader_first(cluster_nodes)
         command = self.command(nodes, row.do, f"-callers={row.callers}", f"-keys={self.keys}", f"-value={self.value}")
         command += [f"-warmup={self.warmup}s", f"-measured={self.seconds}s", f"-connections={self.connections}"]
@@ -142,7 +142,7 @@ class Driver:
 
 
 class Measurement:
-    """One row on one cluster. The load runs in short slices, so other clusters can be measured in the pauses."""
+    """One benchmark on one cluster. The load runs in short slices, so other clusters can be measured in between."""
 
     def __init__(
         self,

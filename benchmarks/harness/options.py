@@ -1,4 +1,4 @@
-"""The command line of a row, and its progress messages."""
+"""The command line of a benchmark, and its progress messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client process of the row `postgresql`. It imports no other benchmark, so that any release can run it.
+"""The client process of the benchmark `postgresql`. It imports no other benchmark, so that any release can run it.
 
 Its arguments are `ostraka ENDPOINT` or `postgresql URL`. For each input line with the name of an operation, it prints
 the microseconds of CPU time for one execution, or `nan` if the system lacks the operation.

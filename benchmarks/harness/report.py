@@ -1,4 +1,4 @@
-"""The report of the comparison: medians over rounds, ratios, void rows and Markdown tables. It runs nothing itself."""
+"""The comparison's report: medians over rounds, ratios, void benchmarks and Markdown tables. It runs nothing."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ ROWS = (
 
 @dataclass(frozen=True)
 class LoadResult:
-    """The load program's results for a row."""
+    """The load program's results for a benchmark."""
 
     operations: int  # Requests that were answered within the measured time.
     answered: int  # All requests, including those of the warm-ups.
@@ -61,7 +61,10 @@ class LoadResult:
 
 @dataclass(frozen=True)
 class Sample:
-    """One row of one system in one round, with the leader's usage first. A void sample has a reason, and is ignored."""
+    """One benchmark of one system in one round, with the leader's usage first.
+
+    A void sample has a reason, and is ignored.
+    """
 
     system: str
     row: str
@@ -103,7 +106,7 @@ class Sample:
 
     @property
     def rss_mib(self) -> float:
-        """Resident memory of all nodes together at the end of the row."""
+        """Resident memory of all nodes together at the end of the benchmark."""
         return sum(usage.rss_kib for usage in self.after) / 1024
 
     @property
@@ -120,7 +123,7 @@ def grown(before: int | None, after: int | None) -> int | None:
 
 
 def why_void(row: Row, load: LoadResult, wal_syncs: Sequence[int | None]) -> str:
-    """The reason that the row is void, or "".
+    """The reason that the benchmark is void, or "".
 
     A write is answered only after a majority has synced it. If fewer nodes have synced, the row measured something
     else. Nodes that don't count their syncs can't be checked, and the report shows that.
@@ -164,7 +167,7 @@ def cpu(sample: Sample) -> float:
 
 
 class Results:
-    """All samples, by row and system."""
+    """All samples, by benchmark and system."""
 
     def __init__(self, samples: Iterable[Sample]) -> None:
         self.samples = list(samples)
@@ -173,7 +176,7 @@ class Results:
         return [sample for sample in self.samples if sample.system == system and sample.row == row]
 
     def spread(self, system: str, row: str, value: Callable[[Sample], float]) -> Spread | None:
-        """The spread of a value; None if nothing was measured, or any round of the row is void."""
+        """The spread of a value; None if nothing was measured, or any round of the benchmark is void."""
         samples = self.of(system, row)
         if not samples or any(sample.void for sample in samples):
             return None

@@ -1,4 +1,4 @@
-"""The web service of the row `service`: the README's, with a route for one row. `SERVICE_STORE` chooses its store.
+"""The web app of the benchmark `service`: the README's, with a route for one row. `SERVICE_STORE` chooses its store.
 
 The tables of SQLite and PostgreSQL must exist. Each store gives three functions: `insert`, `get` and `find`.
 """

@@ -8,7 +8,7 @@ from benchmarks.harness.cluster import Cluster, System
 from benchmarks.harness.driver import KEYS, Driver
 from benchmarks.harness.report import ETCD, SHARDED, TLS, UNTUNED, USERS
 
-UNTUNED_SECONDS = 3.0  # The only slice of such a row. It has no pauses in which flushes could hide.
+UNTUNED_SECONDS = 3.0  # The only slice of such a benchmark. It has no pauses in which flushes could hide.
 KEYSPACE = "bench"
 SPLITS = ("bench/00000025", f"bench/{KEYS // 2:08}")
 """For two data groups with the same number of keys. The first one, the ledger, also has a short range of its own."""

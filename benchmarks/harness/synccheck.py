@@ -1,6 +1,6 @@
 """Checks a node's own count of its syncs by counting its system calls with strace.
 
-The rows take the counts from /metrics, because strace makes a node several times slower. Separately from the rows,
+The benchmarks take the counts from /metrics, because strace makes a node several times slower. Separately from them,
 strace watches one follower of each system while a few callers put.
 """
 

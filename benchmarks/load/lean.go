@@ -103,7 +103,7 @@ func (c *leanConnection) run(socket net.Conn) error {
 func (c *leanConnection) send() {
 	c.stream += 2
 	message := protowire.AppendString(
-		protowire.AppendTag(make([]byte, 5, 64), 1, protowire.BytesType), keyName(c.dice.IntN(c.loop.work.keys)))
+		protowire.AppendTag(make([]byte, 5, 64), 1, protowire.BytesType), keyName(c.rng.IntN(c.loop.work.keys)))
 	if c.loop.work.kind.serializable {
 		message = protowire.AppendVarint(protowire.AppendTag(message, 7, protowire.VarintType), 1)
 	}

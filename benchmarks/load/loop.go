@@ -98,7 +98,7 @@ type caller struct {
 	client     *clientv3.Client
 	owners     []*clientv3.Client // If there are any, the client for each equal part of the keys.
 	endpoint   string
-	dice       *rand.Rand
+	rng        *rand.Rand
 	value      string
 	revision   int64 // The newest it was told of.
 	operations int
@@ -142,7 +142,7 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 		callers[i] = &caller{
 			client:   clients[i%connections],
 			endpoint: endpoints[i%len(endpoints)],
-			dice:     rand.New(rand.NewPCG(rand.Uint64(), 0)), // With a fixed seed, later runs would find their keys in a cache.
+			rng:      rand.New(rand.NewPCG(rand.Uint64(), 0)), // With a fixed seed, later runs would find their keys in a cache.
 			value:    randomValue(work.valueSize, uint64(i)),
 		}
 		if work.owners != "" {
@@ -244,7 +244,7 @@ func (c *caller) run(l *loop) {
 	for l.phase.Load() != stopped {
 		if l.work.pause > 0 {
 			select {
-			case <-time.After(time.Duration(c.dice.ExpFloat64() * float64(l.work.pause))):
+			case <-time.After(time.Duration(c.rng.ExpFloat64() * float64(l.work.pause))):
 			case <-l.ended:
 				return
 			}
@@ -279,9 +279,9 @@ func (c *caller) count(l *loop, took time.Duration) {
 }
 
 func (c *caller) request(l *loop) error {
-	number := c.dice.IntN(l.work.keys)
+	number := c.rng.IntN(l.work.keys)
 	if l.work.popular {
-		rank := int(math.Pow(float64(l.work.keys), c.dice.Float64()))
+		rank := int(math.Pow(float64(l.work.keys), c.rng.Float64()))
 		number = rank * scatter % l.work.keys
 	}
 	key := keyName(number)
@@ -289,7 +289,7 @@ func (c *caller) request(l *loop) error {
 		c.client = c.owners[number*len(c.owners)/l.work.keys]
 	}
 	if l.work.bucket != "" {
-		if l.work.kind.putsInHundred > c.dice.IntN(100) {
+		if l.work.kind.putsInHundred > c.rng.IntN(100) {
 			return bucketPut(l.ctx, c.client, l.work.bucket, key, c.value)
 		}
 		return bucketGet(l.ctx, c.client, l.work.bucket, key, l.work.valueSize)
@@ -297,7 +297,7 @@ func (c *caller) request(l *loop) error {
 	if l.work.kind.request != nil {
 		return l.work.kind.request(c, l, key)
 	}
-	if l.work.kind.putsInHundred > c.dice.IntN(100) {
+	if l.work.kind.putsInHundred > c.rng.IntN(100) {
 		return c.put(l.ctx, key)
 	}
 	if l.work.kind.serializable {
@@ -335,7 +335,7 @@ func (c *caller) putIfExists(l *loop, key string) error {
 func (c *caller) putFive(l *loop, key string) error {
 	keys := []string{key}
 	for len(keys) < min(5, l.work.keys) {
-		if other := keyName(c.dice.IntN(l.work.keys)); !slices.Contains(keys, other) {
+		if other := keyName(c.rng.IntN(l.work.keys)); !slices.Contains(keys, other) {
 			keys = append(keys, other)
 		}
 	}
@@ -348,7 +348,7 @@ func (c *caller) putFive(l *loop, key string) error {
 
 // clearAndPut deletes an empty prefix of its own beside this key, and puts a key that all callers share.
 func (c *caller) clearAndPut(l *loop, key string) error {
-	own := fmt.Sprintf("%s/%x/", key, c.dice.Uint64())
+	own := fmt.Sprintf("%s/%x/", key, c.rng.Uint64())
 	return c.commitAll(l, clientv3.OpDelete(own, clientv3.WithPrefix()), clientv3.OpPut(keyName(0), c.value))
 }
 
@@ -366,7 +366,7 @@ func (c *caller) commitAll(l *loop, operations ...clientv3.Op) error {
 
 // putAndDelete creates a key of its own beside this one, and deletes it. Both requests want the previous value.
 func (c *caller) putAndDelete(l *loop, key string) error {
-	key = fmt.Sprintf("%s/%x", key, c.dice.Uint64())
+	key = fmt.Sprintf("%s/%x", key, c.rng.Uint64())
 	if _, err := c.client.Put(l.ctx, key, c.value, clientv3.WithPrevKV()); err != nil {
 		return fmt.Errorf("put %s: %w", key, err)
 	}
@@ -415,10 +415,10 @@ func summary(callers []*caller, r report, failure error) report {
 
 // randomValue is not compressible, and the same in each run.
 func randomValue(size int, seed uint64) string {
-	dice := rand.New(rand.NewPCG(seed, 1))
+	rng := rand.New(rand.NewPCG(seed, 1))
 	value := make([]byte, size)
 	for i := range value {
-		value[i] = byte(dice.Uint32())
+		value[i] = byte(rng.Uint32())
 	}
 	return string(value)
 }

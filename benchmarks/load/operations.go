@@ -56,7 +56,7 @@ var operations = map[string]operation{
 	"compaction":   {1, 1, call.compact},
 }
 
-// keyspaceName adds a keyspace to all calls of a connection, also to those that etcd's client makes by itself.
+// keyspaceName adds a keyspace to all calls of a connection, also to those that etcd's client makes automatically.
 type keyspaceName string
 
 func (k keyspaceName) RequireTransportSecurity() bool { return false }

@@ -1,4 +1,4 @@
-// Callers with a lease of their own: locks without rivals, and programs that only renew their leases.
+// Callers with a lease of their own: locks without contention, and programs that only renew their leases.
 
 package main
 
@@ -22,7 +22,7 @@ func (c *caller) lock(l *loop, key string) (err error) {
 	return errors.Join(mutex.Lock(l.ctx), mutex.Unlock(l.ctx))
 }
 
-// renew waits for the next renewal of the caller's lease, which etcd's client makes by itself.
+// renew waits for the next renewal of the caller's lease, which etcd's client makes automatically.
 func (c *caller) renew(l *loop, _ string) error {
 	if c.renewals == nil {
 		lease, err := c.client.Grant(l.ctx, renewedTTL)

@@ -39,7 +39,7 @@ func (c *caller) transact(l *loop, key string) error {
 		return c.transactWithSTM(l, key)
 	}
 	keys := c.touchedKeys(l, key)
-	request := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, c.dice.Uint64()), c.dice.Uint64())
+	request := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, c.rng.Uint64()), c.rng.Uint64())
 	first := int64(0)
 	for {
 		start := int64(0)
@@ -82,7 +82,7 @@ func (c *caller) transactWithSTM(l *loop, key string) error {
 func (c *caller) touchedKeys(l *loop, first string) []string {
 	keys := []string{first}
 	for len(keys) < l.work.touched {
-		if key := keyName(c.dice.IntN(l.work.keys)); !slices.Contains(keys, key) {
+		if key := keyName(c.rng.IntN(l.work.keys)); !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
 	}

@@ -1,1 +1,1 @@
-"""Ordinary loads with a fixed amount of work, which the row `regressions` runs on two builds."""
+"""Ordinary loads with a fixed amount of work, which the benchmark `regressions` runs on two builds."""

@@ -41,7 +41,7 @@ def add_beside_option(parser: argparse.ArgumentParser) -> None:
         nargs="+",
         default=os.environ.get("BENCH_BESIDE", "").split(),
         metavar="BUILD",
-        help="further builds: `ostraka` programs, commits, or `last`; by default those in BENCH_BESIDE",
+        help="additional builds: `ostraka` programs, commits, or `last`; by default those in BENCH_BESIDE",
     )
 
 

@@ -78,7 +78,7 @@ def _has_left_out_work(old: Run, new: Run) -> bool:
     return any(new.failed_calls(job) < old.failed_calls(job) for job in new.jobs)
 
 
-def judge(comparison: Callable[[int], Comparison]) -> Verdict:
+def reach_verdict(comparison: Callable[[int], Comparison]) -> Verdict:
     """`comparison` measures the first (0), second or third one. It is called once for each one that is needed."""
     made: dict[int, Comparison] = {}
 

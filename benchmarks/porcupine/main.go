@@ -1,4 +1,4 @@
-// Judges one history in JSON Lines with Porcupine, and prints the verdict and the CPU time of the search in seconds.
+// Checks one history in JSON Lines with Porcupine, and prints the verdict and the CPU time of the search in seconds.
 //
 // Usage: porcupine MODEL FILE, where MODEL is register, kv, queue, set, counter, mutex or multi-register.
 package main

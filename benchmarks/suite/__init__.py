@@ -1,1 +1,1 @@
-"""One module for each row of `python -m benchmarks`. Its docstring has the method."""
+"""One module for each benchmark of `python -m benchmarks`. Its docstring has the method."""

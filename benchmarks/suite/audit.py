@@ -1,7 +1,7 @@
 """Measures what `--audit-log` costs a member's event loop.
 
-Two single members take turns, one with that flag and one without. The method is that of the row `cores`, with TLS and
-an application's user. The row fails if the log has fewer lines than there were writes.
+Two single members take turns, one with that flag and one without. The method is that of the benchmark `cores`, with TLS
+and an application's user. The benchmark fails if the log has fewer lines than there were writes.
 """
 
 from __future__ import annotations

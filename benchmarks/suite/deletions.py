@@ -1,6 +1,6 @@
 """Measures how long other clients wait during each kind of large deletion, and while the keys are restored.
 
-The waits are measured as in the row `pauses`: 200 puts/s of other keys in the same keyspace, until the last step
+The waits are measured as in the benchmark `pauses`: 200 puts/s of other keys in the same keyspace, until the last step
 of the deletion. A mirror gets reads instead. During a restore, the puts go to the default keyspace.
 A line's elections and transfers are those of all groups. A new keyspace has its leaders before a run begins.
 """

@@ -11,9 +11,10 @@ signatures, and of this small driver.
 Batches: the same CPU time per request, if a number of requests arrive together. For PBFT also the CPU time if some
 messages between members had a keyed hash instead of a signature.
 
-Load: real processes with etcd's Go client, as in the row `etcd` (needs Go), one cluster after the other, in turns.
+Load: real processes with etcd's Go client, as in the benchmark `etcd` (needs Go), one cluster after the other, in
+turns.
 
-Signed: further rows of that table, for PBFT's verifying clients. They run in one Python process, which uses much of a
+Signed: more rows of that table, for PBFT's verifying clients. They run in one Python process, which uses much of a
 core. The callers share one `AsyncClient`, or have one each.
 """
 
@@ -241,7 +242,7 @@ def load_table(names: Sequence[str], size: int, callers: int, rounds: int, secon
 
 
 async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> Puts:
-    """Measure verifying clients, with the keys and values of the other rows."""
+    """Measure verifying clients, with the keys and values of the other benchmarks."""
     rng, loop = Random(1), asyncio.get_running_loop()
 
     async def put(client: AsyncClient, until: float) -> int:

@@ -4,7 +4,7 @@ Each round starts a new cluster of each system, and writes every key once. If th
 uncompiled Ostraka of .venv is a third system. The clusters take turns in short periods of load, called slices, so
 changes of the machine's speed affect all alike. The CPU time includes postponed work that nodes do between their
 slices, but not the work that idle nodes do anyway. All clusters sync their logs to a real disk, and the report counts
-the syncs. A row is void if one reply failed.
+the syncs. A benchmark is void if one reply failed.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ def parse_options() -> argparse.Namespace:
 
 
 def parse_rows(text: str) -> tuple[Row, ...]:
-    """Each row is named by the setting, the operation and the number of callers."""
+    """Each benchmark is named by the setting, the operation and the number of callers."""
     rows = []
     for name in text.split(","):
         setting = name.partition("-")[0]
@@ -137,7 +137,7 @@ def parse_rows(text: str) -> tuple[Row, ...]:
 def measure_all(
     options: argparse.Namespace, systems: Sequence[System], driver: Driver, checks: list[str]
 ) -> Iterator[Sample]:
-    """Measure each row on all systems. Every round starts new clusters."""
+    """Run each benchmark on all systems. Every round starts new clusters."""
     settings = dict.fromkeys(row.setting for row in options.rows)
     for round_, setting in product(range(1, options.rounds + 1), settings):
         progress(f"round {round_} of {options.rounds}: starting the clusters{setting and f' with {setting}'}")

@@ -237,7 +237,7 @@ class Attacker:
         self.sock = socket.socket()
         self.sock.setblocking(False)
         self.sock.connect_ex((HOST, self.port))
-        self.said, self.rest = iter(prepared(self.attack)), b""
+        self.chunks, self.rest = iter(prepared(self.attack)), b""
         self.selector.register(self.sock, selectors.EVENT_READ * self.attack.reads | selectors.EVENT_WRITE, self)
 
     def sip(self) -> None:
@@ -252,7 +252,7 @@ class Attacker:
             if events & selectors.EVENT_READ and not self.sock.recv(1 << 16):
                 raise ConnectionError
             if events & selectors.EVENT_WRITE:
-                self.rest = self.rest or next(self.said, b"")
+                self.rest = self.rest or next(self.chunks, b"")
                 if not self.rest:
                     self.selector.modify(self.sock, selectors.EVENT_READ, self)
                     return

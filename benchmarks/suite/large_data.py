@@ -2,11 +2,11 @@
 
 The values are random, and are loaded by transactions, in no order of their keys. From then on, callers overwrite random
 keys at a fixed rate. Each member is stopped for a while; the second one by SIGKILL. One member is replaced by a learner
-that is then promoted. The restored member must have all keys. The disk needs room for six times the values.
+that is then promoted. The restored member must have all keys. The disk needs space for six times the values.
 
 A job's CPU time is that of all members, their children and the restore's command. It includes the puts meanwhile. To
 compare with etcd, give `--rate 0`: then each job lasts until the members are idle. Memory is the highest resident size
-of a member's own process. The row fails if a put has failed or was refused, or if a member has needed 1 GB. A put
+of a member's own process. The benchmark fails if a put has failed or was refused, or if a member has needed 1 GB. A put
 is repeated once if its connection ends, since a member that is killed can't answer.
 """
 

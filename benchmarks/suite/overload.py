@@ -1,4 +1,4 @@
-"""Measures throughput and memory when clients send more requests than a cluster can handle.
+"""Measures load shedding: throughput and memory when clients send more requests than a cluster can handle.
 
 There are three nodes. h2load (Debian package nghttp2-client) puts one key after the other at the leader, with more and
 more open calls. It can't see gRPC's statuses, so refusals are read from the member's own metrics.

@@ -1,6 +1,6 @@
 """Compares puts, hot keys and failover with etcd, ZooKeeper, NATS and dragonboat, which `make peers` installs.
 
-One lean client speaks all their protocols. All clusters run at once, and take turns in short slices. Further options
+One lean client speaks all their protocols. All clusters run at once, and take turns in short slices. Other options
 go to the load program, such as `-rounds 3` or `-rows get`: see load/peers/run.go.
 """
 

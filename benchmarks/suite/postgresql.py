@@ -2,7 +2,7 @@
 
 Each client is a process with its own server on loopback, without TLS. There are 1,000 keys with values of 256 bytes.
 The table has 1,000 rows. Rows of both systems become dataclasses. A step only returns a number. The clients take turns,
-and the medians count. Without PostgreSQL, psycopg or DBOS, the row says how to install them.
+and the medians count. Without PostgreSQL, psycopg or DBOS, the benchmark says how to install them.
 """
 
 from __future__ import annotations

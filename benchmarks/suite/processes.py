@@ -1,8 +1,8 @@
 """Measures what `--processes 2` saves the member's event loop, if all clients are connected to the second process.
 
-Two single members take turns, one with that flag and one without. The method is that of the row `cores`, with TLS and
-the default keyspace. The kernel is told to give all connections to the second process: see harness/second_process.py.
-By itself, it gives half of them to each process. The row fails if the first process has a client after a slice.
+Two single members take turns, one with that flag and one without. The method is that of the benchmark `cores`, with TLS
+and the default keyspace. The kernel is told to give all connections to the second process, instead of half of them: see
+harness/second_process.py. The benchmark fails if the first process has a client after a slice.
 """
 
 from __future__ import annotations

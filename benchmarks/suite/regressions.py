@@ -31,7 +31,7 @@ from benchmarks.ordinary.builds import Build, find_build, find_uncompiled
 from benchmarks.ordinary.distant import DISTANT_LOADS, run_distant
 from benchmarks.ordinary.loads import LOADS, RESTORED, SERVICE_LOADS
 from benchmarks.ordinary.running import run_on_cluster, run_quiet_object, run_restore, run_service
-from benchmarks.ordinary.verdict import Comparison, Run, Verdict, judge
+from benchmarks.ordinary.verdict import Comparison, Run, Verdict, reach_verdict
 from ostraka.harness.cluster import ClusterFailed
 
 RESTORE = "restore"
@@ -94,7 +94,7 @@ def compare(run: Callable[[Build], Run], olds: Mapping[str, Build], new: Build) 
     verdicts = {}
     for old in able:
         try:
-            verdicts[old] = judge(partial(comparison, old))
+            verdicts[old] = reach_verdict(partial(comparison, old))
         except Unfinished:
             verdicts[old] = Verdict([UNFINISHED])
     return verdicts

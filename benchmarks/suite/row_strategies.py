@@ -1,4 +1,4 @@
-"""Measures the CPU time of an overwrite with plain and with indexed present rows, in a table without a server.
+"""Measures the CPU time of an overwrite with plain and with indexed current rows, in a table without a server.
 
 Each strategy begins with a copy of the same table. Puts of 256 bytes go to random keys. Commits and flushes are as
 frequent as in a busy member. The time includes RocksDB's threads until they are idle, but not the index's creation.

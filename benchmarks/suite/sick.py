@@ -1,4 +1,4 @@
-"""Measures puts and locks while one of three members is sick, or while all are equally slow, beside etcd.
+"""Measures puts and locks while one of three members is degraded, or while all are equally slow, beside etcd.
 
 Each fault gets a new cluster with default timeouts. One Python client with all endpoints begins 20 puts a second,
 whether or not earlier ones have ended, and six others each hold a lock with a TTL of 5 s. The latencies are those

@@ -6,7 +6,7 @@ updates as there are objects, so half of the data is history at its end. With 0.
 
 A line lasts until the members are idle. Written bytes are those that a member sends to its disk, with the log. Beside
 the updates, one caller reads and writes a small key. Each figure is that of the member with the highest. Memory is
-the resident size without mapped files. The row fails if Ostraka fails a call, or needs 1 GB in a member.
+the resident size without mapped files. The benchmark fails if Ostraka fails a call, or needs 1 GB in a member.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Measures the longest waits at a fixed rate of puts, during flushes, a backup, a snapshot and a compaction.
 
-Latency counts from the planned time of a put. The systems run one after the other. Further options go to the load
+Latency counts from the planned time of a put. The systems run one after the other. Other options go to the load
 program, such as `-rate 1000` or `-tail-secs 25`: see load/peers/run.go.
 """
 

@@ -14,7 +14,7 @@ In theory, a commit of Ostraka takes one round in the default keyspace, or if al
 other commit takes two rounds before the reply: one to prepare the other group, and one to decide. A third round,
 `Resolve`, follows the reply. The groups of a node share one log. So with one caller, each node syncs this log once or
 three times for a transaction. With many callers, transactions share the syncs. etcd needs one round.
-The row `ledger` measures how many transactions one ledger can decide.
+The benchmark `ledger` measures how many transactions one ledger can decide.
 """
 
 from __future__ import annotations

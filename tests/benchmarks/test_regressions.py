@@ -4,7 +4,7 @@ import pytest
 from benchmarks.harness.driver import LoadFailed, Missing
 from benchmarks.harness.jobs import JobResult
 from benchmarks.ordinary.builds import find_build, find_uncompiled
-from benchmarks.ordinary.verdict import Run, Verdict, judge, regressions
+from benchmarks.ordinary.verdict import Run, Verdict, reach_verdict, regressions
 from benchmarks.suite.regressions import UNFINISHED, compare, print_summary
 
 
@@ -35,13 +35,13 @@ def test_new_errors_and_higher_costs_are_regressions(old, new, expected):
 @pytest.mark.parametrize(("times", "fails"), [([2], False), ([4, 4], True), ([4, 2, 2], False), ([4, 2, 4], True)])
 def test_a_failing_load_is_measured_again(times, fails):
     left = list(times)
-    assert bool(judge(lambda number: (run(), run(cpu=left.pop(0)))).failures) == fails
+    assert bool(reach_verdict(lambda number: (run(), run(cpu=left.pop(0)))).failures) == fails
     assert not left
 
 
 @pytest.mark.parametrize(("times", "is_listed"), [([2.3], False), ([2.5, 2.5], True), ([2.5, 2, 2], False)])
 def test_a_load_that_is_a_fifth_dearer_is_listed_and_passes(times, is_listed, capsys):
-    verdict = judge(lambda number: (run(), run(cpu=times[number])))
+    verdict = reach_verdict(lambda number: (run(), run(cpu=times[number])))
     print_summary({"lists": {"old": verdict}})
     assert not verdict.failures
     assert ("lists           2.50 s of CPU time instead of 2.00 (old)" in capsys.readouterr().out) == is_listed
@@ -49,7 +49,7 @@ def test_a_load_that_is_a_fifth_dearer_is_listed_and_passes(times, is_listed, ca
 
 @pytest.mark.parametrize(("old_errors", "fails"), [([0, 0, 0], True), ([0, 0, 1], False)])
 def test_a_rare_error_fails_a_load_unless_the_old_build_has_it_too(old_errors, fails):
-    verdict = judge(lambda number: (run(puts=old_errors[number]), run(puts=int(number == 0))))
+    verdict = reach_verdict(lambda number: (run(puts=old_errors[number]), run(puts=int(number == 0))))
     assert verdict.failures == (["puts: 1 calls failed in 3 runs instead of 0"] if fails else [])
 
 

@@ -33,8 +33,8 @@ func (s store) RecoverFromSnapshot(r io.Reader, _ []sm.SnapshotFile, _ <-chan st
 func boat(members []ports, i int, dir string) {
 	host := must(dragonboat.NewNodeHost(config.NodeHostConfig{NodeHostDir: dir, RTTMillisecond: 100, RaftAddress: address(members[i].Peer),
 		Expert: config.ExpertConfig{LogDBFactory: tan.Factory}}))
-	founders := map[uint64]string{1: address(members[0].Peer), 2: address(members[1].Peer), 3: address(members[2].Peer)}
-	check(host.StartReplica(founders, false, func(_, _ uint64) sm.IStateMachine { return store{} }, config.Config{ReplicaID: uint64(i + 1),
+	initialMembers := map[uint64]string{1: address(members[0].Peer), 2: address(members[1].Peer), 3: address(members[2].Peer)}
+	check(host.StartReplica(initialMembers, false, func(_, _ uint64) sm.IStateMachine { return store{} }, config.Config{ReplicaID: uint64(i + 1),
 		ShardID: 1, HeartbeatRTT: 1, ElectionRTT: 10, CheckQuorum: true, PreVote: true, SnapshotEntries: 100000, CompactionOverhead: 5000}))
 	session := host.GetNoOPSession(1)
 	execute := func(ctx context.Context, command []byte) (byte, row) {

@@ -46,7 +46,7 @@ MEMBER_TIMEOUT: Final = 10.0  # Seconds to wait until all running members write 
 MAX_EVENTS: Final = 500_000
 """Maximum number of recorded events. The last tenth is reserved for events other than messages."""
 
-MAX_VALUES: Final = 3  # Further values that a request has read are not shown.
+MAX_VALUES: Final = 3  # Additional values that a request has read are not shown.
 COMMANDS: Final[dict[str, Callable[[Any], commands.Command]]] = {
     "/etcdserverpb.KV/Range": operations.range_of,
     "/etcdserverpb.KV/Put": operations.put_of,

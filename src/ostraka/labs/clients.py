@@ -1,4 +1,4 @@
-"""The clients of a lab. The lab makes their calls one by one, and the linearizability checker can judge the answers."""
+"""The clients of a lab. The lab makes their calls one by one, and the linearizability checker checks the responses."""
 
 from __future__ import annotations
 

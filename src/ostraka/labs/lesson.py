@@ -157,7 +157,7 @@ class SimulatedCluster:
         self._cut: set[tuple[NodeId, NodeId]] = set()
         self._members: Final = MemberStates(self.world, subject)
         self._pictured: Final = self.world.workload if isinstance(self.world.workload, HasActors) else None
-        self.world.network.add_rewrite(self._keep_content)  # This hook runs after a traitor has changed the frame.
+        self.world.network.add_rewrite(self._keep_content)  # This hook runs after a Byzantine node changed the frame.
         self.world.start()
         self.skip()
 

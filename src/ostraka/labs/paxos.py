@@ -142,13 +142,13 @@ def _learn(cluster: SimulatedCluster, keeper: NodeId, newcomer: NodeId) -> Itera
 
 
 def _restore_without_promise(
-    node: NodeId, settings: Any, dice: Any, sign: Any, records: Sequence[Record], *rest: Any
+    node: NodeId, settings: Any, rng: Any, sign: Any, records: Sequence[Record], *rest: Any
 ) -> Engine:
     forgotten = [
         msgspec.structs.replace(record, promised=NONE) if isinstance(record, HardState) else record
         for record in records
     ]
-    return MULTIPAXOS.restore(node, settings, dice, sign, forgotten, *rest)
+    return MULTIPAXOS.restore(node, settings, rng, sign, forgotten, *rest)
 
 
 FORGETFUL: Final = msgspec.structs.replace(MULTIPAXOS, restore=_restore_without_promise)

@@ -28,7 +28,7 @@ class Picture:
         self._cut: Final[set[trace.Link]] = set()
         self._labels: Final[dict[int, Label]] = {}
         self._ended: Final[set[int]] = set()  # The messages of which one copy has arrived, or is lost.
-        self._copies: Final = count(-1, -1)  # Numbers for further copies.
+        self._copies: Final = count(-1, -1)  # Numbers for additional copies.
         self._capture(0)
         self._scenes.end_clip(0)
 

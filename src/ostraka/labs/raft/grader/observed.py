@@ -105,7 +105,7 @@ class ObservedCluster(DirectedCluster):
 
     def step(self, member: EngineMember, happened: Sequence[events.Event]) -> list[effects.Effect]:
         n, replica = member.id, member.engine
-        if not happened:  # Only the first step of a life has no event.
+        if not happened:  # Only the first step of an incarnation has no event.
             self._restored(n, state_of(replica.member, State()), is_first=member.incarnation == 1)
         try:
             with guarded(f"n{n}"):

@@ -343,7 +343,8 @@ def late_rival(cluster: ObservedCluster) -> None:
     """A member votes, hears from the winner, and is then asked by another candidate of the same term."""
     first = elect(cluster)
     voter, winner, contender, other = cluster.others(first)
-    cluster.connect(cluster.others(voter))  # The voter must refuse the winner's entries, or its log stops the rival.
+    # The voter must refuse the winner's entries, or its log stops the contender.
+    cluster.connect(cluster.others(voter))
     commit(cluster, cluster.others(voter))
     cluster.connect()
     cluster.run(ROUND_TRIPS)  # No entry stays on its way to the voter.

@@ -1,5 +1,7 @@
 """The choice of the backups that stay: pure functions of their times.
 
+Times are in *series time*: the wall clock of a cluster's scheduled backups, made monotonic and without long jumps.
+
 Follows:  restic's `forget`, which keeps one snapshot of each hour and day.
 Departs:  the first backup of each stays, not the last one. Chains begin there, so it needs the fewest files.
 Evidence: tests/backup/test_retention_model.py. Design: docs/decisions/0082.

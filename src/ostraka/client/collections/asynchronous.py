@@ -1,4 +1,9 @@
-"""`AsyncCollection`: typed rows with indexes, alone or in a transaction."""
+"""`AsyncCollection`: typed rows with indexes, alone or in a transaction.
+
+The *spellings* of a key are its possible encodings: the current one, and that of old releases. A field's *form* is the
+way in which the row's class serializes it. A *slip* is a selection that is probably a mistake, such as one with an
+*idle bound*: a `start` or `end` that leaves all keys of the prefix, or none.
+"""
 
 from __future__ import annotations
 
@@ -531,6 +536,7 @@ class AsyncRowWatch(Generic[Row]):
     """The changes of a collection's rows: use it with `async with` and `async for`, like an `AsyncWatch`."""
 
     def __init__(self, events: AsyncWatch[Event], row_type: RowReader[Row]) -> None:
+        """`row_type` is the reader that decodes the rows."""
         self._events: Final = events
         self._reader: Final = row_type
         self._pending: Event | None = None  # It stays if a call fails or is cancelled while its row is completed.

@@ -5,6 +5,8 @@ same probe goes to its endpoint and to two others. Endpoints that are much slowe
 calls until they keep up in a later round. If all are equally slow, none loses. A client whose calls are fast sends no
 probes, except on a connection with watches that is silent for seconds. A sole endpoint races against `spares`.
 
+In Envoy's terms, `Endpoint.lose` ejects an endpoint, and `Endpoint.keep_up` returns it to service.
+
 Evidence: tests/client/connections/test_outliers.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
 """
 

@@ -1,5 +1,8 @@
 """Proposals: phase 2a for the next slot.
 
+A leader is *settled* once its recovery of earlier ballots' values is complete. `role.clock` is no running clock, but
+the cluster time at which the leadership began.
+
 Follows:  Lamport, "Paxos Made Simple" (2001), §2.2 phase 2; van Renesse and Altinbuken, "Paxos Made Moderately Complex"
           (2015), §2.4 (`Commander`).
 Departs:  each value carries cluster time, which advances with the leader's clock.

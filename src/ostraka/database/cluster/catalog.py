@@ -2,6 +2,9 @@
 
 These are the members, nodes, keyspaces, placements, buckets, alarms, users, roles, tokens and caps, and the command
 version. It also shows its own lineage, and an unfinished restore.
+
+*Caps* are the rate limits of callers. The *command version* is stored as `cluster_version`: like etcd's cluster
+version, it turns new features on. A *lineage* identifies a history of commits, like PostgreSQL's timeline.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 An attribute is decoded by its annotation in the class, or by the type of its initial value, or as plain data. If that
 would not give the same value again, it is stored in the slower tagged encoding (`model.tagged`).
+
+*Another code* is another version of the application's class, as in a rolling upgrade. A *foreign* attribute is one that
+only that version has. It is preserved, like an unknown field in protobuf.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Pruning only at a save would come too late: the next one may be an hour away, or the job of another member.
 
+A *series* is the scheduled backups of one cluster, and a *survey* is a listing of the backups in a location.
+`for_history` is the additional free space, in bytes, that would avoid an early compaction. The alarms of the member's
+`fence` are the CORRUPT alarms.
+
 Evidence: tests/clusters/test_shared_space.py, tests/backup/test_pruning.py.
 """
 

@@ -1,4 +1,9 @@
-"""Commands about the clock and the history: those of the ledger, and then those of data groups."""
+"""Commands about the clock and the history: those of the ledger, and then those of data groups.
+
+The *ledger* is the group with the timestamp oracle (the *clock*) and the commit records. A group's *floor* is its low
+watermark: the oldest start of a transaction that it accepts. To *close* history is to compact it logically, without
+removing versions yet. A *comparison* is a corruption check.
+"""
 
 from __future__ import annotations
 

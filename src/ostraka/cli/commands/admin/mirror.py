@@ -1,4 +1,7 @@
-"""`ostraka mirror`: copies a running etcd or Ostraka into a new cluster or keyspace, and switches to that."""
+"""`ostraka mirror`: copies a running etcd or Ostraka into a new cluster or keyspace, and switches to that.
+
+A mirror in one of the `CLOSED` phases is read-only for clients: only the copier writes to it.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 When the ledger's clock advances, a round reads the changes up to it from their owners, whose replicas may be on any
 node. The same round reads the history for watches that lag, so that they can catch up.
 
+A `Stretch` has the changes of a range of revisions. It `is_long` if it is one revision so large that it is sent in
+parts. A *pass* is a scan of the changes (a `Merge`). A `Snapshot` is a read timestamp, and no copy of the data. Its
+`permissions` are an auth revision.
+
 Evidence: tests/node/remote/test_change_feed.py.
 """
 

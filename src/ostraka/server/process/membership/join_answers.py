@@ -3,6 +3,8 @@
 With PBFT, f + 1 voters must sign the same list. With a founding file, they must be voters of a configuration that its
 initial members' certificates lead to, and that has the new member's key. So retired keys can't offer an earlier one.
 
+The *founding file* is the root of trust: it lists the initial members with their keys. Messages call them `first`.
+
 Evidence: tests/server/process/membership/test_bootstrap.py, tests/simulation/workloads/test_membership_of_pbft.py.
 """
 

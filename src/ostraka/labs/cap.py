@@ -198,8 +198,8 @@ def play(sink: Sink) -> Iterator[Step]:
 def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
     """The answers for both kinds of data during a partition."""
     sell_out = partial(_put_stock, "0")
-    _await_equal(cluster, (near,), "put stock=0", sell_out, wanted="done")  # This side may need an election first.
-    _await_equal(cluster, (near,), "get stock", _get_stock, wanted="0")
+    _await_equal(cluster, (near,), "put stock=0", sell_out, expected="done")  # This side may need an election first.
+    _await_equal(cluster, (near,), "get stock", _get_stock, expected="0")
     written = cluster.ask(alone, "put stock=0", sell_out, needs_majority=True)
     read = cluster.ask(alone, "get stock", _get_stock, needs_majority=True)
     assert written != "done" and read not in ("0", "1"), (written, read)
@@ -232,8 +232,8 @@ def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterat
 def _merge(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
     """The partition ends, and both sides merge their data."""
     cluster.heal()
-    _await_equal(cluster, (alone, near), "get cart", _read_cart, wanted="book, tea")
-    _await_equal(cluster, (alone,), "get stock", _get_stock, wanted="0")
+    _await_equal(cluster, (alone, near), "get cart", _read_cart, expected="book, tea")
+    _await_equal(cluster, (alone,), "get stock", _get_stock, expected="0")
     yield cluster.explain(
         f"The network works again. The members compare their carts, and merge them, so no item is lost. n{alone} has "
         "got the new stock from the log, and serves it again. During a partition, a system must choose between "

@@ -48,9 +48,9 @@ class GroupSigner:
     def verify(self, claims: tuple[Claim, ...], answer: Callable[[bool], None]) -> None:
         self._signer.verify(tuple([(key, self._domain + data, signature) for key, data, signature in claims]), answer)
 
-    def convict(self, found: Evidence, members: Members, disk: Disk) -> None:
+    def convict(self, evidence: Evidence, members: Members, disk: Disk) -> None:
         """Store this proof, unless there is one against the same member already."""
-        key = dict(members.keys).get(found.culprit)
-        if key is not None and found.culprit not in self.convicted:
-            self.convicted.add(found.culprit)
-            keep_proof(disk, Proof(found.culprit, key, *self._cluster_and_group, found.proof))
+        key = dict(members.keys).get(evidence.culprit)
+        if key is not None and evidence.culprit not in self.convicted:
+            self.convicted.add(evidence.culprit)
+            keep_proof(disk, Proof(evidence.culprit, key, *self._cluster_and_group, evidence.proof))

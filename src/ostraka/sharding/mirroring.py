@@ -149,14 +149,14 @@ def _versions_refusal(coordinator: Coordinator, pairs: list[KeyValue], revision:
         owned.setdefault(owner_of(snapshot.ranges, key, revision), []).append(key)
     for group, keys in owned.items():
         results = yield from read_keys(group, ReadKeys(keys, [revision] * len(keys), snapshot.needed.get(group, 0)))
-        for key, found in zip(keys, results, strict=True):
-            if found is None:
+        for key, stored in zip(keys, results, strict=True):
+            if stored is None:
                 done = yield from coordinator.read(Range(key, keys_only=True), revision)
                 if isinstance(done, Failure):  # Only a later step can have compacted this revision.
                     return steps.SUPERSEDED if done == COMPACTED else done
-                found = done.kvs
-            if found:
-                current[key] = found[0]
+                stored = done.kvs
+            if stored:
+                current[key] = stored[0]
     return None if continues_versions(pairs, current.get) else steps.OTHER_HISTORY
 
 

@@ -196,19 +196,19 @@ def ticket_of(
 def _add_branch(ticket: Ticket, operations: Sequence[Operation | None], are_ranges_listed: bool = False) -> bool:
     """Add all these operations, or none."""
     simple: list[Put | DeleteRange | Range] = []
-    for each in operations:
-        if isinstance(each, Put):
-            is_simple = not (each.ignore_value or each.ignore_lease)
-        elif isinstance(each, DeleteRange):
-            is_simple = are_ranges_listed or not each.range_end
-        elif isinstance(each, Range):
-            of_one_key = replace(each, range_end=b"") if are_ranges_listed and not each.limit else each
-            is_simple = is_point_read(of_one_key) and not each.revision
+    for requested in operations:
+        if isinstance(requested, Put):
+            is_simple = not (requested.ignore_value or requested.ignore_lease)
+        elif isinstance(requested, DeleteRange):
+            is_simple = are_ranges_listed or not requested.range_end
+        elif isinstance(requested, Range):
+            of_one_key = replace(requested, range_end=b"") if are_ranges_listed and not requested.limit else requested
+            is_simple = is_point_read(of_one_key) and not requested.revision
         else:
             return False
-        if not (is_simple and each.key):
+        if not (is_simple and requested.key):
             return False
-        simple.append(each)
+        simple.append(requested)
     for operation in simple:
         ticket.add(operation)
     return True

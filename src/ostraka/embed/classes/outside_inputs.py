@@ -88,11 +88,11 @@ def _members_of(cls: type) -> Iterator[tuple[str, Any]]:
         yield f"{cls.__qualname__}.{name}", member
     for name, field in vars(cls).get("__dataclass_fields__", {}).items():
         yield f"{cls.__qualname__}.{name}", field.default_factory
-    for each in (
+    for referenced in (
         *cls.__bases__,
         *[getattr(default, "factory", None) for default in getattr(cls, "__struct_defaults__", ())],
     ):
-        yield cls.__qualname__, each
+        yield cls.__qualname__, referenced
 
 
 def _behind(value: Any) -> list[Any]:

@@ -68,9 +68,9 @@ class _Branch:
             item = next(iter(self.items))
             return item if is_ready is None or is_ready(item) else None
         heap = self._heap
-        found: Any = None
+        chosen: Any = None
         skipped: list[_Branch] = []
-        while heap and found is None:
+        while heap and chosen is None:
             used, _, _, child = heap[0]
             if used != child.used:
                 heapreplace(heap, self._entry(child))
@@ -79,14 +79,14 @@ class _Branch:
                 heappop(heap)
                 del self.children[child.key]
             else:
-                found = child.first(is_ready)
-                if found is None:
+                chosen = child.first(is_ready)
+                if chosen is None:
                     heappop(heap)
                     skipped.append(child)
         for child in skipped:
             child.used = max(child.used, self._virtual_time)
             heappush(heap, self._entry(child))
-        return found
+        return chosen
 
     def _entry(self, child: _Branch) -> tuple[float, bool, int, _Branch]:
         self._entries += 1

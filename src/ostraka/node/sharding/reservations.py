@@ -146,7 +146,7 @@ class Reservations:
 
     def _grant(self) -> None:
         for reservation in sorted(self._unblocked, key=lambda waiter: waiter.age):
-            if not reservation.is_held and not any(each.blocks(reservation) for each in reservation.contenders):
+            if not reservation.is_held and not any(other.blocks(reservation) for other in reservation.contenders):
                 reservation.is_held, reservation.deadline = True, self._clock.now() + RESERVATION_TIMEOUT
                 for contender in reservation.contenders:
                     contender.passes += contender.age < reservation.age

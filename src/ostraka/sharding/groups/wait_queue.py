@@ -58,16 +58,16 @@ class _Claims:
                     del self._by_key[keys.start]
 
     def waiters_in(self, ranges: Sequence[KeyRange]) -> set[TxnId]:
-        found: set[TxnId] = set()
+        waiter_ids: set[TxnId] = set()
         if not self._ranges:
-            return found
+            return waiter_ids
         for keys in ranges:
             for waiter in self._wide if is_one_key(keys) else set(self._ranges):
                 if overlaps_any(keys, self._ranges[waiter]):
-                    found.add(waiter)
+                    waiter_ids.add(waiter)
             if (waiters := self._by_key.get(keys.start)) is not None:
-                found.update(waiters)
-        return found
+                waiter_ids.update(waiters)
+        return waiter_ids
 
 
 class WaitQueue:

@@ -66,7 +66,7 @@ class ChangeFeed:
         self._ledger: Final = keyspace.keyspace.ledger
         self._watchers: Final = watchers
         self._schedule: Final = schedule
-        self._permissions: Final = permissions
+        self._auth_revision: Final = permissions
         self._is_needed: Final = is_needed
         self._abort: Final = abort
         self._sources: Final = Sources(keyspace, self._recovered, abort)
@@ -76,7 +76,9 @@ class ChangeFeed:
         self._live: Merge | None = None
         self._requested: Merge | None = None  # The pass over the history that watches wait for.
         self._answer: tuple[Merge, Stretch | None] | None = None  # Its next changes; None if they are compacted.
-        self._passes: Final = deque[Merge](maxlen=3)  # Earlier ones. `UnsyncedWatchers` takes turns among three.
+        self._earlier_passes: Final = deque[Merge](
+            maxlen=3
+        )  # Earlier ones. `UnsyncedWatchers` takes turns among three.
         self._recent: list[Stretch] = []  # A burst can fill a stream. Its watches then continue from here.
         self._long: Stretch | None = None  # A new long revision, until its watches ask for it.
         self._previous: dict[tuple[bytes, Timestamp], KeyValue | None] = {}  # For the last page of the history.
@@ -91,7 +93,7 @@ class ChangeFeed:
         if watchers.idle and not watchers.slow_count:
             self._requested = self._answer = self._long = None
             self._recent, self._previous = [], {}
-            self._passes.clear()
+            self._earlier_passes.clear()
         if not self._is_needed():
             self._is_asleep, self._live = True, None
         elif self._is_asleep:
@@ -131,7 +133,7 @@ class ChangeFeed:
         if self._goal.timestamp <= watchers.revision:  # With a newer snapshot, each page would wait for new commits.
             self._goal = yield from snapshot_since(self._ledger, max(watchers.revision, self._keyspace.revision))
         snapshot = self._goal
-        if snapshot.permissions > self._permissions():
+        if snapshot.permissions > self._auth_revision():
             yield Pause(MAX_MOVE_PAUSE)
             return
         live, history = self._live_merge(), self._requested
@@ -201,7 +203,7 @@ class ChangeFeed:
             if old is not None and old.first == first:
                 if old.selection.covers(*selection):
                     if EVERY_KEY in selection.intervals or EVERY_KEY not in old.selection.intervals:
-                        self._passes.append(merge)  # A wider pass would read all keys up to the history's end.
+                        self._earlier_passes.append(merge)  # A wider pass would read all keys up to the history's end.
                     self._keep(old)
                     return self._page(old, first, max_changes, max_bytes)
                 selection = self._everything()  # Otherwise new watches could outdate each result.
@@ -221,9 +223,9 @@ class ChangeFeed:
         return None
 
     def _pass_at(self, first: Timestamp, wanted: Selection) -> Merge:
-        for merge in self._passes:
+        for merge in self._earlier_passes:
             if merge.first == first and merge.selection.covers(*wanted):
-                self._passes.remove(merge)
+                self._earlier_passes.remove(merge)
                 return merge
         return Merge(wanted, first, is_live=True)
 

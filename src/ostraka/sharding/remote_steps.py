@@ -95,7 +95,7 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The result of a `RemoteStep`, and the state of the replica after it."""
 
     fate: Fate
-    body: bytes  # The reply, the answer, or the text of the error.
+    body: bytes  # The reply, the query's result, or the text of the error.
     applied: Index
     epoch: Epoch
     leader: NodeId

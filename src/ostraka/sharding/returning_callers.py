@@ -35,7 +35,7 @@ class ReturningCallers:
         return True
 
     def count(self, requests: int) -> bool:
-        """Count new requests. True: no further ones are expected."""
+        """Count new requests. True: no more are expected."""
         self._expected -= requests
         return self._expected <= 0
 

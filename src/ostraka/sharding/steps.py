@@ -65,7 +65,7 @@ class RunQuery(msgspec.Struct, frozen=True, gc=False):
     """Query the applied state of the replica of a group. Result: that of the query.
 
     It may wait, and raises NotExecuted if no replica answers. `remote_steps.QUERIES` must list the query.
-    The result of a `yield` has no type: use `ask`, or annotate the answer where an additional generator costs too much.
+    The result of a `yield` has no type: use `ask`, or annotate the result where an additional generator costs too much.
     """
 
     group: GroupId

@@ -278,7 +278,7 @@ class CallQueue:
                     promise.set_exception(error)
 
     def close(self, refusal: OstrakaError) -> None:
-        """Refuse more calls, and end all open ones."""
+        """Refuse new calls, and end all open ones."""
         self.refusal = refusal
         for request in (*self._requests.values(), *self._reads, _Request(self._new_calls + self._new_reads, 0)):
             request.fail(refusal)

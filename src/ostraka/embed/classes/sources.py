@@ -193,7 +193,7 @@ def _part_name(node: ast.AST) -> str:
 
 
 def _sets_only_in_calls(writer: ast.stmt, name: str) -> bool:
-    """True if only the calls of a function or of methods set this global, so their place in the file doesn't count."""
+    """True if only the calls of a function or of methods set this global, so their position doesn't count."""
     if not isinstance(writer, _DEFINITIONS) or writer.name == name:
         return False
     body = writer.body if isinstance(writer, ast.ClassDef) else []

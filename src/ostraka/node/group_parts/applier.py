@@ -19,7 +19,7 @@ from ostraka.node.turns import Turns
 MAX_APPLY_TIME = TURN_TIME  # After this time, applying pauses before the next entry.
 MAX_PAUSED_ENTRIES: Final = 1024
 MAX_PAUSED_BYTES: Final = 8 << 20
-"""Applying does not pause before more than this. The engine would accept more entries, and they would pile up."""
+"""Applying does not pause before more than this. The engine would accept new entries, and they would pile up."""
 
 _NO_CALLERS: Final[dict[int, tuple[Token, ...]]] = {}
 
@@ -79,7 +79,7 @@ class Applier:
         self._unapplied = rest
 
     def _may_pause(self, effect: effects.Commit, position: int) -> bool:
-        """True if applying may pause before the entry at this place. A `ledger` fits only the state after the last."""
+        """True if applying may pause before this position. A `ledger` fits only the state after the last."""
         if effect.ledger or self._byzantine or len(effect.entries) - position > MAX_PAUSED_ENTRIES:
             return False
         return sum([entry.size() for entry in effect.entries[position:]]) <= MAX_PAUSED_BYTES

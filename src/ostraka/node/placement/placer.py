@@ -244,7 +244,7 @@ def _can_lose(overview: Overview, nodes: Sequence[NodeId], ending: set[NodeId]) 
 
 
 def _route(placement: Placement) -> tuple[NodeId, ...]:
-    """The nodes that serve a group. One that joins or leaves is outside the group for a while, and gets no answers."""
+    """The nodes that serve a group. One that joins or leaves is outside the group for a while, and gets no replies."""
     voters = placement.nodes_in(ReplicaState.VOTER)
     if 2 * len(voters) > len(placement.source):
         return voters

@@ -374,7 +374,7 @@ class GroupRoute:
     ) -> None:
         """`ranges`: the range map whose digest the call has named."""
         if step.action is Action.PROPOSE and step.call is not None and response != NO_REPLICA:
-            # A timeout counts, too, and so doubles the next one. Otherwise no answer of a slow group would be in time.
+            # A timeout counts, too, and so doubles the next one. Otherwise no reply of a slow group would be in time.
             self._commit_time = max(self._host.clock.now() - step.call.began, self._commit_time * 7 // 8)
         fate = Fate.UNKNOWN if response is None else Fate.REFUSED
         if response:

@@ -27,7 +27,7 @@ class FoundAt(Reply, frozen=True, tag=77):
 
 
 class FoundBackwards(FoundAt, frozen=True, tag=99):
-    """The result of a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse a further field."""
+    """The result of a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse an extra field."""
 
 
 class FoundPacked(FoundAt, frozen=True, tag=98):

@@ -122,7 +122,7 @@ OMITTED: Final = TxnDone(0, False, ())
 
 
 class Tried(Reply, frozen=True, tag=79):
-    """The answer to `Execute` as a query: its result, and the size of that."""
+    """The reply to `Execute` as a query: its result, and the size of that."""
 
     response: Response
     size: int
@@ -148,7 +148,7 @@ class Busy(Reply, frozen=True, tag=62):
 
 
 class BatchLocked(Reply, frozen=True, tag=103):
-    """A batch has its locks, except for the parts at the `refused` places. `index`: as in `Prepared`; 0: no locks."""
+    """A batch has its locks, except for the `refused` positions. `index`: as in `Prepared`; 0: no locks."""
 
     index: Index
     refused: tuple[int, ...]

@@ -52,7 +52,7 @@ class Holdings:
 
     @property
     def is_removing(self) -> bool:
-        """True while a dropped range has versions. Only more log entries remove them."""
+        """True while a dropped range has versions. Only later log entries remove them."""
         return self._dropped is not None
 
     def all(self) -> tuple[HeldRange, ...]:

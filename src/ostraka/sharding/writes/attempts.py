@@ -1,7 +1,7 @@
 """Attempts of transactions: two-phase commit with a ledger.
 
 A transaction first locks its keys in all groups that own them. Then the ledger commits the transaction, and assigns its
-timestamp. After that, the client gets its answer, and the groups turn the writes into versions. If the ledger also has
+timestamp. After that, the client gets its reply, and the groups turn the writes into versions. If the ledger also has
 keys, it does these steps for them at once. Small transactions that run at the same time share the steps: see `batches`.
 """
 

@@ -54,8 +54,9 @@ class WaitingBatches:
         batch = self._choose(ticket, blocker, keys)
 
         # Later writes of these keys will join the batch without trying their locks. That is wrong for an overdue batch
-        # that has its places already. If it waits for a lasting lock on x, and this ticket writes x and y, all writers
-        # of y would wait without a limit, though y is free. The common batch has a time limit, so it may take them.
+        # that has its places already. If it waits for a persistent lock on x, and this ticket writes x and y, all
+        # writers of y would wait without a limit, though y is free. The common batch has a time limit, so it may take
+        # them.
         if not batch.has_claim or batch in self._common:
             batch.waits_for.update(keys)
             for key in keys:

@@ -45,7 +45,7 @@ async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[
 
 
 async def lacks_data(url: str, hello: Hello, credentials: Credentials) -> bool:
-    """True if the node at this URL answers that it has no data. Silence is not such an answer."""
+    """True if the node at this URL answers that it has no data. Silence is not such a response."""
     try:
         await ask_roster(url, hello, credentials)
     except OSError as error:
@@ -74,7 +74,7 @@ async def call_node(node: NodeId, url: str, link_ip: str, hello: Hello, credenti
 async def _greeted(
     url: str, hello: Hello, credentials: Credentials, ip: str = ""
 ) -> AsyncIterator[tuple[Hello, asyncio.StreamReader, asyncio.Transport]]:
-    """A connection whose peer has accepted this hello, with its answer. An error closes it, and becomes an OSError."""
+    """A connection whose peer has accepted this hello, with its reply. An error closes it, and becomes an OSError."""
 
     async def attempt(address: str) -> tuple[Hello, asyncio.StreamReader, asyncio.Transport]:
         reader = asyncio.StreamReader()

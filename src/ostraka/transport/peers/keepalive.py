@@ -15,7 +15,7 @@ from typing import Final
 
 TICK: Final = 1.0  # Seconds between two empty frames.
 PROBE_AFTER_TICKS: Final = 3  # Ticks without a received byte, after which the peer is probed.
-GRACE_TICKS: Final = 3  # Further ticks after its response. The bytes of a peer that has just resumed may still travel.
+GRACE_TICKS: Final = 3  # Extra ticks after its response. The bytes of a peer that has just resumed may still travel.
 
 
 class Keepalive:

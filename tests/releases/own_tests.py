@@ -28,7 +28,7 @@ FOLDERS = ("tests/client", "tests/embed")
 COVERED = ("tests/client/test_guide.py", "tests/client/manual/test_guide.py", "tests/embed/test_examples.py")
 """The present tests run the programs of these files."""
 ROOMS = {
-    "ostraka.server.process.membership": ("bootstrap", "discovery", "join_answers"),
+    "ostraka.server.process.membership": ("bootstrap", "discovery"),
     "ostraka.transport.certificates": ("certificate_flaws", "pem"),
     "ostraka.transport.peers": ("dialing", "network", "peer_connection", "peer_traffic", "tcp", "wire"),
 }
@@ -38,6 +38,7 @@ MOVED = {
     "ostraka.cli.proxies": "ostraka.harness.proxies",
     "ostraka.cli.kv": "ostraka.cli.commands.data.kv",
     "ostraka.recipes.saga_calls": "ostraka.recipes.user_calls",
+    "ostraka.server.process.join_answers": "ostraka.server.process.membership.join_responses",
     **{f"{room.rpartition('.')[0]}.{name}": f"{room}.{name}" for room, names in ROOMS.items() for name in names},
 }
 """Internal modules with which the tests start their servers, and their present names."""

@@ -21,8 +21,8 @@ from ostraka.model.timeouts import extra_election_time
 from ostraka.server.connections.sockets import ALL_ADDRESSES
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership.adoption import has_etcd_data
-from ostraka.server.process.membership.join_answers import JoinInfo as JoinInfo
-from ostraka.server.process.membership.join_answers import JoinResponses
+from ostraka.server.process.membership.join_responses import JoinInfo as JoinInfo
+from ostraka.server.process.membership.join_responses import JoinResponses
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity

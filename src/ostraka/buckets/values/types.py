@@ -2,6 +2,8 @@
 
 A map has fields with a name and a type of their own, whose entries are below the path (name, type). A field exists
 while something in it exists.
+
+A *mark* is a tombstone: in a counter, it records the total that a removal has seen.
 """
 
 from __future__ import annotations

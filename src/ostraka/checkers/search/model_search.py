@@ -108,31 +108,31 @@ class _CounterSearch(ModelSearch):
         super().__init__(history)
         self._initial: Final = initial
         adds = []
-        first_answers = {initial: AFTER_ALL}  # The first response of a read of each value.
+        first_responses = {initial: AFTER_ALL}  # The first response of a read of each value.
         last_calls = {initial: BEFORE_ALL}  # The last call of a read of each value.
         for operation in self.operations:
             if operation.f == "add":
                 adds.append(operation)
                 continue
             value: Any = operation.result
-            if ends(operation) < first_answers.get(value, AFTER_ALL):
-                first_answers[value] = ends(operation)
+            if ends(operation) < first_responses.get(value, AFTER_ALL):
+                first_responses[value] = ends(operation)
             last_calls[value] = operation.called
         adds.sort(key=ends)
         self._calls: Final = [add.called for add in adds]
         self._answers: Final = [ends(add) for add in adds]
         self._amounts: Final[list[Any]] = [add.argument for add in adds]
-        self._values: Final = sorted(first_answers)
+        self._values: Final = sorted(first_responses)
         # Both lists have an item for each value, in ascending order. `_last_calls` has the last call of a read of this
-        # or a smaller value. `_first_answers` has the first response of a read of this or a larger value.
+        # or a smaller value. `_first_responses` has the first response of a read of this or a larger value.
         self._last_calls: Final = list(accumulate([last_calls[value] for value in self._values], max))
-        answers = [AFTER_ALL, *[first_answers[value] for value in reversed(self._values)]]
-        self._first_answers: Final = list(accumulate(answers, min))[::-1]
+        answers = [AFTER_ALL, *[first_responses[value] for value in reversed(self._values)]]
+        self._first_responses: Final = list(accumulate(answers, min))[::-1]
         # Each value has a list of the additions that may come next once the counter has this value, but not earlier.
         self._new: Final[list[list[int]]] = []
         by_call = sorted(range(len(adds)), key=self._calls.__getitem__)
         begun = 0
-        for answered_at in self._first_answers[1:]:
+        for answered_at in self._first_responses[1:]:
             before = begun
             while begun < len(adds) and self._calls[by_call[begun]] <= answered_at:
                 begun += 1
@@ -142,7 +142,7 @@ class _CounterSearch(ModelSearch):
     def run(self) -> Iterator[int]:
         values, amounts, answers, seen = self._values, self._amounts, self._answers, self.seen
         stack = [(0, self._initial, tuple(sorted(self._new[0])), 0)]
-        contrary = map(gt, self._last_calls, self._first_answers[1:])
+        contrary = map(gt, self._last_calls, self._first_responses[1:])
         self._unexplained = 0 if values[0] != self._initial else next(compress(count(1), contrary), 0)
         if self._unexplained or values[0] != self._initial:
             stack.clear()  # The reads by themselves are a violation.
@@ -152,36 +152,36 @@ class _CounterSearch(ModelSearch):
             if steps >= YIELD_EVERY:
                 yield steps
                 steps = 0
-            position, value, undone, first = stack.pop()
-            if undone and answers[undone[0]] < self._last_calls[position]:
+            position, value, pending, first = stack.pop()
+            if pending and answers[pending[0]] < self._last_calls[position]:
                 self._unexplained = max(self._unexplained, position)
                 continue
             if position == len(values) - 1:
                 self.found = True
                 break
-            index = self._choose(values[position + 1] - value, undone, first)
+            index = self._choose(values[position + 1] - value, pending, first)
             if index < 0:
                 self._unexplained = max(self._unexplained, position + 1)
-                seen.add((position, undone))
+                seen.add((position, pending))
                 continue
-            stack.append((position, value, undone, index + 1))
-            value += amounts[undone[index]]
-            undone = undone[:index] + undone[index + 1 :]
+            stack.append((position, value, pending, index + 1))
+            value += amounts[pending[index]]
+            pending = pending[:index] + pending[index + 1 :]
             if value == values[position + 1]:
                 position += 1
                 if self._new[position]:
-                    undone = tuple(sorted([*undone, *self._new[position]]))
-            if not seen or (position, undone) not in seen:
-                stack.append((position, value, undone, 0))
+                    pending = tuple(sorted([*pending, *self._new[position]]))
+            if not seen or (position, pending) not in seen:
+                stack.append((position, value, pending, 0))
         yield steps
 
-    def _choose(self, most: int, undone: tuple[int, ...], first: int) -> int:
+    def _choose(self, most: int, pending: tuple[int, ...], first: int) -> int:
         """The index of the first addition, from `first` on, that can come next; -1 if there is none."""
         amounts, calls = self._amounts, self._calls
         tried = []
-        for index, number in enumerate(undone):
+        for index, number in enumerate(pending):
             amount = amounts[number]
-            if amount <= most and amount not in tried and calls[number] <= self._answers[undone[0]]:
+            if amount <= most and amount not in tried and calls[number] <= self._answers[pending[0]]:
                 if index >= first:
                     return index
                 tried.append(amount)
@@ -189,7 +189,7 @@ class _CounterSearch(ModelSearch):
 
     def until(self) -> int:
         position = self._unexplained
-        return max(self._last_calls[position], self._first_answers[position] if position else 0)
+        return max(self._last_calls[position], self._first_responses[position] if position else 0)
 
     def why(self) -> str:
         return f"no order of the additions explains the reads of {self._values[self._unexplained]}"
@@ -326,16 +326,16 @@ class _QueueOperations:
         self.elements: Final = [elements[position] for position in order]
         self._by_call: Final = sorted(range(len(order)), key=order.__getitem__)
 
-    def open(self, done: int, undone: tuple[int, ...]) -> tuple[int, ...]:
+    def open(self, done: int, pending: tuple[int, ...]) -> tuple[int, ...]:
         """The remaining operations that were called before the first response of a remaining operation."""
-        begun = done + len(undone)
+        begun = done + len(pending)
         while begun < len(self.calls):
             number = self._by_call[begun]
-            if undone and self.calls[number] > self.answers[undone[0]]:
+            if pending and self.calls[number] > self.answers[pending[0]]:
                 break
-            undone = tuple(sorted((*undone, number)))
+            pending = tuple(sorted((*pending, number)))
             begun += 1
-        return undone
+        return pending
 
 
 # Above this number of read values, several values share a bit at different times.
@@ -450,8 +450,8 @@ class _TransactionSearch(ModelSearch):
         # A configuration has: the state; the number of called transactions; the open ones, in the order of their
         # calls; those that are still to be tried. The first one has a transaction without effect, to begin with.
         missing, begun, steps, limit = self._missing, 0, 0, BEFORE_ALL
-        undone: list[_Transaction] = [(BEFORE_ALL, 0, 0, 0)]
-        candidates = iter(undone)
+        pending: list[_Transaction] = [(BEFORE_ALL, 0, 0, 0)]
+        candidates = iter(pending)
         stack: list[tuple[int, int, list[_Transaction], int, Iterator[_Transaction]]] = []
         until = BEFORE_ALL  # The latest answer that no order explains. `seen` has no configuration after it.
         while True:
@@ -461,10 +461,10 @@ class _TransactionSearch(ModelSearch):
                 steps = 0
             for chosen in candidates:
                 answered_at, read, cleared, new = chosen
-                if read & missing or (answered_at >= NEVER and not self._is_useful(chosen, missing, undone)):
+                if read & missing or (answered_at >= NEVER and not self._is_useful(chosen, missing, pending)):
                     continue
                 after = (missing | cleared) ^ new
-                left = undone.copy()  # The transactions that are still open after this one.
+                left = pending.copy()  # The transactions that are still open after this one.
                 left.remove(chosen)
                 wanted, some_done = 0, False  # `wanted`: the values that they have read, and that the state lacks.
                 for _, read, cleared, _ in left:
@@ -477,36 +477,36 @@ class _TransactionSearch(ModelSearch):
                     left = [transaction for transaction in left if transaction[1] & after or transaction[2]]
                 if wanted and not self._is_possible(wanted, begun, left):
                     continue
-                stack.append((missing, begun, undone, limit, candidates))
-                missing, undone = after, left
+                stack.append((missing, begun, pending, limit, candidates))
+                missing, pending = after, left
                 # Add the transactions that are called before the next answer.
-                limit = min(undone)[0] if undone else AFTER_ALL
+                limit = min(pending)[0] if pending else AFTER_ALL
                 while calls[begun] <= limit:
                     if forgotten:
                         missing |= forgotten.get(calls[begun], 0)
                     called = transactions[begun]
                     begun += 1
                     if called[2] or called[1] & missing:  # It writes, or reads what is missing.
-                        undone.append(called)
+                        pending.append(called)
                         if called[0] < limit:
                             limit = called[0]
                 if limit >= NEVER:
                     self.found = True
                     yield steps
                     return
-                is_known = limit <= until and (missing, tuple(undone)) in seen
-                candidates = iter(() if is_known else undone)
+                is_known = limit <= until and (missing, tuple(pending)) in seen
+                candidates = iter(() if is_known else pending)
                 break
             else:
-                seen.add((missing, tuple(undone)))
+                seen.add((missing, tuple(pending)))
                 until = max(until, limit)
                 if not stack:
                     break
-                missing, begun, undone, limit, candidates = stack.pop()
+                missing, begun, pending, limit, candidates = stack.pop()
         self._until = until
         yield steps
 
-    def _is_useful(self, write: _Transaction, missing: int, undone: Sequence[_Transaction]) -> bool:
+    def _is_useful(self, write: _Transaction, missing: int, pending: Sequence[_Transaction]) -> bool:
         """False if a write without a response need not come next.
 
         It is useful if it adds a value to the state that another open transaction reads, or that is still there after
@@ -515,16 +515,16 @@ class _TransactionSearch(ModelSearch):
         """
         _, _, cleared, new = write
         added = new & missing
-        for _, read, other_cleared, _ in undone if added else ():
+        for _, read, other_cleared, _ in pending if added else ():
             if read & added or (other_cleared & cleared and added & ~other_cleared):
                 return True
         return False
 
-    def _is_possible(self, wanted: int, begun: int, undone: Sequence[_Transaction]) -> bool:
+    def _is_possible(self, wanted: int, begun: int, pending: Sequence[_Transaction]) -> bool:
         """False if an open transaction has read a missing value that can't be written before its response."""
-        for _, _, _, new in undone:
+        for _, _, _, new in pending:
             wanted &= ~new
-        for answered_at, read, _, _ in undone if wanted else ():
+        for answered_at, read, _, _ in pending if wanted else ():
             read, position = read & wanted, begun
             while read and position < begun + LOOK_AHEAD:
                 if self._calls[position] > answered_at:

@@ -55,13 +55,13 @@ class _Zone:
 
     def __init__(self, value: Value) -> None:
         self.value: Final = value
-        self.first_answer = ends(_UNANSWERED)
+        self.first_response = ends(_UNANSWERED)
         self.last_call = BEFORE_ALL
         self.operations: list[Operation] = []
 
     def add(self, operation: Operation) -> None:
         self.operations.append(operation)
-        self.first_answer = min(self.first_answer, ends(operation))
+        self.first_response = min(self.first_response, ends(operation))
         self.last_call = max(self.last_call, operation.called)
 
     def culprits(self) -> tuple[Operation, ...]:
@@ -93,7 +93,7 @@ def _register(history: Sequence[Operation], model: Register) -> Reason | None:
     if model.initial in writes or model.nil_reads_anything:
         return None
     before_all = _Zone(model.initial)
-    before_all.first_answer = BEFORE_ALL
+    before_all.first_response = BEFORE_ALL
     zones: dict[Value, _Zone] = {model.initial: before_all}
     for operation in history:
         value = operation.argument if operation.f in ("write", "put") else operation.result
@@ -119,8 +119,8 @@ def _find_clash(zones: Iterable[_Zone]) -> tuple[_Zone, _Zone] | None:
     m, then m and that other zone clash as well.
     """
     furthest = _Zone(None)
-    for zone in sorted(zones, key=lambda zone: zone.first_answer):
-        if furthest.first_answer < zone.last_call and zone.first_answer < furthest.last_call:
+    for zone in sorted(zones, key=lambda zone: zone.first_response):
+        if furthest.first_response < zone.last_call and zone.first_response < furthest.last_call:
             return furthest, zone
         if zone.last_call > furthest.last_call:
             furthest = zone

@@ -34,8 +34,8 @@ MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
 SLOW_FACTOR: Final = 1.5  # A call or probe is slow if it takes this multiple of the usual or best time,
 SLOW_MARGIN: Final = 0.01  # plus these seconds.
 STALL: Final = 0.25  # Additional seconds after which it is stalled: its endpoint is avoided even before a round.
-STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
-DEGRADED_PENALTY: Final = 1.0  # Seconds that a round adds to the time of a node that is degraded, or in quarantine.
+STALL_PENALTY_FACTOR: Final = 10  # Avoid an endpoint for this multiple of a stall, so stalls cost a tenth of the time.
+DEGRADED_PENALTY_SECONDS: Final = 1.0  # A round adds them to the time of a node that is degraded, or in quarantine.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
 MIN_ROUND_INTERVAL: Final = 1.0  # Seconds between the starts of two rounds.
 SLOW_ROUND_INTERVAL: Final = 4.0  # Maximum seconds between two rounds if calls were only slow: see `_slow_round_at`.
@@ -139,7 +139,7 @@ class OutlierDetector:
         if excess > 0 and endpoint.kept_up_at < attempt.began:  # Otherwise the call was slow, and not its endpoint.
             self._slow = endpoint
             if excess > STALL:  # A process that pauses now and then would win a round just now.
-                endpoint.avoid(now + min(STALL_PENALTY * excess, MAX_PAUSE))
+                endpoint.avoid(now + min(STALL_PENALTY_FACTOR * excess, MAX_PAUSE))
 
     def record_success(self, endpoint: Endpoint, path: str, began: float, ended: float) -> None:
         """Learn from a direct attempt, which has ended before it could stall."""
@@ -208,11 +208,11 @@ class OutlierDetector:
         if sole is not None and sole.is_avoided:
             self._round_began = now
             self._round = self._start(self._run_alone(sole))
-        elif len(runners := self._runners(now)) > 1:
+        elif len(candidates := self._candidates(now)) > 1:
             if now > self._round_began + SERIES_GAP:
                 self._series_began = now
             self._round_began, self._slow = now, None
-            self._round = self._start(self._run(runners))
+            self._round = self._start(self._run(candidates))
 
     async def _run_alone(self, endpoint: Endpoint) -> None:
         """Replace the connection of a sole endpoint if its server is silent, or can't serve while another one can."""
@@ -229,7 +229,7 @@ class OutlierDetector:
         self._search_at, self._search_pause = 0.0, FIRST_SEARCH_PAUSE
         endpoint.keep_up(loop.time())
 
-    def _runners(self, now: float) -> list[Endpoint]:
+    def _candidates(self, now: float) -> list[Endpoint]:
         """The endpoints for the next round; none if no round is due."""
         connected = [endpoint for endpoint in self._endpoints.each if endpoint.connected]
         used = [endpoint for endpoint in connected if not endpoint.is_avoided]
@@ -255,13 +255,13 @@ class OutlierDetector:
         """
         return self._round_began + min(self._round_began - self._series_began, SLOW_ROUND_INTERVAL)
 
-    async def _run(self, runners: list[Endpoint]) -> None:
+    async def _run(self, candidates: list[Endpoint]) -> None:
         """Probe these endpoints, and compare them."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         round_trips: dict[Endpoint, float] = {}
         totals: dict[Endpoint, float] = {}
-        probes = [self._start(self._probe(endpoint, round_trips, totals)) for endpoint in runners]
+        probes = [self._start(self._probe(endpoint, round_trips, totals)) for endpoint in candidates]
         try:
             while pending := [probe for probe in probes if not probe.done()]:
                 limit = slow_after(min(totals.values())) + STALL if totals else ROUND_TIMEOUT
@@ -273,7 +273,7 @@ class OutlierDetector:
                 probe.cancel()
         # The way to the leader can be most of the total, so the client's own way is compared, too.
         fast = keeping_up({endpoint: round_trips[endpoint] for endpoint in keeping_up(totals)})
-        for endpoint in runners:
+        for endpoint in candidates:
             if endpoint in fast:
                 endpoint.keep_up(loop.time())
             elif totals or endpoint not in round_trips:  # Without a winner, the cluster is at fault.
@@ -302,7 +302,7 @@ class OutlierDetector:
             # A node that runs only part of the time is fast now and then, so a degraded one must lose against a
             # healthy one. But it must beat a silent one. Otherwise no endpoint would win, and calls would stay at a
             # dead server, only because the other one has had a pause some minutes ago.
-            totals[endpoint] = loop.time() - began + (DEGRADED_PENALTY if DEGRADED in outcome.trailers else 0)
+            totals[endpoint] = loop.time() - began + (DEGRADED_PENALTY_SECONDS if DEGRADED in outcome.trailers else 0)
 
     async def _serves(self, channel: Channel) -> bool:
         """True if the server answers a linearizable read, and is not degraded."""

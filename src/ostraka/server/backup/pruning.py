@@ -67,7 +67,7 @@ class BackupPruning:
         self._next_report: Instant = 0
         self._had_space_at: Instant = member.host.clock.now()
         self._was_full = False
-        self._for_history = 0  # The aim of the running attempt.
+        self._history_bytes = 0  # The aim of the running attempt.
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
@@ -79,14 +79,14 @@ class BackupPruning:
             return
         self._member.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
         if (headroom < 0 or now - self._had_space_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
-            self._for_history = 0
+            self._history_bytes = 0
             self._task.start()
 
     def prune_now(self, for_history: int) -> Waits[None]:
         """Return once the backups have freed as much space as they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
         if self._disk.headroom_beyond_puts() < needed_space(self._member, for_history):
-            self._for_history = for_history
+            self._history_bytes = for_history
             self._task.start()
             yield from self._await_end()
 
@@ -112,7 +112,7 @@ class BackupPruning:
         series, survey = yield from self._series.preview()
         if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
             return 0
-        prune = partial(self._pruner.prune, self._for_history, series, survey, self._series.record.seen)
+        prune = partial(self._pruner.prune, self._history_bytes, series, survey, self._series.record.seen)
         pruned: Pruned = yield within(clock, PRUNING_TIMEOUT, Wait(prune))
         if pruned.deleted:
             record = self._series.record

@@ -326,18 +326,18 @@ class Batches:
         kind = CommitBatchWithReasons if self._knows(Feature.SKIP_REASONS) else CommitBatch
         command = kind(
             Decide(txn, locked),
-            min([each.permissions for each in tickets.values()]),
+            min([batched.permissions for batched in tickets.values()]),
             count,
             tuple([index for index in range(count) if index not in results]),
             tuple(execution.unchanged),
             tuple(execution.dependent),
             tuple(execution.unused),
             tuple([part for part in batch.own if part.place in results]),
-            {index: each.request for index, each in tickets.items() if each.request and each.request.id},
+            {index: batched.request for index, batched in tickets.items() if batched.request and batched.request.id},
             {
-                index: in_session(Terms(), each.session, results[index])
-                for index, each in tickets.items()
-                if each.session
+                index: in_session(Terms(), batched.session, results[index])
+                for index, batched in tickets.items()
+                if batched.session
             },
             _indexes_by_lease(execution.leased),
             spans_by_lease([(key, value) for _, key, value in execution.leased]),

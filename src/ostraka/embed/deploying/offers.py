@@ -20,7 +20,7 @@ class Offer:
         self.command: Final = OfferObjects(member, step, position, tuple(map(hash_of, self._parts)), outcome)
 
     def send(self, current: Callable[[], ObjectTransfer], propose: Callable[[Command], Wait]) -> Waits[None]:
-        """Make the offer, and send the missing parts if it is confirmed. `present` reads the table again."""
+        """Make the offer, and send the missing parts if it is confirmed. `current` reads the table again."""
         own = self.command
         if own not in current().offers():
             yield propose(own)

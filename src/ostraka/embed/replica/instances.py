@@ -110,7 +110,7 @@ class Instances:
         return Replies(results, failures)
 
     def _roll_back(self, target: ReplicatedObject, current: list[Any], failed: int, is_exact: bool) -> list[Any]:
-        """See `_undo`. Returns `present` if the next failure can use it, too."""
+        """See `_undo`. Returns `current` if the next failure can use it, too."""
         is_undone = self._try_undo(target, current, failed)
         is_due = not (is_undone and is_exact) or target.repeated > MAX_REPEATED_CALLS
         if is_due and (stored := target.stored(is_exact)) is not None:
@@ -136,7 +136,7 @@ class Instances:
         return True
 
     def _undo(self, target: ReplicatedObject, current: list[Any], failed: int) -> None:
-        """Restore the state of an object before a failed call: its position in the `present` list of calls."""
+        """Restore the state of an object before a failed call: its position in the `current` list of calls."""
         target.value = target.definition.restore(target.saved)
         number, start = target.saved_at
         while number < len(self._executed):

@@ -1,4 +1,4 @@
-"""The order of all waiting work: what has used the least goes next, first by caller, then by connection, then by lane.
+"""Fair queuing of all waiting work: what has used the least goes next, by caller, then by connection, then by lane.
 
 A *lane* has a connection's calls of similar length, in the order of their arrival. So a short call overtakes long ones,
 but many short calls can't starve a long one.

@@ -76,9 +76,7 @@ class ChangeFeed:
         self._live: Merge | None = None
         self._requested: Merge | None = None  # The pass over the history that watches wait for.
         self._answer: tuple[Merge, Stretch | None] | None = None  # Its next changes; None if they are compacted.
-        self._earlier_passes: Final = deque[Merge](
-            maxlen=3
-        )  # Earlier ones. `UnsyncedWatchers` takes turns among three.
+        self._earlier_passes: Final = deque[Merge](maxlen=3)  # `UnsyncedWatchers` takes turns among three.
         self._recent: list[Stretch] = []  # A burst can fill a stream. Its watches then continue from here.
         self._long: Stretch | None = None  # A new long revision, until its watches ask for it.
         self._previous: dict[tuple[bytes, Timestamp], KeyValue | None] = {}  # For the last page of the history.

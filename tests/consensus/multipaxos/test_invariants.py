@@ -41,7 +41,7 @@ def test_the_execution_of_an_unchosen_value_is_noticed() -> None:
 
 
 def test_a_forgotten_promise_is_noticed() -> None:
-    invariant = invariants.OnePromisePerIncarnation()
+    invariant = invariants.OnePromiseOfALife()
     invariant.observe(having(promised=(2, 2)))
     invariant.observe(having(promised=(2, 3)))
     with pytest.raises(AssertionError, match="n1 promised"):

@@ -45,7 +45,7 @@ class NothingGoesBack:
         self.seen[replica] = now
 
 
-class OnePromisePerIncarnation:
+class OnePromiseOfALife:
     """After a restart, a replica's promise is no lower than before. (PMS §2.5)"""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ class Invariants:
     def __init__(self) -> None:
         self.all: tuple[Invariant, ...] = (
             NothingGoesBack(),
-            OnePromisePerIncarnation(),
+            OnePromiseOfALife(),
             OneValueOfABallot(),
             OneValueChosen(),
         )

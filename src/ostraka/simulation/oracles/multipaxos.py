@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.consensus.multipaxos import leader_lease
-from ostraka.consensus.multipaxos.invariants import Invariants, OnePromisePerIncarnation
+from ostraka.consensus.multipaxos.invariants import Invariants, OnePromiseOfALife
 from ostraka.consensus.multipaxos.messages import (
     NONE,
     Accept,
@@ -79,7 +79,7 @@ class MultiPaxosOracle:
         for by_node in (self._promised, self._accepted, self._used):
             by_node.pop(node, None)
         for invariant in self.invariants:
-            if isinstance(invariant, OnePromisePerIncarnation):
+            if isinstance(invariant, OnePromiseOfALife):
                 invariant.kept.pop(node, None)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:

@@ -17,7 +17,7 @@ from tests.preloaded import run
 from tests.timeouts import DURING_FAULTS
 
 MANUAL = Path(__file__).parents[3] / "docs" / "operate" / "signing.md"
-FOUNDING_SECTIONS = "Found a cluster", "Users", "Replace a member", "Consents"
+FOUNDING_SECTIONS = "Bootstrap a cluster", "Users", "Replace a member", "Consents"
 OSTRAKA = (sys.executable, "-P", "-m", "ostraka.cli")
 
 

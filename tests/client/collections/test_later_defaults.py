@@ -3,6 +3,7 @@
 import pytest
 
 from ostraka.client import unique
+from ostraka.client.collections import reading
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import Conflict, NoSpace
@@ -161,6 +162,20 @@ def test_rows_with_none_cost_a_repeated_lookup_nothing(cluster, caplog, keyspace
     assert "rows of tasks that have None" in caplog.text and "rewrite(" in caplog.text
     optional.put_many(optional_row(id=number, user=7, rank=1) for number in range(120))
     assert [repeated(client, lookup) for lookup in lookups] == with_none
+
+
+def test_a_collection_remembers_a_limited_number_of_searches(cluster, monkeypatch):
+    monkeypatch.setattr(reading, "MAX_UNREPAIRABLE_SEARCHES", 3)
+    client = cluster.client()
+    optional, optional_row = deploy(client, "tasks", BY_RANK, rank=int | None)
+    optional.put_many(optional_row(id=user, user=user, rank=None) for user in range(8))
+    optional.put_many(optional_row(id=10 + user, user=user, rank=0) for user in range(8))
+    rows, row = deploy(client, "tasks", BY_RANK, rank=(int, 0))
+    remembered = []
+    for user in [*range(8)] * 2:
+        assert rows.find(user=user, rank=0) == [row(id=10 + user, user=user)]
+        remembered.append(len(rows._wrapped._indexes.unrepairable))
+    assert max(remembered) == 3
 
 
 def test_a_later_field_with_a_factory_costs_no_third_request(cluster):

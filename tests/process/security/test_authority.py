@@ -203,7 +203,7 @@ def revocations_in(node):
 
 def test_each_holder_of_a_revocation_keeps_it_through_a_restore(nodes, monkeypatch):
     """The administrator is on another machine, and has a second copy of the folders from before the revocation."""
-    monkeypatch.setattr("ostraka.cli.init.users.ASKING_TIMEOUT", WHILE_STARTING)
+    monkeypatch.setattr("ostraka.cli.init.users.PROBE_TIMEOUT", WHILE_STARTING)
     own, admin = Path(N1, "revoked-keys"), Path("cluster/admin/revoked-keys")
     nodes.start(N1)
     init("--add-user shop --prefix /shop/")

@@ -80,8 +80,8 @@ def test_links_are_made_on_demand_and_a_removed_node_stops():
 @pytest.mark.parametrize(
     ("function", "right", "wrong", "verdict"),
     [
-        ("_asked", "ask.token > self._proposed.get((node, ask.life), 0)", "True", "once too often"),
-        ("_send", "change[0] > ask.version", "change[0] > ask.version + 1", "a wrong catalog"),
+        ("_asked", "request.token > self._proposed.get((node, request.life), 0)", "True", "once too often"),
+        ("_send", "change[0] > request.version", "change[0] > request.version + 1", "a wrong catalog"),
     ],
 )
 def test_a_faulty_publisher_is_found(monkeypatch, function, right, wrong, verdict):

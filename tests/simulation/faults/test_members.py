@@ -98,8 +98,8 @@ def expels_remaining_members(patch: Patch) -> None:
         patch,
         member_lifecycle,
         "was_removed",
-        "place.status is MembershipStatus.REMOVED",
-        "place.status is not MembershipStatus.REMOVED",
+        "address.status is MembershipStatus.REMOVED",
+        "address.status is not MembershipStatus.REMOVED",
     )
     patch.setattr("ostraka.simulation.cluster.member.was_removed", member_lifecycle.was_removed)
 

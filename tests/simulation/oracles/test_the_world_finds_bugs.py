@@ -93,7 +93,7 @@ def forgets_its_vote(patch: Patch) -> None:
 
 def votes_for_every_candidate(patch: Patch) -> None:
     for name, message in (("on_request_vote", messages.RequestVote), ("on_pre_vote_request", messages.PreVoteRequest)):
-        rewrite(patch, election, name, " and ask.last >= replica.log.last", "")
+        rewrite(patch, election, name, " and request.last >= replica.log.last", "")
         patch.setitem(ON_MESSAGE, message, getattr(election, name))
 
 

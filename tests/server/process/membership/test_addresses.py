@@ -12,7 +12,6 @@ from ostraka.database import commands as c
 from ostraka.database.commands import ListPlacements
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
-from ostraka.node.placement.overview import UNKNOWN_FREE_BYTES
 from tests.server.machines import Machines, keyspace_on, kill, new_url, start, until
 
 pytestmark = pytest.mark.medium
@@ -74,24 +73,22 @@ async def test_two_data_nodes_swap_their_addresses(tmp_path):
         assert await one.has() and await other.has()
 
 
-def healthy_nodes(member):
-    """The nodes that have reported, and that the planner prefers for new groups."""
-    overview = member.server.member.keyspaces.placer.overview()
-    alive = overview.alive(overview.nodes)
-    return [
-        each for each in alive if overview.nodes[each].free_bytes < UNKNOWN_FREE_BYTES and each not in overview.degraded
-    ]
+def nodes_with_groups(member):
+    """The nodes that hold a group which is not moving."""
+    placements = member.server.group.query(ListPlacements()).groups.values()
+    return {node for placement in placements if not placement.is_changing for node in placement.nodes}
 
 
 @pytest.mark.slow
 @pytest.mark.real("the worker processes of a server")
 async def test_further_processes_follow_their_server(tmp_path):
-    patient = "--heartbeat-interval=300", "--election-timeout=3000"  # A worker that seems silent gets no group.
+    patient = "--heartbeat-interval=300", "--election-timeout=3000"
     async with Machines(tmp_path, *patient, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:
         [member] = await machines.found(1)
-        await until(lambda: member.server.host.connected and len(healthy_nodes(member)) == 2)
+        await until(lambda: member.server.host.connected)
         await member.command("keyspace", "create", "orders", "--sharded", "--groups=2", "--replicas=1", "--split=b")
-        assert len({each.nodes for each in member.server.group.query(ListPlacements()).groups.values()}) == 2
+        # On a busy machine, one process may be in quarantine now. It then gets its group afterwards.
+        await until(lambda: len(nodes_with_groups(member)) == 2)
         await member.put(keyspace="orders")  # This key needs both groups, since the first one is the ledger.
         with pytest.raises(AssertionError, match="update the first process"):
             await member.command("node", "update", "m0.2", f"--peer-urls={new_url()}")

@@ -321,7 +321,8 @@ def assert_revoked(folder):
 def recover(manual):
     """The last member of three is lost."""
     manual.directory = "cluster"
-    copies = [shutil.copytree(f"{each}/data", f"old/{each}") for each in (*MEMBERS[:2], "cluster/d1")]
+    sockets = shutil.ignore_patterns("socket")  # A member that is killed during a backup leaves one.
+    copies = [shutil.copytree(f"{node}/data", f"old/{node}", ignore=sockets) for node in (*MEMBERS[:2], "cluster/d1")]
     shutil.rmtree("cluster/n1/data")
     old = "/srv/old/a /srv/old/b", " ".join(copies)
     manual.run("recovery: recover /srv/old/a /srv/old/b$", old)

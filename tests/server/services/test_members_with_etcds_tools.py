@@ -16,7 +16,8 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from tests.process.conftest import STEADY
-from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
+from tests.server.etcd_tools import CALL_TIMEOUT, ETCDCTL_TIMEOUT, OURS, TOOLS, Process, outcome
+from tests.timeouts import DURING_FAULTS
 
 pytestmark = [
     pytest.mark.medium,
@@ -171,7 +172,7 @@ class Grown:
 
     def etcdctl(self, *words: str) -> str:
         return subprocess.run(
-            [TOOLS / "etcdctl", "--endpoints", ",".join(self.cluster.endpoints[:3]), *words],
+            [TOOLS / "etcdctl", "--endpoints", ",".join(self.cluster.endpoints[:3]), ETCDCTL_TIMEOUT, *words],
             capture_output=True,
             text=True,
             timeout=CALL_TIMEOUT,
@@ -199,12 +200,24 @@ class Grown:
         listed = json.loads(self.etcdctl("member", "list", "-w", "json"))["members"]
         return any(each.get("name") == name and not each.get("isLearner") for each in listed)
 
+    def leader(self) -> str:
+        """The id of the leader that the first node knows."""
+        statuses = json.loads(self.etcdctl("endpoint", "status", "-w", "json"))
+        return f"{statuses[0]['Status'].get('leader', 0):x}"
+
+
+def connected_peers(node: MemberProcess) -> int:
+    return len(re.findall(r"(?m)^etcd_network_active_peers\{.*\} 1", node.fetch("/metrics")[1]))
+
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Grown]:
     with Cluster(tmp_path / "cluster", 3, flags=STEADY) as cluster:
         cluster.start()
-        yield Grown(cluster)
+        grown = Grown(cluster)
+        # A healthy follower may have only the leader's connection. It would refuse to add a member.
+        grown.until(lambda: all(connected_peers(node) == 2 for node in cluster.nodes), "all nodes are connected")
+        yield grown
 
 
 def test_etcdctl_adds_members_moves_the_leader_and_removes_them(three: Grown) -> None:
@@ -222,10 +235,9 @@ def test_etcdctl_adds_members_moves_the_leader_and_removes_them(three: Grown) ->
     )
     three.until(lambda: three.votes("n4"), "n4 votes, by itself")
     ids = three.ids()
-    leader = json.loads(three.etcdctl("endpoint", "status", "-w", "json"))[0]["Status"]["leader"]
+    assert three.leader() != ids["n4"]
     assert "Leadership transferred" in three.etcdctl("move-leader", ids["n4"])
-    found = json.loads(three.etcdctl("endpoint", "status", "-w", "json"))[0]["Status"]["leader"]
-    assert f"{found:x}" == ids["n4"] and found != leader
+    three.until(lambda: three.leader() == ids["n4"], "n1 knows that n4 leads")  # The transfer needs no vote of n1.
     assert "removed from cluster" in three.etcdctl("member", "remove", ids["n4"]), "the leader, who hands over"
     three.until(lambda: four.pid is None, "n4 ends")
     assert "was removed from the cluster" in four.output() and "Traceback" not in four.output()
@@ -242,7 +254,7 @@ def test_our_own_commands_change_members(three: Grown, capsys: pytest.CaptureFix
 
     def run(*words: str) -> tuple[int, str]:
         *path, rest = (words[0], words[1:]) if words[0] == "move-leader" else (words[0], words[1], words[2:])
-        code = main([*path, "--endpoints", endpoints, *rest])
+        code = main([*path, "--endpoints", endpoints, f"--timeout={DURING_FAULTS}", *rest])
         shown = capsys.readouterr()
         return code, shown.out + shown.err
 

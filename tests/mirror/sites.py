@@ -77,7 +77,8 @@ class Site(AsyncExitStack):
 
 
 def client(site, endpoints, keyspace, user="root"):
-    return site.push_async_exit(AsyncClient(endpoints, keyspace=keyspace, user=user, password="secret"))
+    made = AsyncClient(endpoints, timeout=FOR_BULK_WORK, keyspace=keyspace, user=user, password="secret")
+    return site.push_async_exit(made)
 
 
 async def stop(task):
@@ -103,4 +104,4 @@ def switch_with(copier, fault, max_pause=30):
 
 
 async def run(cluster, line):
-    return await asyncio.to_thread(main, [*line.split(), "--endpoints", *cluster.endpoints])
+    return await asyncio.to_thread(main, [*line.split(), WAIT, "--endpoints", *cluster.endpoints])

@@ -48,7 +48,7 @@ def read_from_suspended_leader(cluster: Cluster, value: bytes) -> set[bytes | No
     with (
         ThreadPoolExecutor(8) as threads,
         contextlib.ExitStack() as stack,
-        Client([node.endpoint for node in others]) as client,
+        Client([node.endpoint for node in others], timeout=DURING_FAULTS) as client,
     ):
         sleepers = [stack.enter_context(Client([first.endpoint], timeout=DURING_FAULTS)) for _ in range(8)]
         for sleeper in sleepers:

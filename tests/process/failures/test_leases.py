@@ -26,9 +26,10 @@ CALL_TIMEOUT = 60.0
 
 
 def ask(cluster: Cluster, path: str, request: Any) -> Any:
-    """The reply of any node that answers."""
+    """The reply of any node that answers. None for a grant that an earlier attempt has executed."""
     method = METHODS[path]
     give_up = time.monotonic() + CALL_TIMEOUT
+    is_retry = False
     while True:
         for node in cluster.nodes:
             with grpc.insecure_channel(node.endpoint) as channel:
@@ -36,7 +37,10 @@ def ask(cluster: Cluster, path: str, request: Any) -> Any:
                 try:
                     return call(request, timeout=5)
                 except grpc.RpcError as error:
+                    if is_retry and error.details() == "etcdserver: lease already exists":
+                        return None
                     assert error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED), error
+                    is_retry = True
         assert time.monotonic() < give_up, f"nobody answers {path}"
 
 

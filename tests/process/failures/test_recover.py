@@ -162,7 +162,7 @@ def test_sharded_keyspaces_are_saved_with_whole_transactions(
                     enough.set()
 
     load = threading.Thread(target=transfer)
-    with Client(cluster.endpoints, keyspace="bank") as client:
+    with Client(cluster.endpoints, keyspace="bank", timeout=DURING_FAULTS) as client:
         load.start()
         assert enough.wait(60)
         for node in cluster.nodes:

@@ -141,7 +141,9 @@ def test_a_saved_bucket_is_restored(cluster: Cluster, tmp_path: Path, capsys: py
             client.bucket("staff").change(b"p0", etcd.BucketOperation(change_map=change), b"")
         file = tmp_path / "staff.jsonl"
         assert run(cluster, f"save staff {file}") == run(cluster, f"restore copies {file}") == 0
-        assert dict(client.bucket("copies").scan()) == (saved := dict(client.bucket("staff").scan()))
+        # A write has reached two of three replicas. With the buckets' own read quorum, a scan may ask only the third.
+        saved = dict(client.bucket("staff", read=2).scan())
+        assert dict(client.bucket("copies", read=2).scan()) == saved
         assert isinstance(saved[b"p0"], dict) and saved[b"p0"][b"name"] == (b"Ann", b"Anna")
     assert run(cluster, f"restore copies {file}") == 1
     assert "the bucket copies has keys already: create a new one" in capsys.readouterr().err

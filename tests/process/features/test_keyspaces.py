@@ -173,7 +173,7 @@ def test_a_transaction_adds_at_the_port_of_a_keyspace(port: str) -> None:
 def test_a_keyspace_is_usable_at_once_and_survives_restarts_and_the_loss_of_a_member(cluster: Cluster) -> None:
     first, second, third = cluster.nodes
     query = etcd.RangeRequest(key=b"\0", range_end=b"\0")
-    with Client([second.endpoint]) as client:
+    with Client([second.endpoint], timeout=WHILE_STARTING) as client:
         for key in (b"alice", b"zoe"):
             client.call(PUT, etcd.PutRequest(key=key, value=b"1"), metadata=ORDERS)
     cluster.stop()
@@ -194,7 +194,7 @@ def test_all_groups_of_a_keyspace_move_to_a_new_member(tmp_path: Path) -> None:
         await_command_version(cluster)
         old, endpoints = list(cluster.nodes), ",".join(cluster.endpoints)
         assert main(["keyspace", "create", "orders", "--sharded", "--split", "m", "--endpoints", endpoints]) == 0
-        with Client(cluster.endpoints) as client:
+        with Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
             for key in (b"alice", b"zoe"):
                 client.call(PUT, etcd.PutRequest(key=key, value=b"1"), metadata=ORDERS)
         members = Members(cluster)

@@ -20,6 +20,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Set
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -185,9 +186,9 @@ def work(client: Client) -> None:
 
 
 def change_leader(cluster: Cluster) -> None:
-    """Move the leadership to another member."""
+    """Try to move the leadership to another member. A stall of either one can prevent it, so the caller repeats it."""
     first = leader(cluster)
-    with Client([first.endpoint]) as client:
+    with Client([first.endpoint]) as client, suppress(OstrakaError):
         other = next(each.id for each in client.members() if each.name != first.name)
         client.call("/etcdserverpb.Maintenance/MoveLeader", etcd.MoveLeaderRequest(targetID=other))
     leader(cluster)
@@ -275,8 +276,10 @@ def test_alerts_fire_only_for_slow_disks_and_networks_and_a_full_quota(
             before = read(cluster)
             value = os.urandom(960_000)  # A put that does not fit is refused, so the first one must almost fill it.
             client.put("key", value)
-            full = read(cluster)  # An hour of growth, and then one without: the space must be low for ten minutes.
-            while_growing = firing(before, full, tmp_path)
+            until(lambda: largest_size(read(cluster)) > 950_000, "the value counts in the size", cluster)
+            # An hour of growth, and then one without: the space must be low for ten minutes.
+            while_growing = firing(before, read(cluster), tmp_path)
+            full = read(cluster)  # Only now, since promtool takes long, and an election meanwhile would fire an alert.
             assert fails(client, value)
             assert (while_growing | firing(full, read(cluster), tmp_path)) - SLOW == {
                 "etcdHighNumberOfFailedGRPCRequests",
@@ -313,6 +316,11 @@ def test_an_alert_fires_for_a_fragmented_database(tmp_path: Path) -> None:
         until(fires, "it fires if that lasts an hour", cluster)
         client.call("/etcdserverpb.Maintenance/Defragment", etcd.DefragmentRequest())
         assert name not in firing(before, read(cluster), tmp_path)
+
+
+def largest_size(reading: Reading) -> float:
+    """The size of the largest member's database, in bytes."""
+    return max(value for series, value in reading.items() if series.startswith("etcd_mvcc_db_total_size_in_bytes{"))
 
 
 def flushes(reading: Reading) -> float:

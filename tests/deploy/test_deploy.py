@@ -195,7 +195,8 @@ def ready(endpoint: str) -> bool:
 @pytest.mark.parametrize("containers", [composed, pods], ids=["compose", "helm"])
 def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
     with running(containers(), tmp_path) as endpoints, Client(endpoints, timeout=WHILE_STARTING) as client:
-        client.put("key", "value")
+        with client.session() as session:  # A stall of the machine may cause an election.
+            session.put("key", "value")
         for endpoint in endpoints:
             with Client([endpoint], timeout=WHILE_STARTING) as one:
                 assert one.get("key").value == b"value"
@@ -219,8 +220,8 @@ def test_a_procedure_of_the_manual_works(title: str, count: int, scheme: str, tm
         for each in containers:
             machines.start(each)
         machines.await_ready(*containers)
-        with Client([machines.endpoint(containers[0])], timeout=WHILE_STARTING) as client:
-            client.put("key", "value")
+        with Client([machines.endpoint(containers[0])], timeout=WHILE_STARTING) as client, client.session() as session:
+            session.put("key", "value")  # A stall of the machine may cause an election.
         assert procedure(title)
         for each in follow(title, machines, containers):
             with Client([machines.endpoint(each)], timeout=WHILE_STARTING) as client:

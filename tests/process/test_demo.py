@@ -24,6 +24,7 @@ import pytest
 from ostraka.cli.demo.command import main
 from ostraka.harness.cluster import ADDRESSES, SERVE, Address, choose_addresses
 from tests.labs.raft.variants import SOLUTION
+from tests.process.recorder import until
 
 pytestmark = pytest.mark.slow
 
@@ -112,10 +113,14 @@ def test_the_demo_runs_the_raft_of_the_lesson(temporary: Path, tmp_path: Path, m
     monkeypatch.chdir(tmp_path)
     demo = begin(temporary, "--consensus", "my_raft:ENGINE")
     read_until(demo, "Ready.")
-    servers = processes_of(temporary)
-    demo.terminate()
-    finish(demo)
-    assert len(servers) == 3 and all("--consensus my_raft:ENGINE" in server for server in servers)
+    try:
+        until(  # The tour may have killed the leader already. Then it restarts it.
+            lambda: ["--consensus my_raft:ENGINE" in server for server in processes_of(temporary)] == [True] * 3,
+            "three servers run this engine",
+        )
+    finally:
+        demo.terminate()
+        finish(demo)
 
 
 @pytest.mark.parametrize("name", ["rafty", "no_such_module:ENGINE"])

@@ -157,7 +157,7 @@ def test_a_slow_disk_delays_writes(ostraka_shared_cluster: ClusterUnderTest) -> 
         with pytest.raises(OutcomeUnknown):
             client.put("slow", "1")
     cluster.heal()
-    with cluster.client().session() as session:
+    with cluster.client(timeout=DURING_FAULTS).session() as session:  # It waits behind the delayed sync.
         session.put("slow", "2")
 
 
@@ -172,7 +172,8 @@ def test_a_program_has_the_faults_of_a_cluster(ostraka_program, tmp_path, monkey
     cluster, events = ostraka_program("-m", "mine", nodes=2), []
     with cluster.record(events.append):
         for fault in (lambda node: cluster.partition([node]), lambda node: cluster.slow_disk(node, 1.0)):
-            cluster.client().put("k", "v", timeout=DURING_FAULTS)
+            with cluster.client(timeout=DURING_FAULTS).session() as session:  # `STEADY` does not apply to programs.
+                session.put("k", "v")
             for node in cluster.nodes:
                 fault(node)
             with pytest.raises(OstrakaError):

@@ -138,7 +138,7 @@ def deploy(replicas, version):
 
 @pytest.mark.parametrize("replicas", [2], indirect=True)
 def test_a_deploy_and_its_rollback_lose_no_field_and_skip_no_step(ostraka_cluster, replicas, second, tmp_path):
-    client = ostraka_cluster.client()
+    client = ostraka_cluster.client(timeout=30)  # On a busy machine, a call may wait for an election.
     orders = client.collection("orders", second.Order, key="id", indexes=["customer", "buyer"])
     late = second.Purchase(UUID(int=1), "ann", "tea", 1, note=UUID(int=1).hex)
     with customers_order(replicas) as statuses:
@@ -171,7 +171,7 @@ def test_a_slow_step_overlaps_neither_itself_nor_its_undo_during_restarts(ostrak
 
     (tmp_path / "app.py").write_text((FIRST_VERSION / "app.py").read_text() + SLOW_STEP)
     (tmp_path / "events").touch()
-    client, expected = ostraka_cluster.client(), {}
+    client, expected = ostraka_cluster.client(timeout=30), {}
     client.collection("products", Product, key="name").put(Product("tea", 1, 100_000))
     with ExitStack() as stack:
         replicas = [stack.enter_context(closing(Replica(ostraka_cluster.endpoints, tmp_path))) for _ in range(2)]

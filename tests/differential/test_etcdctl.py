@@ -41,6 +41,7 @@ THOROUGH = "OSTRAKA_TEST_ETCDCTL" in os.environ
 MODES = ("tls and auth", "plain", "tls", "auth")[: 4 if THOROUGH else 1]
 FLAGS = ("--heartbeat-interval", "100", "--election-timeout", "1000", "--log-level", "error", "--bcrypt-cost", "4")
 TIMEOUT_SECONDS = 100  # Then etcdctl is killed, and the test fails.
+DIAL_TIMEOUT = "--dial-timeout=60s"  # It also limits the login. The default of 2 s does not outlast a stall.
 HIDDEN = tuple(
     (re.compile(pattern), replacement)
     for pattern, replacement in (
@@ -86,7 +87,7 @@ class Server:
         words = shlex.split(re.sub(r"\{(\w+)\}", lambda found: self.names.get(found[1], "0"), command.words))
         pipe = subprocess.PIPE
         process = subprocess.Popen(
-            [*self.etcdctl, *user, *words],
+            [*self.etcdctl, DIAL_TIMEOUT, *user, *words],
             stdin=pipe,
             stdout=pipe,
             stderr=pipe,

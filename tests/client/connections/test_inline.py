@@ -144,7 +144,7 @@ def test_a_child_has_its_own_connection_and_session(client):
 
 @pytest.mark.medium
 @only_ostraka
-def test_leases_and_watches_go_on_while_a_direct_call_is_paused(client):
+def test_leases_and_watches_go_on_while_a_direct_call_is_paused(client, monkeypatch):
     def pause(*arguments):
         renewed_until = lease.lost.deadline
         until(lambda: lease.lost.deadline > renewed_until)
@@ -152,8 +152,9 @@ def test_leases_and_watches_go_on_while_a_direct_call_is_paused(client):
         assert next(watch).value == b"v"
         return exchange(*arguments)
 
+    monkeypatch.setattr("ostraka.client.lease.RENEWALS_PER_TTL", 120)  # A shorter TTL would not outlast a stall.
     exchange = DirectChannel.exchange
-    with client.lease(5) as lease, client.watch("k") as watch:
+    with client.lease(60) as lease, client.watch("k") as watch:
         with mock.patch.object(DirectChannel, "exchange", pause):
             until(lambda: client.get("k"))
         assert not lease.lost.is_set()

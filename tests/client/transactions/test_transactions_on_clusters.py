@@ -6,7 +6,7 @@ import asyncio
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from random import Random
 from typing import Any
 
@@ -14,13 +14,13 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
-from ostraka.errors import Unavailable
+from ostraka.errors import OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.harness.proxies import Proxied
 from tests.client.conftest import FAST
 from tests.client.proxy import Proxy
 from tests.conftest import CONSENSUS
-from tests.timeouts import DURING_FAULTS
+from tests.timeouts import DURING_FAULTS, WHILE_STARTING
 
 WORKERS = 6
 MIN_LOST_ANSWERS = 20  # The test continues until the proxies have lost this number of replies.
@@ -38,9 +38,11 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxied]:
     """A running cluster with three members, and a keyspace whose accounts are in two groups."""
     with Proxied(tmp_path_factory.mktemp("three") / "cluster", 3, CONSENSUS, FAST) as cluster:
         cluster.start()
-        with Client(cluster.endpoints) as client:
+        with Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
             request = etcd.KeyspaceCreateRequest(name="bank", sharded=True, splits=[b"worker/3"])
-            client.call("/ostraka.v1.Keyspaces/Create", request, timeout=30)
+            while not client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
+                with suppress(OutcomeUnknown):  # With the short election timeout, a stall can change the leader.
+                    client.call("/ostraka.v1.Keyspaces/Create", request)
         yield cluster
 
 

@@ -169,7 +169,8 @@ def test_a_slow_step_overlaps_neither_itself_nor_its_undo_during_restarts(ostrak
     def events():
         return [line.split() for line in (tmp_path / "events").read_text().splitlines()]
 
-    (tmp_path / "app.py").write_text((FIRST_VERSION / "app.py").read_text() + SLOW_STEP)
+    app = (FIRST_VERSION / "app.py").read_text().replace("TTL = 3", "TTL = 6")  # The locks must outlast a stall.
+    (tmp_path / "app.py").write_text(app + SLOW_STEP)
     (tmp_path / "events").touch()
     client, expected = ostraka_cluster.client(timeout=30), {}
     client.collection("products", Product, key="name").put(Product("tea", 1, 100_000))

@@ -75,7 +75,7 @@ def attested_by(endpoint: str) -> str:
 
 
 def test_replies_name_the_members_that_confirmed_them(start, tmp_path: Path) -> None:
-    cluster = start(4, "pbft", FAST)
+    cluster = start(4, "pbft")
     member = cluster.nodes[2]
     with Client([member.endpoint]) as client:
         own_id = f"{client.status().member:x}"

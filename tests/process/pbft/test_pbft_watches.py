@@ -54,7 +54,7 @@ def etcdctl_watch(endpoint: str, *words: str) -> Iterator[list[Any]]:
 
 def test_watches_miss_no_event_while_a_member_lies_or_dies(start) -> None:
     """Watches of etcdctl and grpc get each event exactly once, and are checked against the full history."""
-    cluster = start(4, "pbft", FAST)
+    cluster = start(4, "pbft")
     values = []
 
     def put(endpoint: str, times: int) -> None:

@@ -83,9 +83,9 @@ def test_etcdctl_prints_the_same_for_leases(ours: Process, theirs: Process) -> N
 
 
 def test_etcdctl_keeps_a_lease_alive(ours: Process) -> None:
-    lease = ours.etcdctl("lease", "grant", "3").stdout.split()[1]
+    lease = ours.etcdctl("lease", "grant", "9").stdout.split()[1]  # A shorter one would not outlast a stall.
     keeper = Tool(ours, "lease", "keep-alive", lease)
-    assert [masked(line) for line in keeper.lines(3)] == ["lease ID keepalived with TTL(3)\n"] * 3
+    assert [masked(line) for line in keeper.lines(3)] == ["lease ID keepalived with TTL(9)\n"] * 3
     keeper.interrupt()
 
 

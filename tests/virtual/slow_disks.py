@@ -11,6 +11,7 @@ from unittest.mock import patch
 from tests.virtual.system.files import Rdict
 
 READ_TIME = 0.001  # Seconds for each row, also within a multi-get.
+BLOCKS_PER_READ = 8  # Of 512 bytes. The kernel reads at least one page.
 
 
 class SlowDisks:
@@ -22,6 +23,7 @@ class SlowDisks:
         self.reads = 0  # Rows from a disk.
         self.blocking_reads = 0  # Rows from a disk for which an event loop has waited.
         self.blocks = 0  # Blocks read from a disk, as `getrusage` shows them in each process. Never reset.
+        self.is_cached = False  # True: the kernel's cache has all files.
         self.held_threads = []
         self._is_held = False
         self._world = world
@@ -55,10 +57,10 @@ class SlowDisks:
         world = self._world
         self.lookups += 1
         may_exist, cached = family.key_may_exist(key, True)
-        if may_exist and cached is None and world.thread is not world.main:
+        if may_exist and cached is None and not self.is_cached and world.thread is not world.main:
             self.reads += 1
             self.blocking_reads += asyncio._get_running_loop() is not None
-            self.blocks += 1
+            self.blocks += BLOCKS_PER_READ
             if not self._is_held:
                 world.sleep(READ_TIME)
         return self._real_get(family, key)

@@ -15,13 +15,14 @@ from ostraka.storage.table.prefetch import CHECK_INTERVAL
 from tests.server.kv.direct_calls import KV, merged
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
-from tests.virtual.slow_disks import READ_TIME, SlowDisks
+from tests.virtual.slow_disks import BLOCKS_PER_READ, READ_TIME, SlowDisks
 
 pytestmark = pytest.mark.medium
 
 KEYS = 400
 VALUE_BYTES = 10_000
 KEYS_PER_TXN = 50
+START_BLOCKS = 2000  # 1 MB.
 DEFAULT, SHARDED, REMOTE = "default", "sharded", "remote"  # Remote: sharded, and read at a node without the replica.
 KINDS = [DEFAULT, SHARDED, REMOTE]
 
@@ -60,7 +61,7 @@ class ColdCluster(InspectedCluster):
         return self.do(command) if self._kind == DEFAULT else self.run(1, self.at(1).coordinator.execute(command))
 
     @contextmanager
-    def rebooted(self):
+    def rebooted(self, start_blocks=START_BLOCKS):
         """Restart node 1 with empty caches, on a slow disk. Yields a connection for the reads."""
         self.flush()
         self.kill(1)
@@ -69,7 +70,7 @@ class ColdCluster(InspectedCluster):
             self.until(lambda: node.is_ready)
             port = self.port()
             assert port.ask(KV + "Range", key=b"absent").count == 0
-            self.disks.blocks += 1  # A start reads from the disk, too, but with iterators.
+            self.disks.blocks += start_blocks  # A start reads from the disk, too, but with iterators.
             self.wait(CHECK_INTERVAL / SECOND)
             self.disks.reset_counts()
             yield port
@@ -128,6 +129,17 @@ def test_a_list_at_an_old_revision_reads_in_parallel(kind):
     for _ in range(3):
         cluster.write(100)
     check_parallel_reads(cluster, pairs, 400, "RangeStream", revision=revision)  # Each version links to the previous.
+
+
+@pytest.mark.parametrize("kind", [DEFAULT, SHARDED])
+def test_a_list_begins_to_read_in_parallel_after_its_own_reads(kind):
+    cluster = ColdCluster(kind)
+    cluster.write()
+    with cluster.rebooted(start_blocks=0) as port:
+        port.wait(3)
+        assert pairs_of(port, begin_list(port)) == sorted(cluster.written.items())
+    assert cluster.disks.reads >= 0.98 * KEYS
+    assert cluster.disks.blocking_reads <= KEYS / 2  # A warm member reads a whole page before it notices the disk.
 
 
 def test_equal_seeds_give_equal_runs():
@@ -300,3 +312,18 @@ def test_a_short_list_needs_no_thread(kind):
         assert cluster.nodes[1].store.prefetcher.is_cold(cluster.now)
     assert cluster.disks.loads == 0
     assert cluster.disks.lookups <= 12  # Up to two keys beyond the limit tell that more exist.
+
+
+@pytest.mark.parametrize("kind", [DEFAULT, SHARDED])
+def test_a_stray_disk_read_starts_no_loads(kind):
+    """Values in the kernel's cache are read sooner without threads."""
+    cluster = ColdCluster(kind)
+    cluster.write()
+    with cluster.rebooted(start_blocks=0) as port:
+        cluster.disks.is_cached = True
+        cluster.disks.blocks += BLOCKS_PER_READ
+        assert port.ask(KV + "Range", key=b"absent").count == 0  # The member notices the read.
+        port.wait(0.05)
+        assert pairs_of(port, begin_list(port)) == sorted(cluster.written.items())
+        assert cluster.nodes[1].store.prefetcher.is_cold(cluster.now)
+    assert cluster.disks.loads == 0

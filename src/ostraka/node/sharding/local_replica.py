@@ -127,7 +127,7 @@ class LocalReplica:
         host, prefetcher = self._host, self._host.store.prefetcher
         if query.max_rows or query.outcomes or self.has_ended or host.stopped:
             return False
-        if prefetcher is None or not prefetcher.is_cold(host.clock.now()):
+        if prefetcher is None or not prefetcher.is_cold_for_lists(host.clock.now()):
             return False
         load = plan_load(prefetcher, self.group.table, query.query, query.timestamp, query.backwards)
         if load is None or not load.is_needed:

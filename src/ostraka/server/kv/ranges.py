@@ -323,7 +323,7 @@ class _RangeRead:
     def _plan_load(self, listing: Listing) -> PageLoad | None:
         """A read's first slice has no load, so that short lists don't pay for a second scan."""
         host, prefetcher = self._member.host, self._member.host.store.prefetcher
-        if not self._is_long or prefetcher is None or not prefetcher.is_cold(host.clock.now()):
+        if not self._is_long or prefetcher is None or not prefetcher.is_cold_for_lists(host.clock.now()):
             return None
         query, revision = listing.unread, max(listing.unread.revision, 0) or listing.revision
         return plan_load(prefetcher, self._member.group.table, query, revision, listing.backwards)

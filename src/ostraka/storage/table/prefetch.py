@@ -26,6 +26,12 @@ MAX_WAITING_LOADS = 4096  # Above it, the event loop reads by itself, which slow
 CHECK_INTERVAL: Final = 2 * MILLISECOND  # Minimum time between two checks for reads from the disk.
 COLD_TIME: Final = 2 * SECOND  # Threads are used for this time after the last read from the disk.
 
+LIST_TIME_PER_BLOCK: Final = MILLISECOND // 8
+"""Lists use threads for this time after each 512 bytes from the disk: without a break from 4 MB/s on.
+
+The threads cost a list a fifth more CPU time, which a few stray reads don't repay.
+"""
+
 
 class _NotInMemory(Exception):
     """Ends a probe. Its argument is the key of the row."""
@@ -43,13 +49,19 @@ class RocksPrefetcher:
         self._blocks = _blocks_read()
         self._next_check: Instant = 0
         self._cold_until: Instant = 0
+        self._lists_cold_until: Instant = 0
 
     def is_cold(self, now: Instant) -> bool:
         if now >= self._next_check:
             self._next_check = now + CHECK_INTERVAL
             if (blocks := _blocks_read()) != self._blocks:
+                until = max(self._lists_cold_until, now) + (blocks - self._blocks) * LIST_TIME_PER_BLOCK
                 self._blocks, self._cold_until = blocks, now + COLD_TIME
+                self._lists_cold_until = min(until, self._cold_until)
         return now < self._cold_until and self._waiting < MAX_WAITING_LOADS
+
+    def is_cold_for_lists(self, now: Instant) -> bool:
+        return self.is_cold(now) and now < self._lists_cold_until
 
     def probe(self, read: Callable[[], object]) -> Load | None:
         self.is_probing = True

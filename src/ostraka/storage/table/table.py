@@ -49,6 +49,9 @@ class Prefetcher(Protocol):
     def is_cold(self, now: Instant) -> bool:
         """True if this process has read from the disk recently."""
 
+    def is_cold_for_lists(self, now: Instant) -> bool:
+        """True if it has read so much that loading all values of a page is worth the cost."""
+
     def probe(self, read: Callable[[], object]) -> Load | None:
         """Run a read without side effects up to the first row that is not in memory. Returns the load of this row."""
 

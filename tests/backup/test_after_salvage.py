@@ -23,8 +23,9 @@ from ostraka.cli.serve import command as serve
 from ostraka.database.commands import AuthEnable, UserGrantRole, encode
 from ostraka.errors import Refused
 from ostraka.model.engine import Settings
+from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request, pack
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.recipes import Queue, Saga
 from ostraka.server.process import platform
 from ostraka.sharding.commands import ALL_KEYS, KeyRange
@@ -53,9 +54,19 @@ def flip_in(files, text):
 
 
 def drop_log(directory):
-    """After an orderly stop, the table has all data. The log of a small database would replace any lost part."""
+    """The log of a small database would replace any lost part.
+
+    After an orderly stop, the table has all data of the default keyspace. For other keyspaces, see `wait_for_table`.
+    """
     for path in directory.glob("wal-*"):
         path.unlink()
+
+
+def wait_for_table(client):
+    """Wait until the table has the client's writes. A stop leaves a shard's latest ones only in the log."""
+    client.get("a")  # The writes are applied, so their commit has a timer.
+    time.sleep(2 * COMMIT_INTERVAL / SECOND)
+    client.get("a")  # The node's event loop has run since the timer was due.
 
 
 def recover(capsys, old, *flags, code=0):
@@ -116,6 +127,7 @@ def test_a_saved_keyspace_has_no_entries_that_contradict_its_rows(old, tmp_path,
         people_of(client).put_many(Person(number, "Bern", number) for number in range(5))
         client.put("between", large(0))
         people_of(client).put(Person(1, "Oslo", 100, large(1)))
+        wait_for_table(client)
     drop_log(old)
     flip_in(old.glob("table/*.sst"), large(1)[2000:2020])
     report = recover(capsys, old, "--partial", f"--save-keyspaces={tmp_path / 'saved'}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -18,7 +19,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.consensus.quorum import faulty
-from ostraka.errors import Compacted, NoSpace, OstrakaError, OutcomeUnknown, Overloaded
+from ostraka.errors import Compacted, NoSpace, OstrakaError, OutcomeUnknown, Overloaded, Unavailable
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.server.tasks.disk_space import (
     FULL_SCALE_BYTES,
@@ -30,7 +31,7 @@ from ostraka.server.tasks.disk_space import (
 )
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import COMMAND, STEADY
-from tests.process.recorder import settled, until
+from tests.process.recorder import MAX_WAIT, settled, until
 from tests.timeouts import DURING_FAULTS
 
 pytestmark = pytest.mark.slow
@@ -99,17 +100,27 @@ def has_no_space(client: Client) -> bool:
     return False
 
 
+def despite_restarts(call):
+    """The result of a call, repeated while the node is busy, or restarts because a flush did not fit on its disk."""
+    give_up = time.monotonic() + MAX_WAIT
+    while True:
+        try:
+            return call()
+        except (Overloaded, OutcomeUnknown, Unavailable) as error:
+            if isinstance(error, NoSpace) or time.monotonic() > give_up:
+                raise
+            time.sleep(0.05)
+
+
 def put_until_full(client: Client, prefix: str = "") -> int:
     """Put large values until there is no space. Returns their size in bytes."""
     value, stored = os.urandom(500_000), 0
     while True:
         try:
-            client.put(f"{prefix}{stored}", value)
+            despite_restarts(partial(client.put, f"{prefix}{stored}", value))
             stored += len(value)
         except NoSpace:
             return stored
-        except (Overloaded, OutcomeUnknown):  # A busy machine may need several attempts.
-            continue
 
 
 def compacts(client: Client, revision: int) -> bool:
@@ -173,12 +184,15 @@ def test_a_volume_of_64_mib_accepts_writes_and_recovers_after_deletions(tmp_path
         with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             return put_until_full(client, f"{name}/")
 
+    def delete_all() -> int:
+        with client.session() as session:
+            return session.delete(prefix="").revision
+
     with on_disks(tmp_path, 1, 64 << 20) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         for _ in range(3):
             with ThreadPoolExecutor(6) as clients:
                 assert sum(clients.map(fill_as, range(6))) > 8 << 20
-            with client.session() as session:
-                revision = session.delete(prefix="").revision
+            revision = despite_restarts(delete_all)
             until(partial(compacts, client, revision), "the history is compacted", cluster)
             until(lambda: can_put(client) and free_bytes(cluster.nodes[0].data) > 32 << 20, "there is room", cluster)
 
@@ -203,5 +217,6 @@ def test_a_sharded_keyspace_refuses_puts_on_a_full_disk_and_recovers_after_delet
                 return False
 
             until(refuses_transactions, "transactions are refused, too", cluster)
-            client.compact(client.delete(prefix="").revision)
+            revision = despite_restarts(partial(client.delete, prefix="")).revision
+            until(partial(compacts, client, revision), "the history is compacted", cluster)
             until(lambda: can_put(client) and can_put(admin), "there is room", cluster)

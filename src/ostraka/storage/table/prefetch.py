@@ -29,7 +29,7 @@ COLD_TIME: Final = 2 * SECOND  # Threads are used for this time after the last r
 LIST_TIME_PER_BLOCK: Final = MILLISECOND // 8
 """Lists use threads for this time after each 512 bytes from the disk: without a break from 4 MB/s on.
 
-The threads cost a list a fifth more CPU time, which a few stray reads don't repay.
+The threads cost a list extra CPU time, which a few stray reads don't repay.
 """
 
 
